@@ -62,6 +62,9 @@ MODULES = [
     ),
 ]
 
+# An isolated build has no extras, so the modules that import one (rocksdict, uvloop) must not stop mypy.
+MYPY_FLAGS = ["--config-file=", "--follow-imports=silent"]
+
 # Native functions are exported symbols, which keeps GCC from inlining them; these flags are worth 12 to 29 percent.
 FLAGS = ["-fvisibility=hidden", "-fno-semantic-interposition", "-fno-plt"]
 
@@ -145,7 +148,7 @@ def extensions() -> list[Extension]:
     try:
         from mypyc.build import mypycify
 
-        made = mypycify([*MODULES, "--config-file="], opt_level="3", debug_level="0", group_name="pyraft_core")
+        made = mypycify([*MODULES, *MYPY_FLAGS], opt_level="3", debug_level="0", group_name="pyraft_core")
     except ImportError:
         if choice == "1":
             raise
