@@ -16,11 +16,11 @@ def main(arguments: list[str]) -> int:
     """Do what the first word says; return the status to exit with. Without one, be a node."""
     command, rest = (arguments[0], arguments[1:]) if arguments else ("", [])
     if command == "local":
-        from examples.raftexample.local import main as run_cluster
+        from .local import main as run_cluster
 
         return run_cluster(rest)
     if command == "ctl":
-        from examples.raftexample.ctl import main as control
+        from .ctl import main as control
 
         return control(rest)
     if command in ("-h", "--help", "help"):
@@ -29,7 +29,7 @@ def main(arguments: list[str]) -> int:
     if command and command != "serve" and not command.startswith("-"):
         print(f"raftexample: there is no command {command}: expected serve, local or ctl", file=sys.stderr)
         return 2
-    from examples.raftexample.node import serve
+    from .node import serve
 
     return serve(rest if command == "serve" else arguments)
 

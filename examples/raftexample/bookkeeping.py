@@ -16,8 +16,8 @@ from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from typing import Final, TypeVar
 
-from examples.raftexample.background import Background
-from examples.raftexample.client import (
+from .background import Background
+from .client import (
     Client,
     ConditionFailedError,
     Once,

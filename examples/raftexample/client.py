@@ -19,7 +19,7 @@ from urllib.parse import quote, urlencode
 import aiohttp
 from yarl import URL
 
-from examples.raftexample.json_bytes import from_bytes, to_bytes
+from .json_bytes import from_bytes, to_bytes
 
 REQUEST_SECONDS: Final = 10.0
 """Longer than a node keeps a request waiting, so that the node's own answer comes first."""

@@ -18,7 +18,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Protocol
 
-from examples.raftexample.client import Client, NodeStatus, RefusedError, UnknownOutcomeError
+from .client import Client, NodeStatus, RefusedError, UnknownOutcomeError
 
 SOURCE = Path(__file__).parents[2]
 LOOPBACK = "127.0.0.1"

@@ -29,10 +29,10 @@ from aiohttp import web
 from aiohttp.base_protocol import BaseProtocol
 from aiohttp.http import SERVER_SOFTWARE, HttpRequestParser, HttpVersion11
 
-from examples.raftexample.api import HttpApi
-from examples.raftexample.api.answers import FAILED_INSIDE, ProblemError, answer_problem
-from examples.raftexample.clients import ClientListener
-from examples.raftexample.operation.traffic import Traffic
+from .api import HttpApi
+from .api.answers import FAILED_INSIDE, ProblemError, answer_problem
+from .clients import ClientListener
+from .operation.traffic import Traffic
 
 _USUAL: Final = frozenset({"GET", "PUT"})
 _HEAD_END: Final = b"\r\n\r\n"

@@ -15,10 +15,10 @@ import time
 from pathlib import Path
 from types import FrameType
 
-from examples.raftexample.bookkeeping import Bookkeeping
-from examples.raftexample.client import Client, ConditionFailedError, ProtocolError, RefusedError, UnknownOutcomeError
-from examples.raftexample.cluster_processes import ClusterProcesses, NodeDiedError
-from examples.raftexample.load import Load
+from .bookkeeping import Bookkeeping
+from .client import Client, ConditionFailedError, ProtocolError, RefusedError, UnknownOutcomeError
+from .cluster_processes import ClusterProcesses, NodeDiedError
+from .load import Load
 
 NODES = 3
 FAIL_OVER_SECONDS = 10.0

@@ -20,8 +20,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from examples.raftexample.background import Background
-from examples.raftexample.client import RefusedError, UnknownOutcomeError
+from .background import Background
+from .client import RefusedError, UnknownOutcomeError
 
 VERSIONS_A_KEY = 8
 """Then the writer takes another key, so that there are many whose last value can be checked in the end."""

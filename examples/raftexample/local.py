@@ -16,8 +16,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from examples.raftexample.client import Client, ProtocolError, RefusedError, UnknownOutcomeError
-from examples.raftexample.security.secret_files import read_secret
+from .client import Client, ProtocolError, RefusedError, UnknownOutcomeError
+from .security.secret_files import read_secret
 
 MOST_NODES: Final = 9
 SOURCE: Final = Path(__file__).parents[2]
@@ -83,7 +83,7 @@ async def _run(options: argparse.Namespace, rest: Sequence[str]) -> int:
 
 def _make_certificates(directory: Path) -> Path:
     """Return the directory with certificates and tokens, which are created for a new cluster."""
-    from examples.raftexample.security.authority import make  # its library takes a while to load
+    from .security.authority import make  # its library takes a while to load
 
     certs = directory / "certs"
     if not certs.exists():

@@ -8,7 +8,7 @@ import sys
 from datetime import UTC, datetime
 from typing import Final
 
-from examples.raftexample.clients import OneLine
+from .clients import OneLine
 
 _TEXT: Final = "%(asctime)s %(levelname)s %(message)s"
 

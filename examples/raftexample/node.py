@@ -16,18 +16,6 @@ from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
 
-from examples.raftexample import logs
-from examples.raftexample.api import MAX_LINE_BYTES, MAX_VALUE_BYTES, HttpApi, check_command
-from examples.raftexample.clients import ClientListener, is_of_client, with_any_url
-from examples.raftexample.connections import Connection
-from examples.raftexample.operation.endpoints import Operation
-from examples.raftexample.operation.events import Events
-from examples.raftexample.operation.traffic import Traffic
-from examples.raftexample.security.access import Access
-from examples.raftexample.security.credentials import Credentials, read_credentials
-from examples.raftexample.settings import Settings, parse
-from examples.raftexample.settings.checks import bracketed, is_loopback
-from examples.raftexample.store import Store, formats, raise_format
 from pyraft import Config, NodeProxy, RawNode
 from pyraft.host import (
     ChangeRefusedError,
@@ -44,6 +32,19 @@ from pyraft.host import (
     serve_clients,
 )
 from pyraft.host.net.quiet_log import QuietLog
+
+from . import logs
+from .api import MAX_LINE_BYTES, MAX_VALUE_BYTES, HttpApi, check_command
+from .clients import ClientListener, is_of_client, with_any_url
+from .connections import Connection
+from .operation.endpoints import Operation
+from .operation.events import Events
+from .operation.traffic import Traffic
+from .security.access import Access
+from .security.credentials import Credentials, read_credentials
+from .settings import Settings, parse
+from .settings.checks import bracketed, is_loopback
+from .store import Store, formats, raise_format
 
 if TYPE_CHECKING:
     from rafttest.record import RecordingNode

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import sys
 
-from examples.shardkv import chaos, ctl, load, local, serve
+from . import chaos, ctl, load, local, serve
 
 
 def main(arguments: list[str]) -> int:

@@ -18,14 +18,15 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from examples.shardkv.meta import Meta
-from examples.shardkv.meta.changes import RefusedError
-from examples.shardkv.meta.cluster_map import ClusterMap, ShardGroup
-from examples.shardkv.routes import Routes, group_name
-from examples.shardkv.shard import Shard
-from examples.shardkv.shard.questions import answer
-from examples.shardkv.slots import META
 from pyraft.host import ClientServer, Group, GroupBusyError, GroupError, GroupOptions, Host, HostError, NotServedError
+
+from .meta import Meta
+from .meta.changes import RefusedError
+from .meta.cluster_map import ClusterMap, ShardGroup
+from .routes import Routes, group_name
+from .shard import Shard
+from .shard.questions import answer
+from .slots import META
 
 logger = logging.getLogger(__name__)
 

@@ -22,12 +22,13 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from examples.shardkv.client import ShardClient
-from examples.shardkv.meta.changes import RefusedError
-from examples.shardkv.processes import Processes, found_groups
-from examples.shardkv.routes import Routes, group_name
-from examples.shardkv.slots import META, slot_of
 from pyraft.host import Client, NotServedError, new_event_loop
+
+from .client import ShardClient
+from .meta.changes import RefusedError
+from .processes import Processes, found_groups
+from .routes import Routes, group_name
+from .slots import META, slot_of
 
 COUNTERS: Final = 32
 _REST_SECONDS: Final = 120.0

@@ -17,13 +17,14 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from examples.shardkv.routes import Routes
-from examples.shardkv.shard.commands import Code, Kind, Operation, Reply
-from examples.shardkv.shard.machine import Found
-from examples.shardkv.shard.questions import ask_scan, ask_value, decode_found
-from examples.shardkv.shard.sessions import MAX_REPLIES
-from examples.shardkv.slots import META, slot_of
 from pyraft.host import NotServedError, SessionExpiredError
+
+from .routes import Routes
+from .shard.commands import Code, Kind, Operation, Reply
+from .shard.machine import Found
+from .shard.questions import ask_scan, ask_value, decode_found
+from .shard.sessions import MAX_REPLIES
+from .slots import META, slot_of
 
 _FIRST_DELAY_SECONDS: Final = 0.002
 _LAST_DELAY_SECONDS: Final = 0.1

@@ -12,14 +12,15 @@ from contextlib import suppress
 from itertools import groupby
 from typing import Final
 
-from examples.shardkv import certificates
-from examples.shardkv.client import KeyValueError, ShardClient
-from examples.shardkv.meta.changes import RefusedError
-from examples.shardkv.meta.cluster_map import ClusterMap
-from examples.shardkv.routes import Routes
-from examples.shardkv.serve import SERVERS
-from examples.shardkv.slots import META, slot_of
 from pyraft.host import NotServedError
+
+from . import certificates
+from .client import KeyValueError, ShardClient
+from .meta.changes import RefusedError
+from .meta.cluster_map import ClusterMap
+from .routes import Routes
+from .serve import SERVERS
+from .slots import META, slot_of
 
 _LOOK_SECONDS: Final = 0.1
 _CONNECT_SECONDS: Final = 2.0

@@ -19,11 +19,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 
-from examples.shardkv.client import ShardClient
-from examples.shardkv.processes import Processes, found_groups
-from examples.shardkv.routes import Routes
-from examples.shardkv.slots import slot_of
 from pyraft.host import new_event_loop
+
+from .client import ShardClient
+from .processes import Processes, found_groups
+from .routes import Routes
+from .slots import slot_of
 
 _VALUE = b"x" * 100
 _KEYS = 256

@@ -12,9 +12,10 @@ from argparse import ArgumentParser, Namespace
 from pathlib import Path
 from typing import Final
 
-from examples.shardkv.processes import Processes, found_groups
-from examples.shardkv.routes import Routes
 from pyraft.host import new_event_loop
+
+from .processes import Processes, found_groups
+from .routes import Routes
 
 MOST_HOSTS: Final = 9
 

@@ -13,12 +13,13 @@ from collections.abc import Awaitable, Callable, Sequence
 from types import TracebackType
 from typing import Final
 
-from examples.shardkv.agent import Agent
-from examples.shardkv.meta import Meta
-from examples.shardkv.moves.mover import Mover
-from examples.shardkv.routes import META_NAME, Routes
-from examples.shardkv.slots import SLOTS
 from pyraft.host import ClientLimits, ClientServer, GroupOptions, Host, HostOptions, normalize_address
+
+from .agent import Agent
+from .meta import Meta
+from .moves.mover import Mover
+from .routes import META_NAME, Routes
+from .slots import SLOTS
 
 MAX_CONNECTIONS: Final = 800
 """Each client program, mover and agent has one for each group that this node leads. A process may usually open 1,024

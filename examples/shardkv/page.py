@@ -19,10 +19,10 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from examples.shardkv.meta.cluster_map import ClusterMap
-from examples.shardkv.node import Node
-from examples.shardkv.routes import group_name
-from examples.shardkv.slots import META
+from .meta.cluster_map import ClusterMap
+from .node import Node
+from .routes import group_name
+from .slots import META
 
 _ROW: Final = 64
 """Slots in a row of the picture."""

@@ -9,10 +9,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from examples.shardkv.meta.changes import RefusedError
-from examples.shardkv.routes import Routes
-from examples.shardkv.slots import META
 from pyraft.host import NotServedError
+
+from .meta.changes import RefusedError
+from .routes import Routes
+from .slots import META
 
 MEMBERS: Final = 3
 """Members of each group, if there are so many hosts."""

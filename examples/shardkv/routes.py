@@ -6,11 +6,12 @@ import asyncio
 from collections.abc import Awaitable, Sequence
 from types import TracebackType
 
-from examples.shardkv.meta.cluster_map import ClusterMap
-from examples.shardkv.meta.machine import decode_reply
-from examples.shardkv.slots import META
 from pyraft.host import Client, NotServedError, TlsFiles
 from pyraft.host.workers import outlive
+
+from .meta.cluster_map import ClusterMap
+from .meta.machine import decode_reply
+from .slots import META
 
 META_NAME = "meta"
 """The name of the meta group among the host's."""

@@ -10,10 +10,11 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Final
 
-from examples.shardkv import certificates
-from examples.shardkv.node import MAX_CONNECTIONS, Node
-from examples.shardkv.routes import Routes
 from pyraft.host import DataDirectoryError, HostOptions, LogError, new_event_loop
+
+from . import certificates
+from .node import MAX_CONNECTIONS, Node
+from .routes import Routes
 
 CLUSTER = "1=127.0.0.1:9301,2=127.0.0.1:9302,3=127.0.0.1:9303"
 SERVERS = "127.0.0.1:8301,127.0.0.1:8302,127.0.0.1:8303"
@@ -63,7 +64,7 @@ async def _run(options: HostOptions, given: Namespace) -> None:
     servers = given.servers.split(",")
     async with await Node.open(options, servers, connections=given.connections) as node, AsyncExitStack() as stack:
         if given.grpc:
-            from examples.shardkv.rpc.service import read_credentials, serve
+            from .rpc.service import read_credentials, serve
 
             credentials = read_credentials(given.grpc_cert, given.grpc_key, given.grpc_ca)
             routes = await stack.enter_async_context(Routes(servers, tls=options.tls))
@@ -72,7 +73,7 @@ async def _run(options: HostOptions, given: Namespace) -> None:
             server, _ = await serve(routes, given.grpc, credentials)
             stack.push_async_callback(server.stop, _GRACE_SECONDS)
         if given.http:
-            from examples.shardkv import page
+            from . import page
 
             stack.push_async_callback((await page.serve(node, given.http)).cleanup)
         raise await node.host.failure

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 from collections.abc import Iterator
+from importlib.util import resolve_name
 from pathlib import Path
 from typing import Final
 
@@ -62,22 +63,24 @@ def files() -> Iterator[tuple[str, Path]]:
 MODULES: Final = dict(files())
 
 
-def imports(tree: ast.Module) -> Iterator[str]:
+def imports(name: str, tree: ast.Module) -> Iterator[str]:
     """The modules of the packages that a module imports, wherever in it, and for its types alone too."""
+    package = name if MODULES[name].stem == "__init__" else name.rpartition(".")[0]
     for node in ast.walk(tree):
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names if alias.name in MODULES)
-        elif isinstance(node, ast.ImportFrom) and node.module:
+        elif isinstance(node, ast.ImportFrom):
+            module = resolve_name("." * node.level + (node.module or ""), package)
             for alias in node.names:
-                inner = f"{node.module}.{alias.name}"
+                inner = f"{module}.{alias.name}"
                 if inner in MODULES:
                     yield inner
-                elif node.module in MODULES:
-                    yield node.module
+                elif module in MODULES:
+                    yield module
 
 
 TREES: Final = {name: ast.parse(path.read_text()) for name, path in MODULES.items()}
-GRAPH: Final = {name: set(imports(tree)) - {name} for name, tree in TREES.items()}
+GRAPH: Final = {name: set(imports(name, tree)) - {name} for name, tree in TREES.items()}
 
 
 def circle() -> list[str]:

@@ -15,8 +15,8 @@ Its modules:
 
 from __future__ import annotations
 
-from examples.raftexample.api.asked import MAX_KEY_BYTES, MAX_LINE_BYTES, MAX_UPLOADS, MAX_VALUE_BYTES
-from examples.raftexample.api.http_api import HttpApi
-from examples.raftexample.api.transactions import check_command
+from .asked import MAX_KEY_BYTES, MAX_LINE_BYTES, MAX_UPLOADS, MAX_VALUE_BYTES
+from .http_api import HttpApi
+from .transactions import check_command
 
 __all__ = ["MAX_KEY_BYTES", "MAX_LINE_BYTES", "MAX_UPLOADS", "MAX_VALUE_BYTES", "HttpApi", "check_command"]

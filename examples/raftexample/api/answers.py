@@ -12,11 +12,12 @@ from typing import Final
 
 from aiohttp import web
 
-from examples.raftexample.api.changes import ChangeError
-from examples.raftexample.json_bytes import JsonBytesError
-from examples.raftexample.security.access import AccessRefusedError
-from examples.raftexample.store import HistoryLostError
 from pyraft.host import ChangeRefusedError, NotServedError, RemovedError, SessionExpiredError
+
+from ..json_bytes import JsonBytesError
+from ..security.access import AccessRefusedError
+from ..store import HistoryLostError
+from .changes import ChangeError
 
 TEXT_HEADERS: Final = {"X-Content-Type-Options": "nosniff", "Cache-Control": "no-store"}
 

@@ -10,8 +10,9 @@ from urllib.parse import parse_qs
 
 from aiohttp import web
 
-from examples.raftexample.api.answers import ProblemError, bad_request, too_large
 from pyraft.host import NotServedError
+
+from .answers import ProblemError, bad_request, too_large
 
 MAX_VALUE_BYTES: Final = 1 << 20
 MAX_KEY_BYTES: Final = 4096

@@ -12,16 +12,17 @@ from typing import Final
 
 from aiohttp import web
 
-from examples.raftexample.api.answers import ProblemError, answer_json, answer_problem, not_allowed, problem_of
-from examples.raftexample.api.asked import Asked, Uploads
-from examples.raftexample.api.keys import Answer, KeysApi
-from examples.raftexample.api.members import MembersApi
-from examples.raftexample.api.status import describe
-from examples.raftexample.api.watches import Watches
-from examples.raftexample.security.access import Access
-from examples.raftexample.security.roles import needed_role
-from examples.raftexample.store import Store
 from pyraft.host import Group, Host, NotLeaderError, NotServedError
+
+from ..security.access import Access
+from ..security.roles import needed_role
+from ..store import Store
+from .answers import ProblemError, answer_json, answer_problem, not_allowed, problem_of
+from .asked import Asked, Uploads
+from .keys import Answer, KeysApi
+from .members import MembersApi
+from .status import describe
+from .watches import Watches
 
 _ADMIN: Final = "/-/"
 

@@ -17,8 +17,12 @@ from urllib.parse import unquote_to_bytes
 
 from aiohttp import web
 
-from examples.raftexample import store as kv
-from examples.raftexample.api.answers import (
+from pyraft.host import ClientNumber, Group
+
+from .. import store as kv
+from ..json_bytes import from_bytes
+from ..store.commands import decode_command
+from .answers import (
     FAILED_INSIDE,
     TEXT_HEADERS,
     ProblemError,
@@ -29,11 +33,8 @@ from examples.raftexample.api.answers import (
     problem_of,
     too_large,
 )
-from examples.raftexample.api.asked import MAX_VALUE_BYTES, Asked, read_number
-from examples.raftexample.api.transactions import check_key, transaction_in
-from examples.raftexample.json_bytes import from_bytes
-from examples.raftexample.store.commands import decode_command
-from pyraft.host import ClientNumber, Group
+from .asked import MAX_VALUE_BYTES, Asked, read_number
+from .transactions import check_key, transaction_in
 
 logger = logging.getLogger(__name__)
 

@@ -9,10 +9,11 @@ from typing import Final
 
 from aiohttp import web
 
-from examples.raftexample.api.answers import answer_json
-from examples.raftexample.api.asked import MAX_KEY_BYTES, Asked
-from examples.raftexample.api.changes import Change, change_in, member_in
 from pyraft.host import ChangeRefusedError, Group, Host, normalize_address
+
+from .answers import answer_json
+from .asked import MAX_KEY_BYTES, Asked
+from .changes import Change, change_in, member_in
 
 logger = logging.getLogger("raftexample")
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 from dataclasses import asdict
 
 import pyraft
-from examples.raftexample import store as kv
-from examples.raftexample.api.members import MembersApi, url_of
-from examples.raftexample.api.watches import Watches
 from pyraft.host import Group, Host
+
+from .. import store as kv
+from .members import MembersApi, url_of
+from .watches import Watches
 
 
 def describe(host: Host, group: Group, store: kv.Store, members: MembersApi, watches: Watches) -> dict[str, object]:

@@ -6,11 +6,11 @@ import json
 from http import HTTPStatus
 from typing import Final
 
-from examples.raftexample import store as kv
-from examples.raftexample.api.answers import ProblemError, bad_request
-from examples.raftexample.api.asked import MAX_KEY_BYTES, MAX_VALUE_BYTES
-from examples.raftexample.json_bytes import to_bytes
-from examples.raftexample.store.commands import FORMAT, decode_command, decode_put
+from .. import store as kv
+from ..json_bytes import to_bytes
+from ..store.commands import FORMAT, decode_command, decode_put
+from .answers import ProblemError, bad_request
+from .asked import MAX_KEY_BYTES, MAX_VALUE_BYTES
 
 _TRANSACTION: Final = '{"if": [{"key": "a", "revision": 7}], "do": [{"put": "a", "value": "1"}, {"delete": "b"}]}'
 

@@ -24,11 +24,12 @@ from typing import Final
 
 from aiohttp import web
 
-from examples.raftexample.api.answers import TEXT_HEADERS, ProblemError, bad_request, problem_of
-from examples.raftexample.api.asked import Asked
-from examples.raftexample.json_bytes import from_bytes
-from examples.raftexample.store import Event, HistoryLostError, Store
 from pyraft.host import Group, HostError, NotServedError
+
+from ..json_bytes import from_bytes
+from ..store import Event, HistoryLostError, Store
+from .answers import TEXT_HEADERS, ProblemError, bad_request, problem_of
+from .asked import Asked
 
 MAX_CHANGES: Final = 500
 """Changes that are sent at once."""

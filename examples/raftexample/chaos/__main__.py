@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from examples.raftexample.chaos.run import main
+from .run import main
 
 if __name__ == "__main__":
     sys.exit(main())

@@ -10,9 +10,9 @@ import asyncio
 import time
 from typing import Any, Final
 
-from examples.raftexample.chaos.scene import FailedError, Scene
-from examples.raftexample.chaos.timeline import Timeline
-from examples.raftexample.load import Counts
+from ..load import Counts
+from .scene import FailedError, Scene
+from .timeline import Timeline
 
 _LOOK_SECONDS: Final = 0.25
 _ANSWER_SECONDS: Final = 1.0

@@ -6,9 +6,9 @@ import asyncio
 import time
 from typing import Final
 
-from examples.raftexample.chaos import snapshots
-from examples.raftexample.chaos.scene import FailedError, Scene
-from examples.raftexample.client import RefusedError, UnknownOutcomeError
+from ..client import RefusedError, UnknownOutcomeError
+from . import snapshots
+from .scene import FailedError, Scene
 
 WEIGHTS: Final = {"join": 30, "remove": 30, "replace": 40}
 """Membership changes, and how often each is chosen."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from examples.raftexample.chaos.links import Slowness, Way
-from examples.raftexample.chaos.scene import Scene
+from .links import Slowness, Way
+from .scene import Scene
 
 WEIGHTS: Final = {"partition": 85, "slow-link": 15}
 """Kinds of faults, and how often each is chosen. `slow-link`: all links of a node are slow."""

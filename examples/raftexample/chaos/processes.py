@@ -8,8 +8,8 @@ import sys
 import time
 from typing import Final
 
-from examples.raftexample.chaos.scene import FailedError, Scene
-from examples.raftexample.node import EXIT_DISK
+from ..node import EXIT_DISK
+from .scene import FailedError, Scene
 
 WEIGHTS: Final = {"kill": 78, "pause": 9, "move": 6, "full-disk": 3, "slow-disk": 4}
 """Kinds of faults, and how often each is chosen."""

@@ -14,14 +14,15 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from examples.raftexample.background import Background
-from examples.raftexample.client import (
+from rafttest.linearizability import Operation, Verdict, check
+
+from ..background import Background
+from ..client import (
     Client,
     ConditionFailedError,
     RefusedError,
     UnknownOutcomeError,
 )
-from rafttest.linearizability import Operation, Verdict, check
 
 OPERATIONS_A_KEY: Final = 120
 KEYS: Final = 2

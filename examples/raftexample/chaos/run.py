@@ -17,20 +17,21 @@ from pathlib import Path
 from types import FrameType
 from typing import Final
 
-from examples.raftexample.bookkeeping import Bookkeeping
-from examples.raftexample.chaos import membership, partitions, processes, snapshots
-from examples.raftexample.chaos.disks import Disks
-from examples.raftexample.chaos.judge import Judge
-from examples.raftexample.chaos.links import Links
-from examples.raftexample.chaos.membership import Membership
-from examples.raftexample.chaos.rivals import Rivals
-from examples.raftexample.chaos.scene import FailedError, Scene
-from examples.raftexample.chaos.template import Template
-from examples.raftexample.chaos.timeline import Timeline
-from examples.raftexample.client import Client, ProtocolError, UnavailableError, UnknownOutcomeError
-from examples.raftexample.cluster_processes import ClusterProcesses, NodeDiedError
-from examples.raftexample.load import Load
 from pyraft.host import new_event_loop
+
+from ..bookkeeping import Bookkeeping
+from ..client import Client, ProtocolError, UnavailableError, UnknownOutcomeError
+from ..cluster_processes import ClusterProcesses, NodeDiedError
+from ..load import Load
+from . import membership, partitions, processes, snapshots
+from .disks import Disks
+from .judge import Judge
+from .links import Links
+from .membership import Membership
+from .rivals import Rivals
+from .scene import FailedError, Scene
+from .template import Template
+from .timeline import Timeline
 
 SERVES_SECONDS: Final = 5.0
 """The time within which a cluster that can serve has to acknowledge a write."""

@@ -10,10 +10,10 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
-from examples.raftexample.chaos.disks import Disks
-from examples.raftexample.chaos.links import Links, Way
-from examples.raftexample.client import Client
-from examples.raftexample.cluster_processes import ClusterProcesses
+from ..client import Client
+from ..cluster_processes import ClusterProcesses
+from .disks import Disks
+from .links import Links, Way
 
 LEADER_OFTEN = 0.6
 """The leader is chosen for a fault so often; else it is anybody."""

@@ -14,8 +14,8 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from examples.raftexample.chaos.processes import restart
-from examples.raftexample.chaos.scene import FailedError, Scene
+from .processes import restart
+from .scene import FailedError, Scene
 
 KIND: Final = "cut-snapshot"
 CAUGHT_UP_SECONDS: Final = 60.0

@@ -23,7 +23,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final
 
-from examples.raftexample.cluster_processes import SOURCE
+from ..cluster_processes import SOURCE
 
 _STARTED: Final = "started"
 _LOOK_AGAIN_SECONDS: Final = 0.005
@@ -130,7 +130,7 @@ class Template:
 
 def main() -> None:
     """Be the template, until nobody wants nodes any more, or whoever wanted them is dead; then they end, too."""
-    from examples.raftexample import node
+    from .. import node
 
     running: set[int] = set()
     gc.freeze()

@@ -17,18 +17,18 @@ import sys
 from contextlib import suppress
 from typing import Final
 
-from examples.raftexample.client import (
+from ..client import (
     ConditionFailedError,
     ProtocolError,
     RefusedError,
     UnauthorizedError,
     UnknownOutcomeError,
 )
-from examples.raftexample.ctl.arguments import parse
-from examples.raftexample.ctl.cluster import Cluster
-from examples.raftexample.ctl.commands import COMMANDS
-from examples.raftexample.ctl.local_commands import LOCAL_COMMANDS
-from examples.raftexample.ctl.output import Output
+from .arguments import parse
+from .cluster import Cluster
+from .commands import COMMANDS
+from .local_commands import LOCAL_COMMANDS
+from .output import Output
 
 EXIT_NO: Final = 1
 """The key is absent, or the condition does not hold."""

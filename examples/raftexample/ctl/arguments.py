@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from examples.raftexample.security.secret_files import read_secret
+from ..security.secret_files import read_secret
 
 DEFAULT_ENDPOINT: Final = "http://127.0.0.1:9121"
 VARIABLE: Final = "RAFTEXAMPLE_ENDPOINTS"

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Final
 
-from examples.raftexample.client import (
+from ..client import (
     HistoryLostError,
     Once,
     ProtocolError,
@@ -21,9 +21,9 @@ from examples.raftexample.client import (
     UnknownOutcomeError,
     write_all,
 )
-from examples.raftexample.ctl.cluster import Cluster
-from examples.raftexample.ctl.output import Output
-from examples.raftexample.json_bytes import from_bytes, to_bytes
+from ..json_bytes import from_bytes, to_bytes
+from .cluster import Cluster
+from .output import Output
 
 _BATCH_KEYS: Final = 100
 _BATCH_CHARACTERS: Final = 1 << 18

@@ -9,7 +9,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final, TypeVar
 
-from examples.raftexample.client import (
+from ..client import (
     Client,
     ForbiddenError,
     Once,

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import aclosing, suppress
 from typing import Any, Final
 
-from examples.raftexample.client import (
+from ..client import (
     Found,
     Page,
     RefusedError,
@@ -18,10 +18,10 @@ from examples.raftexample.client import (
     UnknownOutcomeError,
     write_all,
 )
-from examples.raftexample.ctl.backups import backup, restore
-from examples.raftexample.ctl.cluster import Cluster, Effect
-from examples.raftexample.ctl.output import Output, readable, table
-from examples.raftexample.json_bytes import from_bytes
+from ..json_bytes import from_bytes
+from .backups import backup, restore
+from .cluster import Cluster, Effect
+from .output import Output, readable, table
 
 _PAGE_KEYS: Final = 1000
 _FIRST_FORMAT: Final = 3

@@ -23,7 +23,7 @@ Whoever has ca.key can pose as any node: keep it where no node runs."""
 def certs(options: Namespace) -> int:
     """Create an authority, a certificate for each node, and tokens for clients."""
     # Its library takes a while to load, and no other command needs it.
-    from examples.raftexample.security.authority import LOCAL_HOSTS, make
+    from ..security.authority import LOCAL_HOSTS, make
 
     hosts = [*LOCAL_HOSTS, *(name for name in options.hosts.split(",") if name)]
     try:

@@ -12,7 +12,7 @@ from typing import Final
 
 from aiohttp import web
 
-from examples.raftexample.api.asked import Asked
+from ..api.asked import Asked
 
 _FOLDER: Final = Path(__file__).parent / "page"
 

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from examples.raftexample.api.http_api import Handler
-from examples.raftexample.operation.dashboard import Dashboard
-from examples.raftexample.operation.events import Events
-from examples.raftexample.operation.health import Health
-from examples.raftexample.operation.metrics import Metrics, Sources
-from examples.raftexample.operation.overview import Overview
-from examples.raftexample.operation.traffic import Traffic
-from examples.raftexample.security.credentials import Credentials
-from examples.raftexample.store import Store
 from pyraft.host import Group, Host
+
+from ..api.http_api import Handler
+from ..security.credentials import Credentials
+from ..store import Store
+from .dashboard import Dashboard
+from .events import Events
+from .health import Health
+from .metrics import Metrics, Sources
+from .overview import Overview
+from .traffic import Traffic
 
 
 class Operation:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from examples.raftexample.store import Store
 from pyraft.host import Listener
+
+from ..store import Store
 
 
 class Events(Listener):

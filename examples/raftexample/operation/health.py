@@ -8,9 +8,10 @@ from typing import Final
 
 from aiohttp import web
 
-from examples.raftexample.api.answers import answer_json
-from examples.raftexample.api.asked import Asked
 from pyraft.host import Group, NotServedError, RemovedError
+
+from ..api.answers import answer_json
+from ..api.asked import Asked
 
 MAX_AGE_SECONDS: Final = 5.0
 """A node whose state may be older than that is not ready."""

@@ -26,12 +26,13 @@ from prometheus_client.metrics_core import (
 from prometheus_client.registry import Collector
 
 import pyraft
-from examples.raftexample.api.asked import Asked
-from examples.raftexample.operation.events import Events
-from examples.raftexample.operation.traffic import LIMITS, Traffic
-from examples.raftexample.store import Store
 from pyraft.host import Group, GroupStatus, Host
 from pyraft.host.figures import LATE_MILLISECONDS
+
+from ..api.asked import Asked
+from ..store import Store
+from .events import Events
+from .traffic import LIMITS, Traffic
 
 PREFIX: Final = "raftexample_"
 

@@ -18,13 +18,14 @@ import aiohttp
 from aiohttp import web
 
 import pyraft
-from examples.raftexample.api.answers import answer_json
-from examples.raftexample.api.asked import Asked
-from examples.raftexample.api.members import MembersApi
-from examples.raftexample.operation.traffic import Traffic
-from examples.raftexample.store import Store
 from pyraft.host import Group, Host, NotServedError
 from pyraft.host.workers import outlive
+
+from ..api.answers import answer_json
+from ..api.asked import Asked
+from ..api.members import MembersApi
+from ..store import Store
+from .traffic import Traffic
 
 _ANSWER_SECONDS: Final = 0.8
 _SHARED_SECONDS: Final = 0.5

@@ -15,8 +15,8 @@ from http import HTTPStatus
 from typing import Final
 from urllib.parse import urlsplit
 
-from examples.raftexample.security.roles import Role
-from examples.raftexample.security.tokens import Caller, Tokens
+from .roles import Role
+from .tokens import Caller, Tokens
 
 
 class AccessRefusedError(Exception):

@@ -7,10 +7,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from examples.raftexample.security.secret_files import check_secret
-from examples.raftexample.security.tokens import Tokens
-from examples.raftexample.settings import Settings
 from pyraft.host import TlsFiles
+
+from ..settings import Settings
+from .secret_files import check_secret
+from .tokens import Tokens
 
 
 @dataclass(frozen=True)

@@ -15,8 +15,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from examples.raftexample.security.roles import ROLES, Role
-from examples.raftexample.security.secret_files import read_secret
+from .roles import ROLES, Role
+from .secret_files import read_secret
 
 LEAST_CHARACTERS: Final = 16
 

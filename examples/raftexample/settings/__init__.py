@@ -8,7 +8,7 @@ checks     what does not go together
 
 from __future__ import annotations
 
-from examples.raftexample.settings.sources import parse
-from examples.raftexample.settings.table import Settings
+from .sources import parse
+from .table import Settings
 
 __all__ = ["Settings", "parse"]

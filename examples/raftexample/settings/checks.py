@@ -5,8 +5,8 @@ from __future__ import annotations
 import ipaddress
 from pathlib import Path
 
-from examples.raftexample.settings.table import DEFAULT_CLUSTER, Settings
-from examples.raftexample.settings.values import founders
+from .table import DEFAULT_CLUSTER, Settings
+from .values import founders
 
 _SECURED = "or --insecure, if the network is your own: without them, whoever reaches the port may do everything"
 

@@ -18,9 +18,10 @@ from pathlib import Path
 from typing import Any, Final, NoReturn
 
 import pyraft
-from examples.raftexample.settings.checks import complete
-from examples.raftexample.settings.table import Settings
-from examples.raftexample.settings.values import flag
+
+from .checks import complete
+from .table import Settings
+from .values import flag
 
 PREFIX: Final = "RAFTEXAMPLE_"
 OF_CTL: Final = frozenset({"RAFTEXAMPLE_ENDPOINTS", "RAFTEXAMPLE_TOKEN_FILE", "RAFTEXAMPLE_CA_FILE"})

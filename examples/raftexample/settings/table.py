@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from examples.raftexample.clients import affordable_clients
-from examples.raftexample.settings.values import (
+from ..clients import affordable_clients
+from .values import (
     address,
     addresses,
     choice,

@@ -13,7 +13,7 @@ Its modules:
 
 from __future__ import annotations
 
-from examples.raftexample.store.commands import (
+from .commands import (
     MAX_ITEMS,
     Outcome,
     Reply,
@@ -26,10 +26,10 @@ from examples.raftexample.store.commands import (
     is_reply_to,
     put,
 )
-from examples.raftexample.store.formats import NEWEST as NEWEST_FORMAT
-from examples.raftexample.store.formats import raise_format
-from examples.raftexample.store.history import Event, HistoryLostError
-from examples.raftexample.store.machine import Found, Page, Store
+from .formats import NEWEST as NEWEST_FORMAT
+from .formats import raise_format
+from .history import Event, HistoryLostError
+from .machine import Found, Page, Store
 
 __all__ = [
     "MAX_ITEMS",

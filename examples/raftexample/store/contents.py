@@ -13,8 +13,8 @@ from typing import Final
 
 from sortedcontainers import SortedList
 
-from examples.raftexample.store.formats import OLDEST
-from examples.raftexample.store.history import Event, History
+from .formats import OLDEST
+from .history import Event, History
 
 FIRST_REVISION: Final = 1
 """That of an empty store, and of keys that the first version has written. 0 stands for a key that is absent."""

@@ -13,7 +13,7 @@ import struct
 from collections.abc import Iterator
 from typing import Final
 
-from examples.raftexample.store.contents import FIRST_REVISION, PAIR_BYTES, Contents
+from .contents import FIRST_REVISION, PAIR_BYTES, Contents
 
 MAGIC: Final = b"kv1\n"
 

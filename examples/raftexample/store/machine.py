@@ -6,8 +6,10 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from examples.raftexample.store import first_format, formats, snapshot
-from examples.raftexample.store.commands import (
+from pyraft.host import Request
+
+from . import first_format, formats, snapshot
+from .commands import (
     FORMAT,
     IF_ABSENT,
     IF_PRESENT,
@@ -20,9 +22,8 @@ from examples.raftexample.store.commands import (
     decode_put,
     done,
 )
-from examples.raftexample.store.contents import FIRST_REVISION, Contents
-from examples.raftexample.store.history import Event
-from pyraft.host import Request
+from .contents import FIRST_REVISION, Contents
+from .history import Event
 
 logger = logging.getLogger("raftexample")
 

@@ -13,9 +13,9 @@ import struct
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from examples.raftexample.store import first_format, formats
-from examples.raftexample.store.contents import Contents
-from examples.raftexample.store.history import History
+from . import first_format, formats
+from .contents import Contents
+from .history import History
 
 MAGIC: Final = b"kv2\n"
 MAGIC_WITH_FORMAT: Final = b"kv3\n"

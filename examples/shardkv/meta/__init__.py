@@ -8,6 +8,6 @@
 The map decides where slots should be. The groups know where they are now.
 """
 
-from examples.shardkv.meta.machine import Meta
+from .machine import Meta
 
 __all__ = ["Meta"]

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
-from examples.shardkv.meta import balance
-from examples.shardkv.meta.cluster_map import ClusterMap, Move, ShardGroup
-from examples.shardkv.slots import META
 from pyraft.host.identity import MAX_ID
+
+from ..slots import META
+from . import balance
+from .cluster_map import ClusterMap, Move, ShardGroup
 
 
 class RefusedError(Exception):

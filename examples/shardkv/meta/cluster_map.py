@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import astuple, dataclass, field
 from itertools import groupby
 
-from examples.shardkv.slots import META, SLOTS
+from ..slots import META, SLOTS
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,11 +20,12 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from hashlib import blake2b
 
-from examples.shardkv.meta import changes
-from examples.shardkv.meta.changes import RefusedError
-from examples.shardkv.meta.cluster_map import ClusterMap
-from examples.shardkv.slots import META, SLOTS
 from pyraft.host import Request
+
+from ..slots import META, SLOTS
+from . import changes
+from .changes import RefusedError
+from .cluster_map import ClusterMap
 
 USAGE = (
     "expected VERSION and one of: join NODES..., members GROUP NODES, leave GROUP, move SLOT GROUP, cancel SLOT, "

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Final, Protocol
 
-from examples.shardkv.meta.cluster_map import Move
-from examples.shardkv.meta.machine import end_command
-from examples.shardkv.moves.plan import Next, next_step
-from examples.shardkv.shard.commands import GROUP_BYTES, Code, Order, Reply, Step
-from examples.shardkv.shard.questions import ask_page, ask_view
-from examples.shardkv.shard.records import Page
-from examples.shardkv.shard.slot import View
-from examples.shardkv.slots import META
+from ..meta.cluster_map import Move
+from ..meta.machine import end_command
+from ..shard.commands import GROUP_BYTES, Code, Order, Reply, Step
+from ..shard.questions import ask_page, ask_view
+from ..shard.records import Page
+from ..shard.slot import View
+from ..slots import META
+from .plan import Next, next_step
 
 
 class Groups(Protocol):

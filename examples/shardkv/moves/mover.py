@@ -10,12 +10,13 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
-from examples.shardkv.meta import Meta
-from examples.shardkv.meta.cluster_map import Move
-from examples.shardkv.moves.carry import Carrier
-from examples.shardkv.routes import Routes
-from examples.shardkv.slots import META
 from pyraft.host import HostError, Listener
+
+from ..meta import Meta
+from ..meta.cluster_map import Move
+from ..routes import Routes
+from ..slots import META
+from .carry import Carrier
 
 logger = logging.getLogger(__name__)
 

@@ -20,7 +20,7 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import Final
 
-from examples.shardkv.shard.slot import SlotStatus, View
+from ..shard.slot import SlotStatus, View
 
 FEW_BUCKETS: Final = 4
 """Buckets that may differ when the slot is frozen: they are copied while nobody serves it."""

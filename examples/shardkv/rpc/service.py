@@ -13,13 +13,14 @@ from typing import Any, Final
 
 import grpc
 
-from examples.shardkv.client import KeyValueError, ShardClient
-from examples.shardkv.meta.changes import RefusedError
-from examples.shardkv.meta.cluster_map import ClusterMap
-from examples.shardkv.routes import Routes
-from examples.shardkv.rpc import eraftkv_pb2 as pb
-from examples.shardkv.shard.commands import Kind, Operation
 from pyraft.host import NotServedError
+
+from ..client import KeyValueError, ShardClient
+from ..meta.changes import RefusedError
+from ..meta.cluster_map import ClusterMap
+from ..routes import Routes
+from ..shard.commands import Kind, Operation
+from . import eraftkv_pb2 as pb
 
 NAME: Final = "eraftkv.EraftKv"
 

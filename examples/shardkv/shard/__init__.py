@@ -11,6 +11,6 @@ The group decides whether it owns a slot when it applies a command. `slot` has t
 they are safe.
 """
 
-from examples.shardkv.shard.machine import Shard
+from .machine import Shard
 
 __all__ = ["Shard"]

@@ -13,7 +13,7 @@ from enum import IntEnum
 from struct import Struct, error
 from typing import Final, NamedTuple
 
-from examples.shardkv.slots import SLOTS
+from ..slots import SLOTS
 
 FORMAT: Final = 1
 GROUP_BYTES: Final = 8

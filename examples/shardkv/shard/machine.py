@@ -11,12 +11,13 @@ from hashlib import blake2b
 from struct import Struct, error
 from typing import Final, NamedTuple
 
-from examples.shardkv.shard.commands import Code, Operation, Order, Reply, decode_command
-from examples.shardkv.shard.operations import AFTER_PAIRS, PAIR, carry_out
-from examples.shardkv.shard.records import Page, Records, decode_records, encode_records
-from examples.shardkv.shard.slot import Slot, SlotStatus, View
-from examples.shardkv.slots import SLOTS, slot_of
 from pyraft.host import Request
+
+from ..slots import SLOTS, slot_of
+from .commands import Code, Operation, Order, Reply, decode_command
+from .operations import AFTER_PAIRS, PAIR, carry_out
+from .records import Page, Records, decode_records, encode_records
+from .slot import Slot, SlotStatus, View
 
 MAX_BYTES: Final = 48 << 20
 """The most that clients may make a group hold. A slot that comes may take it above."""

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from examples.shardkv.shard import sessions
-from examples.shardkv.shard.commands import Code, Kind, Operation, Reply
-from examples.shardkv.shard.records import Records
-from examples.shardkv.slots import slot_of
+from ..slots import slot_of
+from . import sessions
+from .commands import Code, Kind, Operation, Reply
+from .records import Records
 
 PAIR: Final = b"k"
 """The first byte of the record of a client's pair; the key follows."""

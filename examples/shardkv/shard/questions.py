@@ -14,10 +14,10 @@ from enum import IntEnum
 from struct import Struct, error
 from typing import Final
 
-from examples.shardkv.shard.commands import Code, Reply
-from examples.shardkv.shard.machine import Found, Shard
-from examples.shardkv.shard.records import decode_records, encode_records
-from examples.shardkv.slots import SLOTS
+from ..slots import SLOTS
+from .commands import Code, Reply
+from .machine import Found, Shard
+from .records import decode_records, encode_records
 
 _SCAN: Final = Struct(">HII")
 _VIEW: Final = Struct(">H")

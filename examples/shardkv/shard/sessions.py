@@ -17,7 +17,7 @@ from __future__ import annotations
 from struct import Struct, error
 from typing import Final
 
-from examples.shardkv.shard.records import Records
+from .records import Records
 
 MAX_SESSIONS: Final = 256
 MAX_REPLIES: Final = 64

@@ -25,9 +25,9 @@ from enum import IntEnum
 from struct import Struct, error
 from typing import Final, NamedTuple
 
-from examples.shardkv.shard.commands import Code, Order, Reply, Step
-from examples.shardkv.shard.records import BUCKETS, SUM_BYTES, Page, Records, add_up
-from examples.shardkv.shard.sessions import check_record
+from .commands import Code, Order, Reply, Step
+from .records import BUCKETS, SUM_BYTES, Page, Records, add_up
+from .sessions import check_record
 
 _VIEW: Final = Struct(">BQQ")
 
