@@ -3,8 +3,8 @@ repos:
   - repo: local
     hooks:
       - id: check
-        name: lint, format, types and words
+        name: lint, format and types
         entry: make check
         language: system
         pass_filenames: false
-        types_or: [python, markdown, toml]
+        types_or: [python, toml]

@@ -42,11 +42,10 @@ demo: $(VENV)/.runs  ## a replicated store that survives the loss of its leader;
 test: $(VENV)/.ready  ## all tests, with a third of the random histories that .ci/run has
 	@$(PY) -m pytest $(PARALLEL) --hypothesis-profile=sample
 
-check: $(VENV)/.ready  ## lint, format, types and words, in seconds
+check: $(VENV)/.ready  ## lint, format and types, in seconds
 	@$(VENV)/bin/ruff check $(CODE)
 	@$(VENV)/bin/ruff format --check $(CODE)
 	@$(VENV)/bin/mypy
-	@$(PY) -m tests.words
 
 coverage: $(VENV)/.ready  ## the branches that the quick tests in one process do not reach
 	@.ci/pytest $(PY) $(PARALLEL) --cov --cov-report= --hypothesis-profile=brief

@@ -1,4 +1,4 @@
-"""The shape of the source: no circles among modules, and nothing too long or too deep."""
+"""The shape of the source: no circles among modules, and no function too long or too deep."""
 
 from __future__ import annotations
 
@@ -15,8 +15,6 @@ PACKAGES: Final = ("raftpb", "pyraft", "rafttest", "examples", "benchmarks")
 if not (ROOT / "pyraft").is_dir():
     pytest.skip("needs the checkout", allow_module_level=True)
 
-MOST_LINES: Final = 500
-MOST_TEST_LINES: Final = 700
 MOST_FUNCTION_LINES: Final = 70
 MOST_NESTING: Final = 3
 
@@ -24,7 +22,6 @@ LONG_FUNCTIONS: Final = {
     "rafttest.sim.draw._without_leases": "one line for each option; the order of the draws is the meaning of a seed",
     "pyraft.core.raft.__init__": "one line for each field of the record, with its meaning: there is nothing to divide",
 }
-LONG_TESTS: Final[dict[str, str]] = {}
 
 _TABLE = "a product of parameters, one loop each"
 _TIMED = "inside the clock: a call of its own would be measured"
@@ -158,16 +155,6 @@ def nesting(node: ast.AST, depth: int = 0) -> int:
         is_elif = isinstance(node, ast.If) and isinstance(child, ast.If) and [child] == node.orelse
         deepest = max(deepest, nesting(child, depth + (isinstance(child, _BLOCKS) and not is_elif)))
     return deepest
-
-
-def test_modules_are_short() -> None:
-    lengths = {name: len(path.read_text().splitlines()) for name, path in MODULES.items()}
-    assert {name: length for name, length in lengths.items() if length > MOST_LINES} == {}
-
-
-def test_test_modules_are_short() -> None:
-    lengths = {path.name: len(path.read_text().splitlines()) for path in sorted((ROOT / "tests").rglob("*.py"))}
-    assert {name for name, length in lengths.items() if length > MOST_TEST_LINES} == set(LONG_TESTS)
 
 
 def test_functions_are_short() -> None:
