@@ -52,6 +52,9 @@ LAYERS: Final[tuple[frozenset[str], ...]] = tuple(
 OUTER: Final = ("pyraft.aio", "pyraft.host")
 """Packages above the core, from the lowest up. Each may import those before it, by their public names."""
 
+USER_INPUT: Final = "pyraft.user_input"
+"""Reads users' files and values. It knows nothing of Raft, and the core nothing of it; what is above may use it."""
+
 EXTRAS: Final = {"pyraft.host.log.rocksdb": {"rocksdict"}, "pyraft.host.durable_rocksdb": {"rocksdict"}}
 """Modules that an extra is for, and what it installs. Nothing loads them before they are asked for."""
 
@@ -117,14 +120,14 @@ def outer_package(module: str) -> str | None:
 
 
 HOUSE: Final = modules("pyraft")
-CORE: Final = sorted(module for module in HOUSE if outer_package(module) is None)
+CORE: Final = sorted(module for module in HOUSE if outer_package(module) is None and module != USER_INPUT)
 ROOMS: Final = sorted(set(CORE) - PACKAGES)
-ABOVE: Final = sorted(HOUSE.keys() - set(CORE))
+ABOVE: Final = sorted(HOUSE.keys() - {*CORE, USER_INPUT})
 
 
 def floor_of(module: str) -> int:
     """The module's layer; what stands above the core is above them all."""
-    if outer_package(module) is not None:
+    if outer_package(module) is not None or module == USER_INPUT:
         return len(LAYERS)
     return next(floor for floor, layer in enumerate(LAYERS) if module in layer)
 
@@ -168,10 +171,14 @@ def test_the_core_knows_neither_io_nor_what_stands_above_it(module: str) -> None
 
 
 def test_importing_the_core_loads_nothing_that_stands_above_it() -> None:
-    names = repr((*OUTER, "asyncio", "socket"))
+    names = repr((*OUTER, USER_INPUT, "asyncio", "socket"))
     text = f"import sys, pyraft, raftpb; print([name for name in {names} if name in sys.modules])"
     done = subprocess.run([sys.executable, "-c", text], capture_output=True, text=True, check=True)
     assert done.stdout == "[]\n"
+
+
+def test_reading_input_needs_only_the_standard_library() -> None:
+    assert {imported.split(".")[0] for imported in imports(HOUSE[USER_INPUT])} <= sys.stdlib_module_names
 
 
 def public_names(package: str) -> frozenset[str]:
@@ -185,7 +192,7 @@ def test_what_stands_above_the_core_sees_of_it_what_users_see(module: str) -> No
     """
     own = outer_package(module)
     assert own is not None
-    open_packages = ("pyraft", *OUTER[: OUTER.index(own)])
+    open_packages = ("pyraft", USER_INPUT, *OUTER[: OUTER.index(own)])
     wrong = []
     for package, name in imported_names(HOUSE[module]):
         if outer_package(package) == own or package.split(".")[0] == "raftpb":

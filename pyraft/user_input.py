@@ -1,0 +1,293 @@
+"""Files and values as people save and type them, and their text on its way to a log or a terminal.
+
+    read_text, read_lines, decode_text      UTF-8, UTF-16 and UTF-32, with or without a byte order mark; any line ends
+    parse_json, parse_toml                  with a limit to the nesting
+    typed_text, typed_list, typed_choice    without the spaces, quotes and line ends around a value
+    typed_path, as_path                     the same, and `~`
+    argument                                any of these as the `type` of an argparse option
+    printable, quoted                       without control characters
+
+All that is refused raises InputError. The commands read all their input through this module; the core does not use it.
+"""
+
+from __future__ import annotations
+
+import argparse
+import codecs
+import json
+import logging
+import os
+import re
+import tomllib
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+__all__ = [
+    "InputError",
+    "StrPath",
+    "argument",
+    "as_path",
+    "decode_text",
+    "parse_json",
+    "parse_toml",
+    "printable",
+    "quoted",
+    "read_lines",
+    "read_text",
+    "typed_choice",
+    "typed_list",
+    "typed_path",
+    "typed_text",
+]
+
+T = TypeVar("T")
+StrPath = str | os.PathLike[str]
+
+MAX_TEXT_BYTES: Final = 64 << 20
+MAX_DEPTH: Final = 100
+
+_log: Final = logging.getLogger(__name__)
+
+_BLOCK_BYTES: Final = 1 << 20
+_MARKS: Final = (  # that of UTF-32-LE begins with that of UTF-16-LE
+    (codecs.BOM_UTF32_LE, "UTF-32-LE"),
+    (codecs.BOM_UTF32_BE, "UTF-32-BE"),
+    (codecs.BOM_UTF16_LE, "UTF-16-LE"),
+    (codecs.BOM_UTF16_BE, "UTF-16-BE"),
+)
+_MARK: Final = "\ufeff"
+_BLANK: Final = " \t\r\n\v\f\u00a0\u2007\u202f\u3000\u200b\ufeff"
+_LONG_DOTTED_KEY: Final = re.compile(
+    rf"""(?:^|[{{,])[ \t\[]*+(?:(?:[\w-]++|"[^"\n]*+"|'[^'\n]*+')[ \t]*+\.[ \t]*+){{{MAX_DEPTH}}}""", re.MULTILINE
+)
+_TOO_DEEP: Final = f"nested more than {MAX_DEPTH} levels deep"
+
+
+class InputError(ValueError):
+    """A file or a value cannot be read. `place` is the file, if any; `line` counts from 1, and is 0 if unknown."""
+
+    def __init__(self, cause: str, place: str = "", line: int = 0) -> None:
+        super().__init__(cause, place, line)
+        self.cause = cause
+        self.place = place
+        self.line = line
+
+    def __str__(self) -> str:
+        where = ", ".join(part for part in (self.place, f"line {self.line}" if self.line else "") if part)
+        return printable(f"{where}: {self.cause}" if where else self.cause)
+
+
+def read_text(path: StrPath, limit: int = MAX_TEXT_BYTES) -> str:
+    """Return the text of a file, as `decode_text` does. Raises InputError, also if the file cannot be opened or has
+    more than `limit` bytes.
+    """
+    return "".join(_decode(_blocks(path, limit), os.fspath(path)))
+
+
+def read_lines(path: StrPath) -> Iterator[str]:
+    """Yield the lines of a file of any size, without their ends; blank ones too. Raises InputError as `read_text`."""
+    begun: list[str] = []
+    for text in _decode(_blocks(path, None), os.fspath(path)):
+        *whole, rest = text.split("\n")
+        if whole:
+            whole[0] = "".join([*begun, whole[0]])
+            begun.clear()
+            yield from whole
+        begun.append(rest)
+    if last := "".join(begun):
+        yield last
+
+
+def decode_text(data: bytes, place: str = "") -> str:
+    """Return the text of a file's bytes, without byte order marks and with LF at the ends of its lines.
+
+    Raises InputError for any encoding but UTF-8, UTF-16 and UTF-32: which other one it is cannot be known.
+    """
+    return "".join(_decode(iter([data]), place))
+
+
+def _blocks(path: StrPath, limit: int | None) -> Iterator[bytes]:
+    size = 0
+    try:
+        with Path(path).open("rb") as file:
+            while block := file.read(_BLOCK_BYTES):
+                size += len(block)
+                if limit is not None and size > limit:
+                    raise InputError(f"larger than {limit:,} bytes", os.fspath(path))
+                yield block
+    except OSError as error:
+        raise InputError(error.strerror or str(error), os.fspath(path)) from error
+
+
+def _encoding(start: bytes) -> str:
+    """Tell the encoding by its mark, or else by where the zeros of the first two characters are."""
+    for mark, name in _MARKS:
+        if start.startswith(mark):
+            return name
+    zeros = "".join("x" if byte else "0" for byte in start[:4])
+    return {"x0x0": "UTF-16-LE", "0x0x": "UTF-16-BE", "x000": "UTF-32-LE", "000x": "UTF-32-BE"}.get(zeros, "UTF-8")
+
+
+def _decode(blocks: Iterator[bytes], place: str) -> Iterator[str]:
+    first = next(blocks, b"")
+    encoding = _encoding(first)
+    decoder = codecs.getincrementaldecoder(encoding)()
+    line, held, before, is_cr_only = 1, "", "\n", None
+    for block in chain([first], blocks, [b""]):
+        try:
+            text = held + decoder.decode(block, final=not block)
+        except UnicodeDecodeError as error:
+            line += error.object[: error.start].decode(encoding).count("\n")
+            cause = f"not {encoding}: byte 0x{error.object[error.start]:02x}; save the file as UTF-8"
+            raise InputError(cause, place, line) from None
+        if is_cr_only is None:  # elsewhere, a CR within a line is a part of that line
+            is_cr_only = "\r" in text[:-1] and "\n" not in text
+        text, held = (text[:-1], "\r") if block and text.endswith("\r") else (text, "")
+        text = text.replace("\r\n", "\n")
+        if is_cr_only or not block:
+            text = text.replace("\r", "\n")
+        if _MARK in text:  # files that were joined have one at the start of each part
+            text = re.sub(f"\n{_MARK}+", "\n", before + text)[1:]
+        before = text[-1:] or before
+        line += text.count("\n")
+        yield text
+
+
+def parse_json(text: str | bytes, place: str = "", line: int = 0) -> Any:
+    """Return the value of a JSON text. `line` is where the text stands in `place`, if it is not the whole file.
+
+    Raises InputError, also for values that are nested so deeply that printing or comparing them could fail.
+    """
+    text = decode_text(text, place) if isinstance(text, bytes) else text.removeprefix(_MARK)
+    try:
+        value = json.loads(text)
+    except RecursionError:
+        raise InputError(_TOO_DEEP, place, line) from None
+    except json.JSONDecodeError as error:
+        cause = f"not JSON: {error.msg.removesuffix(' at')} at column {error.colno}"
+        raise InputError(cause, place, max(line, 1) + error.lineno - 1) from None
+    except ValueError:
+        raise InputError("a number has too many digits", place, line) from None
+    if text.count("[") + text.count("{") > MAX_DEPTH and _is_too_deep(value):
+        raise InputError(_TOO_DEEP, place, line)
+    return value
+
+
+def parse_toml(text: str, place: str = "") -> dict[str, Any]:
+    """Return the table of a TOML text. Raises InputError as `parse_json`."""
+    if _LONG_DOTTED_KEY.search(text):  # tomllib takes quadratic time and memory for it
+        raise InputError(_TOO_DEEP, place)
+    try:
+        table = tomllib.loads(text)
+    except RecursionError:
+        raise InputError(_TOO_DEEP, place) from None
+    except ValueError as error:
+        raise InputError(f"not TOML: {printable(str(error), 200)}", place) from None
+    if _is_too_deep(table):
+        raise InputError(_TOO_DEEP, place)
+    return table
+
+
+def _is_too_deep(value: object) -> bool:
+    level = [value]
+    for _ in range(MAX_DEPTH + 1):
+        inner = [one.values() if isinstance(one, dict) else one for one in level if isinstance(one, dict | list)]
+        if not inner:
+            return False
+        level = list(chain.from_iterable(inner))
+    return True
+
+
+def typed_text(text: str) -> str:
+    """Return a value without the spaces and line ends around it, and without the quotes that an env file leaves."""
+    text = text.strip(_BLANK)
+    if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'" and text[0] not in text[1:-1]:
+        return text[1:-1].strip(_BLANK)
+    return text
+
+
+def typed_list(text: str) -> list[str]:
+    """Return the items between commas or line ends, each as `typed_text` does. Empty ones are left out."""
+    return [item for part in re.split(r"[,\r\n]", typed_text(text)) if (item := typed_text(part))]
+
+
+def typed_choice(text: str, names: Iterable[str]) -> str:
+    """Return the one of `names` that `text` is, in any letter case. Raises InputError."""
+    names, text = list(names), typed_text(text)
+    found = [name for name in names if name == text] or [name for name in names if name.casefold() == text.casefold()]
+    if len(found) != 1:
+        raise InputError(f"expected one of {', '.join(names)}, got {quoted(text)}")
+    return found[0]
+
+
+def typed_path(text: str) -> Path:
+    """Return the path that was meant: as `typed_text` does, with the home directory for `~`. Raises InputError.
+
+    If the text, taken letter by letter, names a file or a directory with something in it, that is returned, and a
+    warning is logged: a node that was started with `~/raft` before `~` was expanded must find its data again.
+    """
+    cleaned = typed_text(text)
+    if "\0" in text:
+        raise InputError(f"expected a path, got {quoted(text)}")
+    literal, meant = Path(text), Path(os.path.expanduser(cleaned))  # Path.expanduser raises for an unknown user
+    if text and literal != meant and _holds_data(literal):
+        found, other = quoted(str(literal.absolute()), None), quoted(str(meant), None)
+        _log.warning("using %s, which holds data, instead of %s; to end this warning, move it there", found, other)
+        return literal
+    if not cleaned:
+        raise InputError("expected a path")
+    return meant
+
+
+def _holds_data(path: Path) -> bool:
+    try:
+        return any(path.iterdir())
+    except OSError:  # a file, or a directory that may not be listed: better a refusal of it than an empty start
+        return os.path.lexists(path)
+
+
+def as_path(value: StrPath, name: str = "path") -> Path:
+    """Return the path for the argument `name` of a library call: a str as `typed_path` reads it, a Path as it is.
+
+    Raises TypeError, InputError.
+    """
+    if isinstance(value, os.PathLike):
+        return Path(value)
+    if not isinstance(value, str):
+        raise TypeError(f"{name} is {value!r}; expected a str or a Path")
+    try:
+        return typed_path(value)
+    except InputError as error:
+        raise InputError(error.cause, name) from None
+
+
+def argument(read: Callable[..., T], *more: object) -> Callable[[str], T]:
+    """Return `read(text, *more)` as a `type` for argparse, which would drop the message of a ValueError."""
+
+    def convert(text: str) -> T:
+        try:
+            return read(text, *more)
+        except ValueError as error:
+            raise argparse.ArgumentTypeError(printable(str(error))) from None
+
+    return convert
+
+
+def printable(text: str | bytes, limit: int | None = None) -> str:
+    """Return text for one line of a log or a terminal, with escapes for line ends, control characters and bytes that
+    are not UTF-8. Letters of all scripts stay. More than `limit` characters are cut, and end in `...`.
+    """
+    if isinstance(text, bytes):
+        text = text.decode(errors="backslashreplace")
+    if limit is not None:
+        text = text[: limit + 1]
+    if not text.isprintable():
+        text = "".join(one if one.isprintable() else repr(one)[1:-1] for one in text)
+    return text if limit is None or len(text) <= limit else f"{text[: max(limit - 3, 0)]}..."
+
+
+def quoted(text: str, limit: int | None = 80) -> str:
+    """Return a value for a message: its `repr`, of the first `limit` characters."""
+    return repr(text) if limit is None or len(text) <= limit else f"{text[:limit]!r}..."

@@ -1,0 +1,137 @@
+"""Files and values as people save and type them."""
+
+import argparse
+import pickle
+from pathlib import Path
+
+import pytest
+
+from pyraft.user_input import (
+    InputError,
+    argument,
+    as_path,
+    decode_text,
+    parse_json,
+    parse_toml,
+    printable,
+    quoted,
+    read_lines,
+    read_text,
+    typed_choice,
+    typed_list,
+    typed_path,
+)
+
+TEXT = "# grün 🙂\n\nkey = 1\u2028\n"
+
+
+@pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
+@pytest.mark.parametrize("mark", ["", "\ufeff"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"])
+def test_a_file_reads_the_same_however_it_was_saved(tmp_path, encoding, mark, end):
+    file = tmp_path / "file"
+    file.write_bytes((mark + TEXT.replace("\n", end)).encode(encoding))
+    assert read_text(file) == TEXT
+    assert list(read_lines(str(file))) == ["# grün 🙂", "", "key = 1\u2028"]
+
+
+def test_only_marks_and_crs_at_the_ends_of_lines_go():
+    assert decode_text("\ufeffa\r\n\ufeffb\ufeff\rc\r".encode()) == "a\nb\ufeff\rc\n"
+    assert decode_text(b"") == ""
+
+
+@pytest.mark.parametrize("short", range(1, 8))
+def test_characters_and_line_ends_may_span_blocks(tmp_path, short):
+    first = "x" * (2**20 - short)
+    (tmp_path / "file").write_bytes(f"{first}ü\r\n\ufeffsecond\r\nlast".encode())
+    assert list(read_lines(tmp_path / "file")) == [f"{first}ü", "second", "last"]
+
+
+def test_a_refusal_names_file_line_and_cause(tmp_path):
+    file = tmp_path / "file"
+    with pytest.raises(InputError, match="file: No such file"):
+        read_text(file)
+    file.write_bytes("a\r\nb\r\ngrün".encode("cp1252"))
+    with pytest.raises(InputError, match="file, line 3: not UTF-8: byte 0xfc; save the file as UTF-8") as caught:
+        list(read_lines(file))
+    assert str(pickle.loads(pickle.dumps(caught.value))) == str(caught.value)
+    with pytest.raises(InputError, match="larger than 5 bytes"):
+        read_text(file, 5)
+    with pytest.raises(InputError, match="not UTF-16-LE"):
+        decode_text("abc".encode("utf-16-le")[:-1])
+
+
+@pytest.mark.parametrize("depth", [101, 100_000])
+@pytest.mark.parametrize(
+    ("parse", "make"),
+    [
+        (parse_json, lambda depth: "[" * depth + "]" * depth),
+        (parse_json, lambda depth: '{"a":' * depth + "1" + "}" * depth),
+        (parse_toml, lambda depth: "a = " + "[" * depth + "]" * depth),
+        (parse_toml, lambda depth: "a." * depth + "a = 1"),
+        (parse_toml, lambda depth: "[" + "a." * depth + "a]"),
+        (parse_toml, lambda depth: "a = {" + "a." * depth + "a = 1}"),
+    ],
+)
+def test_deep_nesting_is_refused(parse, make, depth):
+    assert parse(make(50), "file")
+    with pytest.raises(InputError, match="file: nested more than 100 levels deep"):
+        parse(make(depth), "file")
+
+
+def test_what_is_not_json_or_toml_is_refused_with_its_line():
+    assert parse_json('{"a": "ü"}'.encode("utf-16")) == {"a": "ü"}
+    with pytest.raises(InputError, match="file, line 7: not JSON"):
+        parse_json("{", "file", 7)
+    with pytest.raises(InputError, match="too many digits"):
+        parse_json("1" * 5000)
+    with pytest.raises(InputError, match=r"file: not TOML.*line 2"):
+        parse_toml("a = 1\nb = \n", "file")
+
+
+@pytest.mark.parametrize("text", ["a,b", " a , b\r", "a,b,", '"a, b"', '"a", "b"', "a\r\nb\r\n", "\ufeffa,\u00a0b"])
+def test_lists(text):
+    assert typed_list(text) == ["a", "b"]
+
+
+def test_choices():
+    assert typed_choice(" SQLite\r", ["sqlite", "segments"]) == "sqlite"
+    assert typed_choice("A", ["a", "A"]) == "A"
+    with pytest.raises(argparse.ArgumentTypeError, match="expected one of a, b, got 'c'"):
+        argument(typed_choice, "ab")("c")
+
+
+@pytest.fixture
+def home(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    return tmp_path / "home"
+
+
+@pytest.mark.parametrize("text", ["~/raft", "~/raft ", "~/raft\r", '"~/raft"'])
+def test_a_path_is_the_one_meant_unless_the_literal_one_holds_data(home, caplog, text):
+    Path(text).mkdir(parents=True)
+    assert typed_path(text) == home / "raft"
+    assert not caplog.records
+    Path(text, "log").touch()
+    assert typed_path(text) == Path(text)
+    (warning,) = caplog.messages
+    assert "holds data" in warning
+    assert warning.isprintable()
+
+
+def test_paths_of_library_calls(home):
+    assert as_path("~/a b") == home / "a b"
+    assert as_path(Path("~/a ")) == Path("~/a ")
+    with pytest.raises(TypeError, match="data_dir is 7"):
+        as_path(7, "data_dir")
+    for text in ("", " \r", "a\0"):
+        with pytest.raises(InputError, match="data_dir: expected a path"):
+            as_path(text, "data_dir")
+
+
+def test_text_stays_text():
+    assert printable("grün 日本\n\x1b[31m\x9b\u202e\udcff") == r"grün 日本\n\x1b[31m\x9b\u202e\udcff"
+    assert printable(b"a\xff\r") == r"a\xff\r"
+    assert [printable("a" * count, 5) for count in (5, 6)] == ["aaaaa", "aa..."]
+    assert quoted("a\n" * 9, 2) == r"'a\n'..."
