@@ -5,6 +5,7 @@ loop that sees to the order), `config`, `storage`; then `core.step` and the modu
 `election`, `replication`, `acks`, `reads`, `membership`.
 """
 
+from pyraft import deprecated as _deprecated
 from pyraft import rawnode as _rawnode
 from pyraft.anomalies import Anomalies
 from pyraft.bootstrap import Peer
@@ -57,6 +58,8 @@ from pyraft.types import (
     SnapshotStatus,
     TransferRefusal,
 )
+
+_deprecated.install()
 
 __version__ = "0.1.0"
 

@@ -42,7 +42,7 @@ LAYERS: Final[tuple[frozenset[str], ...]] = tuple(
         "ready_builder",
         "status describe bootstrap validation core_state arguments guard",
         "rawnode",
-        "node_like log_write",
+        "node_like log_write deprecated",
         "duties",
         "driven_node",
         "ready_loop",
@@ -69,12 +69,14 @@ DETERMINISTIC: Final = frozenset(
         "contextlib",
         "dataclasses",
         "enum",
+        "functools",
         "json",
         "mypy_extensions",
         "raftpb",
         "sortedcontainers",
         "types",
         "typing",
+        "warnings",
     }
 )
 """What a module may import from outside: nothing that could tell two runs apart."""
