@@ -56,7 +56,7 @@ def _edit(target: Path, row: Row, edit: Edit) -> None:
 def environment(copy: Path) -> dict[str, str]:
     """The environment in which the packages of `copy` are the ones that are imported, and are compiled once."""
     inherited = {name: value for name, value in os.environ.items() if name != "PYTHONDONTWRITEBYTECODE"}
-    return {**inherited, "PYTHONPATH": str(copy), "PYTHONHASHSEED": "0"}
+    return {**inherited, "PYTHONPATH": str(copy), "PYTHONHASHSEED": "0", "PYRAFT_REPOSITORY": str(ROOT)}
 
 
 def check_imports(copy: Path) -> None:

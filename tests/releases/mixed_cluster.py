@@ -1,0 +1,80 @@
+"""Nodes on loopback, each of which runs the version that a test chooses."""
+
+import asyncio
+import inspect
+import time
+
+from released_code import start
+
+from examples.raftexample.client import RefusedError, UnknownOutcomeError
+from examples.raftexample.cluster_processes import ClusterProcesses
+
+SECONDS = 60
+"""The limit for anything that is waited for."""
+
+
+class Nodes(ClusterProcesses):
+    """Ports, directories and processes. `arguments` is a node's command line, the same for every version."""
+
+    def __init__(self, directory, size=3, options=()):
+        super().__init__(directory, size, options)
+        self.founders = list(self.nodes)
+
+    def arguments(self, id):
+        node = self.nodes[id]
+        listed = self.founders if id in self.founders else range(1, id + 1)
+        cluster = ",".join(self.nodes[one].peer_url for one in listed)
+        own = ["--id", id, "--port", node.port, "--data-dir", node.data, *([] if id in self.founders else ["--join"])]
+        return ["-m", "examples.raftexample", "--cluster", cluster, *own, *self.options]
+
+    def run(self, version, *ids, more=()):
+        for id in ids:
+            node = self.nodes[id]
+            assert node.process is None
+            with node.log.open("ab", buffering=0) as log:
+                log.write(f"--- {version}\n".encode())
+                node.process = start(version, [*self.arguments(id), *more], stdout=log, stderr=log)
+            node.paused = node.may_end = False
+
+    async def end(self, how, *ids):
+        """`how`: "kill" for SIGKILL, "stop" for SIGTERM."""
+        for id in ids:
+            if how == "kill":
+                self.kill(id)
+            else:
+                assert await asyncio.to_thread(self.stop, id, SECONDS) == 0, self.tail(id)
+
+    async def until(self, what, condition):
+        """Return the first true result of `condition`, which may be async, and is repeated while nodes do not serve."""
+        deadline = time.monotonic() + SECONDS
+        while True:
+            self.check()
+            try:
+                result = condition()
+                if result := await result if inspect.isawaitable(result) else result:
+                    return result
+            except (RefusedError, UnknownOutcomeError) as error:
+                result = error
+            if time.monotonic() > deadline:
+                logs = "\n".join(f"node {id}:\n{self.tail(id, 12)}" for id in self.nodes)
+                raise AssertionError(f"waited in vain for {what}; last: {result!r}\n{logs}")
+            await asyncio.sleep(0.02)
+
+    def errors(self):
+        """Return the lines of all logs that report a bug, or states that differ."""
+        lines = [line for node in self.nodes.values() for line in node.log.read_text().splitlines()]
+        return [line for line in lines if " ERROR " in line or "Traceback" in line]
+
+
+class ShardNodes(Nodes):
+    """Nodes of shardkv."""
+
+    @property
+    def servers(self):
+        return [f"127.0.0.1:{node.port}" for node in self.nodes.values()]
+
+    def arguments(self, id):
+        node = self.nodes[id]
+        cluster = ",".join(f"{one.id}=127.0.0.1:{one.peer_port}" for one in self.nodes.values())
+        own = ["--id", id, "--listen", f"127.0.0.1:{node.port}", "--data-dir", node.data]
+        return ["-m", "examples.shardkv", "serve", *own, "--cluster", cluster, "--servers", ",".join(self.servers)]

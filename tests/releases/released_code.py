@@ -1,0 +1,65 @@
+"""The code of the releases, taken from the history of git, and processes that run it."""
+
+import atexit
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+FIRST = "ae89cbd"
+SECOND = "1069777"
+TODAY = "today"
+
+ROOT = Path(__file__).parents[2]
+REPOSITORY = Path(os.environ.get("PYRAFT_REPOSITORY", ROOT))
+"""A copy of the tests has no history; the variable names a checkout that has."""
+
+_PACKAGES = ("raftpb", "pyraft", "rafttest", "examples")
+
+
+@cache
+def source_of(version):
+    """Return the folder with the packages of a version. Without history the test is skipped; in CI it fails."""
+    if version == TODAY:
+        return ROOT
+    if not (REPOSITORY / ".git").exists():
+        pytest.skip("needs the history of git")
+    archive = subprocess.run(["git", "archive", version, *_PACKAGES], cwd=REPOSITORY, capture_output=True, check=False)
+    if archive.returncode != 0:
+        give_up = pytest.fail if os.environ.get("CI") == "true" else pytest.skip
+        give_up(f"needs commit {version}; run `git fetch --unshallow`: {archive.stderr.decode().strip()}")
+    folder = Path(tempfile.mkdtemp(prefix=f"pyraft-{version}-")).resolve()
+    atexit.register(shutil.rmtree, folder, ignore_errors=True)
+    subprocess.run(["tar", "-x"], cwd=folder, input=archive.stdout, check=True)
+    code = "import examples, pyraft, raftpb; print(examples.__file__, pyraft.__file__, raftpb.__file__, sep='\\n')"
+    found = subprocess.check_output([sys.executable, "-c", code], cwd=folder, env=_environment(folder), text=True)
+    assert all(Path(line).is_relative_to(folder) for line in found.splitlines()), f"not the release: {found}"
+    return folder
+
+
+def _environment(source):
+    inherited = {name: value for name, value in os.environ.items() if name != "PYTHONDONTWRITEBYTECODE"}
+    return {**inherited, "PYTHONPATH": str(source)}
+
+
+def start(version, arguments, **more):
+    """Start Python with the packages of a version; return the process."""
+    source = source_of(version)
+    more = {"cwd": source, "stdin": subprocess.DEVNULL, **more}
+    return subprocess.Popen([sys.executable, *map(str, arguments)], env=_environment(source), **more)
+
+
+def run(version, *arguments, code=0, **more):
+    """Run Python with the packages of a version, expect an exit code, and return all that it has printed."""
+    with start(version, arguments, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, **more) as process:
+        try:
+            output, _ = process.communicate(timeout=120)
+        finally:
+            process.kill()
+    assert process.returncode == code, output
+    return output

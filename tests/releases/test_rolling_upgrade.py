@@ -1,0 +1,177 @@
+"""A cluster of 1069777 is upgraded node by node while clients write and read, and loses nothing acknowledged."""
+
+import asyncio
+import random
+from collections import Counter
+
+import pytest
+from mixed_cluster import SECONDS, Nodes, ShardNodes
+from released_code import SECOND, TODAY, run
+
+from examples.raftexample.bookkeeping import Bookkeeping
+from examples.raftexample.client import Client
+from examples.raftexample.load import Load
+from examples.raftexample.store import NEWEST_FORMAT
+from examples.shardkv.client import ShardClient
+from examples.shardkv.processes import found_groups
+from examples.shardkv.routes import Routes
+from examples.shardkv.slots import slot_of
+
+pytestmark = pytest.mark.long
+
+
+class Steps:
+    """What is done to a store under load. Each step waits for its effect."""
+
+    def __init__(self, nodes, client, load):
+        self.nodes, self.client, self.load = nodes, client, load
+
+    async def serve(self):
+        """Every running node takes a write and shows it to the next one, and the load goes on."""
+        running = self.nodes.running()
+        for writer, reader in zip(running, running[1:] + running[:1], strict=True):
+            key = f"probe-{random.getrandbits(64)}"
+
+            async def write_and_read(writer=writer, reader=reader, key=key):
+                await self.client.put(writer, key, b"here")
+                assert await self.client.get(reader, key) == b"here"
+                return True
+
+            await self.nodes.until(f"a write at node {writer} and a read at node {reader}", write_and_read)
+        counts = self.load.counts
+        writes, reads = counts.writes + 10, counts.reads + 10
+        await self.nodes.until("the load", lambda: counts.writes >= writes and counts.reads >= reads)
+        assert self.load.violations == []
+
+    async def lead(self, id):
+        async def leads():
+            return await self.client.transfer(id, id) == id
+
+        await self.nodes.until(f"node {id} to lead", leads)
+        await self.serve()
+
+    async def restart_behind(self, id, how, version):
+        """End a node, and start it when no other has the entries that it lacks: only a snapshot can help it."""
+        await self.nodes.end(how, id)
+        await self.serve()
+        others = self.nodes.running()
+        last = max([(await self.client.describe(other))["last_index"] for other in others])
+
+        async def compacted():
+            return min([(await self.client.status(other)).first_index for other in others]) > last + 20
+
+        await self.nodes.until("the logs to be compacted", compacted)
+        self.nodes.run(version, id)
+        await self.serve()
+
+
+@pytest.mark.parametrize("lease", ["off", "read"])
+def test_raftexample(tmp_path, lease):
+    with Nodes(tmp_path, 3, ["--tick-ms", "50", "--snapshot-count", "60", "--lease", lease]) as nodes:
+        asyncio.run(upgrade_raftexample(nodes))
+        assert nodes.errors() == []
+
+
+async def upgrade_raftexample(nodes):
+    rng = random.Random(1)
+    nodes.run(SECOND, 1, 2, 3)
+    async with (
+        Client(nodes.urls) as client,
+        Load(client, nodes.running, rng) as load,
+        Bookkeeping(client, nodes.running, rng) as books,
+    ):
+        await nodes.wait_for_leader(client, SECONDS)
+        load.begin(writers=3, readers=3)
+        books.begin(adders=1)
+        steps = Steps(nodes, client, load)
+        await steps.lead(1)
+        await steps.restart_behind(1, "stop", TODAY)  # a snapshot from old to new
+
+        await nodes.end("kill", 3)  # now every election, write and read needs both versions
+        for leader in (1, 2, 1):
+            await steps.lead(leader)
+        await nodes.end("kill", 1)  # an election by timeout
+        nodes.run(TODAY, 1)
+        await steps.serve()
+        nodes.run(SECOND, 3)
+        await steps.serve()
+
+        await nodes.end("kill", 2)
+        nodes.run(TODAY, 2)
+        await steps.lead(2)
+        await steps.restart_behind(3, "kill", SECOND)  # a snapshot from new to old
+        await steps.lead(3)
+
+        await nodes.end("stop", 3)
+        nodes.run(TODAY, 3)
+        await steps.serve()
+        ctl = ("-m", "examples.raftexample", "ctl", "--endpoints", ",".join(nodes.urls.values()))
+        await asyncio.to_thread(run, TODAY, *ctl, "--timeout", SECONDS, "upgrade")
+        await steps.serve()
+
+        await load.end()
+        async with asyncio.timeout(SECONDS):
+            assert await books.end() == ""
+        assert books.added > 0
+        await nodes.wait_until_equal(client, SECONDS)
+        await load.check_everything([1, 2, 3])
+        assert load.violations == []
+        assert {(await client.describe(id))["format"] for id in (1, 2, 3)} == {NEWEST_FORMAT}
+
+
+def test_shardkv(tmp_path):
+    with ShardNodes(tmp_path) as nodes:
+        asyncio.run(upgrade_shardkv(nodes))
+        assert nodes.errors() == []
+
+
+async def upgrade_shardkv(nodes):
+    sums, values = Counter(), {}
+    counters = [b"counter-%d" % number for number in range(3)]
+    is_ending = False
+
+    async def write(key):
+        while not is_ending:
+            assert await client.add(key, 1) == sums[key] + 1
+            sums[key] += 1
+            name = b"%s-%d" % (key, sums[key])
+            await client.put(name, name[::-1])
+            values[name] = name[::-1]
+            assert await client.get(key) == b"%d" % sums[key]
+
+    async def serve():
+        goal = {key: sums[key] + 5 for key in counters}
+        await nodes.until("writes", lambda: all(sums[key] >= goal[key] for key in counters))
+
+    async def move(key):
+        """Move the slot of a counter, with its session, to the other group."""
+        slot = slot_of(key)
+        found = await routes.refresh()
+        (other,) = found.groups.keys() - {found.owners[slot]}
+        await routes.change(f"move {slot} {other}")
+
+        async def arrived():
+            found = await routes.refresh()
+            return not found.moves and found.owners[slot] == other
+
+        await nodes.until(f"slot {slot} to move", arrived)
+
+    nodes.run(SECOND, 1, 2, 3)
+    async with Routes(nodes.servers, SECONDS) as routes:
+        await asyncio.wait_for(found_groups(routes, 3, 2), SECONDS)
+        client = ShardClient(routes, SECONDS)
+        async with asyncio.TaskGroup() as writers:
+            for key in counters:
+                writers.create_task(write(key))
+            await serve()
+            # Each node ends as soon as the one before was started, so nothing is served until that one takes part.
+            for id, how, key in zip((1, 2, 3), ("stop", "kill", "stop"), counters, strict=True):
+                await nodes.end(how, id)
+                await serve()
+                await move(key)
+                nodes.run(TODAY, id)
+            await nodes.end("kill", 1)
+            await serve()
+            is_ending = True
+        expected = values | {key: b"%d" % sums[key] for key in counters}
+        assert {key: value async for key, value in client.pairs()} == expected
