@@ -1,7 +1,7 @@
 """The compiled build: the same source, through mypyc, as one group of modules.
 
-`PYRAFT_COMPILE` decides. `auto`, the default: compile if there is a C compiler that can build extensions, else install
-the plain source; editable installs stay plain. `1`: compile, and fail if that fails. `0`: do not.
+`PYRAFT_COMPILE` decides. `auto`, the default: compile, and if that fails for any reason, install the plain source with
+the reason, which `python -m pyraft` prints; editable installs stay plain. `1`: compile, or fail. `0`: do not compile.
 
 `PYRAFT_PGO=1`, with GCC: compile a second time with the profile of `rafttest.training`, as released wheels are.
 
@@ -17,17 +17,20 @@ import ast
 import inspect
 import os
 import re
+import shutil
 import subprocess
 import sys
 import sysconfig
 import tempfile
 from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
 from setuptools import Extension, setup
 from setuptools.command.build_ext import build_ext
+from setuptools.command.build_py import build_py
 
 MODULES = [
     *(
@@ -61,6 +64,9 @@ MODULES = [
         for name in ("requests", "sessions", "state", "outbox", "connected_client", "net/client_frames")
     ),
 ]
+
+APPLICATIONS = ("raftexample", "shardkv")
+"""The folders of examples/ that are installed, below `pyraft.examples`."""
 
 # An isolated build has no extras, so the modules that import one (rocksdict, uvloop) must not stop mypy.
 MYPY_FLAGS = ["--config-file=", "--follow-imports=silent"]
@@ -101,58 +107,70 @@ _ORDINARY_CLASS = re.compile(
 FREE_LIST_LENGTH = 256
 """Freed objects that a class with a free list keeps: a leader has that many messages on their way at a time."""
 
+WHY_INTERPRETED: list[str] = []
+"""Why this build has no compiled modules; empty if it has them."""
+
 
 def wanted() -> str:
     """What PYRAFT_COMPILE asks for."""
     choice = os.environ.get("PYRAFT_COMPILE", "auto")
     if choice not in {"auto", "1", "0"}:
         sys.exit(f"PYRAFT_COMPILE is {choice!r}; expected auto, 1 or 0")
-    if choice == "auto" and (not is_build() or not has_compiler()):
-        return "0"
     return choice
 
 
 def is_build() -> bool:
-    """True if something is being built that is not an editable install."""
-    return any(command in sys.argv for command in ("bdist_wheel", "build_ext", "install")) and not any(
-        command in sys.argv for command in ("editable_wheel", "develop")
-    )
+    """True if this run of setup.py builds extensions; by default an editable install does not."""
+    if "editable_wheel" in sys.argv or "develop" in sys.argv:
+        return wanted() == "1"
+    return any(command in sys.argv for command in ("bdist_wheel", "build", "build_ext", "install"))
 
 
-def has_compiler() -> bool:
-    """True if the C compiler that this Python was built with, or CC, can compile against its headers."""
+def check_compiler() -> None:
+    """Raise RuntimeError unless the C compiler that this Python was built with, or CC, finds Python's headers."""
+    if sys.platform == "win32":
+        return  # only setuptools knows where MSVC is
     compiler = (os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc").split()
+    if not shutil.which(compiler[0]):
+        raise RuntimeError(f"there is no C compiler ({compiler[0]})")
     with tempfile.TemporaryDirectory() as folder:
         source = Path(folder, "probe.c")
         source.write_text("#include <Python.h>\n")
-        command = [
-            *compiler,
-            "-I",
-            sysconfig.get_path("include"),
-            "-c",
-            str(source),
-            "-o",
-            str(source.with_suffix(".o")),
-        ]
-        try:
-            return subprocess.run(command, capture_output=True, check=False).returncode == 0
-        except OSError:
-            return False
+        command = [*compiler, "-I", sysconfig.get_path("include"), "-c", str(source), "-o", f"{source}.o"]
+        if subprocess.run(command, capture_output=True, check=False).returncode:
+            raise RuntimeError(f"{compiler[0]} cannot compile a file that includes Python.h (on Debian: python3-dev)")
+
+
+@contextmanager
+def or_interpreted(step: str) -> Iterator[None]:
+    """Note why `step` failed, and go on; with PYRAFT_COMPILE=1, fail."""
+    try:
+        yield
+    except (Exception, SystemExit) as error:  # mypyc reports errors by exiting
+        if wanted() == "1":
+            raise
+        cause = " ".join(str(error).split()) or type(error).__name__
+        WHY_INTERPRETED.append(f"{step} failed: {cause}. Install with PYRAFT_COMPILE=1 to see the build's output.")
+        print(f"warning: pyraft is installed interpreted: {WHY_INTERPRETED[0]}", file=sys.stderr)
 
 
 def extensions() -> list[Extension]:
     """The compiled group, or nothing."""
-    choice = wanted()
-    if choice == "0":
-        return []
-    try:
-        from mypyc.build import mypycify
+    if wanted() == "0":
+        WHY_INTERPRETED.append("it was built with PYRAFT_COMPILE=0.")
+    elif is_build():
+        with or_interpreted("preparing the compilation"):
+            if wanted() == "auto":
+                check_compiler()
+            return translate()
+    return []
 
-        made = mypycify([*MODULES, *MYPY_FLAGS], opt_level="3", debug_level="0", group_name="pyraft_core")
-    except ImportError:
-        if choice == "1":
-            raise
-        return []
+
+def translate() -> list[Extension]:
+    """Translate the group to C."""
+    from mypyc.build import mypycify
+
+    made = mypycify([*MODULES, *MYPY_FLAGS], opt_level="3", debug_level="0", group_name="pyraft_core")
     found = [extension for extension in made if isinstance(extension, Extension)]
     for extension in found:
         take_out_trashcan(extension)
@@ -354,8 +372,44 @@ def _c_text(text: str) -> str:
     return "".join(chr(byte) if 32 <= byte < 127 and byte not in b'"\\?' else f"\\{byte:03o}" for byte in text.encode())
 
 
+def write_why_interpreted(build_lib: str) -> None:
+    """Leave the reason where `python -m pyraft` reads it."""
+    file = Path(build_lib, "pyraft", "why_interpreted.txt")
+    if WHY_INTERPRETED and file.parent.is_dir():
+        file.write_text(f"{WHY_INTERPRETED[0]}\n", encoding="utf-8")
+
+
+class BuildWithApplications(build_py):
+    """Copies the packages, and the applications into `pyraft.examples`."""
+
+    def run(self) -> None:
+        """Fill the build directory anew: whatever an earlier build left there would be installed, too."""
+        if self.editable_mode:
+            super().run()
+            return
+        for package in ("raftpb", "pyraft", "rafttest"):
+            shutil.rmtree(Path(self.build_lib, package), ignore_errors=True)
+        super().run()
+        for name in APPLICATIONS:
+            target = Path(self.build_lib, "pyraft", "examples", name)
+            shutil.copytree(Path("examples", name), target, ignore=shutil.ignore_patterns("__pycache__"))
+        write_why_interpreted(self.build_lib)
+
+
 class ProfiledBuild(build_ext):
     """Compiles twice if PYRAFT_PGO is 1: first to watch how clusters work, then to suit that."""
+
+    def run(self) -> None:
+        """Build all extensions, or leave none."""
+        with or_interpreted("compiling"):
+            super().run()
+            if wanted() == "auto" and self.extensions:
+                self._run_built("-c", "import pyraft")
+        if WHY_INTERPRETED:
+            for extension in self.extensions:
+                Path(self.get_ext_fullpath(extension.name)).unlink(missing_ok=True)
+            self.extensions = self.distribution.ext_modules = []
+            write_why_interpreted(self.build_lib)
 
     def build_extensions(self) -> None:
         """Build everything where it belongs."""
@@ -364,7 +418,7 @@ class ProfiledBuild(build_ext):
             return
         before = [(extension.extra_compile_args, extension.extra_link_args) for extension in self.extensions]
         self._build_with(["-fprofile-generate", "-fprofile-update=single"], ["-fprofile-generate"])
-        self._train()
+        self._run_built("-m", "rafttest.training")
         for extension, (compile_args, link_args) in zip(self.extensions, before, strict=True):
             extension.extra_compile_args, extension.extra_link_args = compile_args, link_args
         self._build_with(["-fprofile-use", "-fprofile-correction", "-Wno-missing-profile"], [])
@@ -376,14 +430,14 @@ class ProfiledBuild(build_ext):
         self.force = True
         super().build_extensions()
 
-    def _train(self) -> None:
-        """Run what there is to learn from with what was just built."""
+    def _run_built(self, *arguments: str) -> None:
+        """Run Python with what was just built."""
         group = next(one.name for one in self.extensions if one.name.endswith("__mypyc"))
         built = Path(self.get_ext_fullpath(group)).resolve().parent
         path = os.pathsep.join([str(built), str(Path(__file__).resolve().parent), os.environ.get("PYTHONPATH", "")])
-        command = [sys.executable, "-P", "-m", "rafttest.training"]
+        command = [sys.executable, "-P", *arguments]
         subprocess.run(command, env={**os.environ, "PYTHONPATH": path}, stdout=subprocess.DEVNULL, check=True)
 
 
 if __name__ == "__main__":
-    setup(ext_modules=extensions(), cmdclass={"build_ext": ProfiledBuild})
+    setup(ext_modules=extensions(), cmdclass={"build_py": BuildWithApplications, "build_ext": ProfiledBuild})

@@ -1,19 +1,40 @@
-"""`python -m pyraft`: which version this is, whether it is compiled, and where it lies."""
+"""The command `pyraft`. Alone, it says what is installed; its subcommands are those of `python -m pyraft.host`."""
 
+import importlib
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
 import pyraft
+from pyraft.command import run_command
 
 
-def main() -> int:
-    """Print one line."""
+def main(arguments: Sequence[str] = ()) -> int:
+    """Run a subcommand, or print the version, the build and the place; return the exit code."""
+    if arguments and list(arguments) != ["--version"]:
+        code: int = importlib.import_module("pyraft.host.__main__").main(list(arguments))  # needs POSIX
+        return code
     build = "compiled" if pyraft.COMPILED else "pure Python"
     version = sys.version_info
     python = f"Python {version.major}.{version.minor}.{version.micro}"
-    print(f"pyraft {pyraft.__version__}, {build}, {python}, in {Path(pyraft.__file__).parent}")
+    folder = Path(pyraft.__file__).parent
+    print(f"pyraft {pyraft.__version__}, {build}, {python}, in {folder}")
+    if not pyraft.COMPILED:
+        print(f"The core is interpreted: {_why_interpreted(folder)}")
     return 0
 
 
+def _why_interpreted(folder: Path) -> str:
+    try:
+        return (folder / "why_interpreted.txt").read_text(encoding="utf-8").strip()  # written by setup.py
+    except FileNotFoundError:
+        return "this is the source of a checkout, and not an installed build."
+
+
+def cli() -> int:
+    """Be the installed command."""
+    return run_command("pyraft", main)
+
+
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(cli())

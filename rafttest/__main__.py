@@ -1,29 +1,38 @@
-"""The command line of the test kit: `python -m rafttest COMMAND ...`; each command is a module of its own."""
+"""The command line of the test kit: `rafttest COMMAND ...`; each command is a module of its own."""
 
 from __future__ import annotations
 
 import argparse
+import importlib
 import io
 import os
 import sys
 from collections.abc import Callable, Sequence
+from typing import Final
 
-from rafttest.cli import compare, lease_search, mixed, replay, sim, sim_host, storage, view
+from pyraft.command import run_command, what_is_missing
+
+_COMMANDS: Final = ("replay", "compare", "sim", "sim-host", "lease-search", "mixed", "storage", "view")
+
+
+def _parser(first: str) -> argparse.ArgumentParser:
+    """Return a parser for the command `first`, so that it loads nothing that only others need; or one for all."""
+    parser = argparse.ArgumentParser(prog="rafttest", description="Test kit of pyraft.")
+    commands = parser.add_subparsers(required=True, metavar="COMMAND")
+    for name in [first] if first in _COMMANDS else _COMMANDS:
+        try:
+            importlib.import_module(f"rafttest.cli.{name.replace('-', '_')}").add_parser(commands)
+        except ModuleNotFoundError as error:
+            if name == first:
+                raise
+            commands.add_parser(name, help=what_is_missing(error))
+    return parser
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command; return the exit code."""
-    parser = argparse.ArgumentParser(prog="python -m rafttest", description="Test kit of pyraft.")
-    commands = parser.add_subparsers(required=True, metavar="COMMAND")
-    replay.add_parser(commands)
-    compare.add_parser(commands)
-    sim.add_parser(commands)
-    sim_host.add_parser(commands)
-    lease_search.add_parser(commands)
-    mixed.add_parser(commands)
-    storage.add_parser(commands)
-    view.add_parser(commands)
-    options = parser.parse_args(arguments)
+    arguments = sys.argv[1:] if arguments is None else arguments
+    options = _parser(arguments[0] if arguments else "").parse_args(arguments)
     run: Callable[[argparse.Namespace], int] = options.run
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # a path or a trace may hold what the terminal cannot show
@@ -38,5 +47,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return code
 
 
+def cli() -> int:
+    """Be the installed command."""
+    return run_command("rafttest", main)
+
+
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(cli())

@@ -1,4 +1,4 @@
 """A replicated key-value store, after etcd's raftexample: a state machine and an HTTP API on `pyraft.host`.
 
-python -m examples.raftexample --help
+raftexample --help
 """

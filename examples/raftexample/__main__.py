@@ -1,38 +1,50 @@
 """A replicated key-value store.
 
-    python -m examples.raftexample [serve] --id 1 --cluster http://127.0.0.1:9021,... --port 9121      one node
-    python -m examples.raftexample local -n 3                                  a cluster on this machine
-    python -m examples.raftexample ctl put colour green                        reads, writes and administration
+    raftexample [serve] --id 1 --cluster http://127.0.0.1:9021,... --port 9121      one node
+    raftexample local -n 3                  a cluster on this machine
+    raftexample ctl put colour green        reads, writes and administration
+    raftexample chaos --minutes 1           a cluster under faults, with every answer checked
 
 Each has --help. docs/raftexample.md is the guide.
 """
 
 from __future__ import annotations
 
+import importlib
 import sys
+from typing import Final
+
+from pyraft.command import run_command
+
+_COMMANDS: Final = {
+    "serve": (".node", "serve"),
+    "local": (".local", "main"),
+    "ctl": (".ctl", "main"),
+    "chaos": (".chaos.run", "main"),
+}
+"""The module and the function of each. Only the one that is asked for is imported."""
 
 
 def main(arguments: list[str]) -> int:
     """Do what the first word says; return the status to exit with. Without one, be a node."""
     command, rest = (arguments[0], arguments[1:]) if arguments else ("", [])
-    if command == "local":
-        from .local import main as run_cluster
-
-        return run_cluster(rest)
-    if command == "ctl":
-        from .ctl import main as control
-
-        return control(rest)
     if command in ("-h", "--help", "help"):
         print(__doc__)
         return 0
-    if command and command != "serve" and not command.startswith("-"):
-        print(f"raftexample: there is no command {command}: expected serve, local or ctl", file=sys.stderr)
+    if not command or command.startswith("-"):
+        command, rest = "serve", arguments
+    if command not in _COMMANDS:
+        print(f"raftexample: there is no command {command}: expected one of {', '.join(_COMMANDS)}", file=sys.stderr)
         return 2
-    from .node import serve
+    module, function = _COMMANDS[command]
+    code: int = getattr(importlib.import_module(module, __package__), function)(rest)
+    return code
 
-    return serve(rest if command == "serve" else arguments)
+
+def cli() -> int:
+    """Be the installed command."""
+    return run_command("raftexample", main)
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    sys.exit(cli())

@@ -18,9 +18,11 @@ from pathlib import Path
 from types import TracebackType
 from typing import Protocol
 
+from pyraft.command import import_root
+
 from .client import Client, NodeStatus, RefusedError, UnknownOutcomeError
 
-SOURCE = Path(__file__).parents[2]
+SOURCE = import_root(__package__)
 LOOPBACK = "127.0.0.1"
 
 
@@ -142,7 +144,7 @@ class ClusterProcesses:
     def command(self, id: int) -> list[str]:
         """Return the command line of a node: a founding member, or one that finds the cluster at those that run."""
         node = self.nodes[id]
-        command = [sys.executable, "-m", "examples.raftexample", "--id", str(id), "--advertise", node.peer_url]
+        command = [sys.executable, "-m", __package__, "--id", str(id), "--advertise", node.peer_url]
         if id in self._founders and not (self._has_moved and node.data.exists()):
             command += ["--cluster", ",".join(f"{one}={url}" for one, url in self._founders.items())]
         else:

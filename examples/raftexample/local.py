@@ -1,4 +1,4 @@
-"""`python -m examples.raftexample local`: a cluster on this machine, for a first try.
+"""`raftexample local`: a cluster on this machine, for a first try.
 
 Each node is a process with a directory of its own; `--secure` gives each a certificate, too. Their logs come out
 together, with the node's id before each line. Ctrl-C stops them all; the next start goes on from the directories.
@@ -16,11 +16,13 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from pyraft.command import command_line, import_root
+
 from .client import Client, ProtocolError, RefusedError, UnknownOutcomeError
 from .security.secret_files import read_secret
 
 MOST_NODES: Final = 9
-SOURCE: Final = Path(__file__).parents[2]
+SOURCE: Final = import_root(__package__)
 
 _STOP_SECONDS: Final = 10.0
 
@@ -28,7 +30,7 @@ _STOP_SECONDS: Final = 10.0
 def main(arguments: list[str]) -> int:
     """Run a cluster until a signal comes, or all of its nodes have ended; return the status to exit with."""
     parser = argparse.ArgumentParser(
-        prog="python -m examples.raftexample local",
+        prog="raftexample local",
         description="Run a cluster on this machine. Other options, such as --snapshot-count, are passed to each node.",
     )
     parser.add_argument("-n", "--nodes", type=int, default=3, metavar="N", help="number of nodes (default: 3)")
@@ -109,7 +111,7 @@ async def _start(*arguments: str) -> Process:
     return await asyncio.create_subprocess_exec(
         sys.executable,
         "-m",
-        "examples.raftexample",
+        __package__,
         *arguments,
         cwd=SOURCE,
         env=os.environ,
@@ -149,8 +151,8 @@ async def _greet(urls: dict[int, str], processes: dict[int, Process], certs: Pat
         f"{page}." if token_file is None else f"{page}; its token is in {token_file}.",
         "In another terminal:\n",
         *exports,
-        f"    {sys.executable} -m examples.raftexample ctl put colour green",
-        f"    {sys.executable} -m examples.raftexample ctl status\n",
+        f"    {command_line(__package__)} ctl put colour green",
+        f"    {command_line(__package__)} ctl status\n",
     ]
     print("\n".join(lines), flush=True)
 

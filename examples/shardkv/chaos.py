@@ -1,4 +1,4 @@
-"""`python -m examples.shardkv chaos`: move slots and kill nodes while clients count.
+"""`shardkv chaos`: move slots and kill nodes while clients count.
 
 Each client adds 1 to counters, one request after the other. So every addition that is lost, done twice or seen too
 early changes a sum:
@@ -72,7 +72,7 @@ class Report:
 
 def main(arguments: list[str]) -> int:
     """Run a cluster under faults and judge what its clients saw; return the status to exit with."""
-    parser = ArgumentParser(prog="python -m examples.shardkv chaos", description=__doc__.partition("\n")[0])
+    parser = ArgumentParser(prog="shardkv chaos", description=__doc__.partition("\n")[0])
     add = parser.add_argument
     add("--seconds", type=float, default=60.0, help="how long (%(default)s)")
     add("--clients", type=int, default=8, help="each with one request at a time (%(default)s)")

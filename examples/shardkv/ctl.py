@@ -1,4 +1,4 @@
-"""`python -m examples.shardkv ctl`: ask the store for something, or change where slots are."""
+"""`shardkv ctl`: ask the store for something, or change where slots are."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ async def run(arguments: list[str]) -> int:
 
 
 def _parser() -> ArgumentParser:
-    parser = ArgumentParser(prog="python -m examples.shardkv ctl", description=__doc__)
+    parser = ArgumentParser(prog="shardkv ctl", description=__doc__)
     default = os.environ.get("SHARDKV_SERVERS", SERVERS)
     parser.add_argument("--servers", default=default, help="HOST:PORT of nodes (SHARDKV_SERVERS, or %(default)s)")
     parser.add_argument("--seconds", type=float, default=30.0, help="how long to try (%(default)s)")

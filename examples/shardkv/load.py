@@ -1,4 +1,4 @@
-"""`python -m examples.shardkv load`: measure the writes a second of one group, and of all groups, in one cluster.
+"""`shardkv load`: measure the writes a second of one group, and of all groups, in one cluster.
 
 Clients write one value after the other. In each round all keys are first in the slots of one group, and then in those
 of all groups. So other work on the machine affects both in the same way. The medians of the rounds and their ratio are
@@ -32,7 +32,7 @@ _KEYS = 256
 
 def main(arguments: list[str]) -> int:
     """Measure; return the status to exit with."""
-    parser = ArgumentParser(prog="python -m examples.shardkv load", description=__doc__.partition("\n")[0])
+    parser = ArgumentParser(prog="shardkv load", description=__doc__.partition("\n")[0])
     add = parser.add_argument
     add("--seconds", type=float, default=3.0, help="of each measurement (%(default)s)")
     add("--rounds", type=int, default=5)

@@ -1,4 +1,4 @@
-"""`python -m examples.shardkv local`: run a cluster on this machine.
+"""`shardkv local`: run a cluster on this machine.
 
 Ctrl-C stops it. The next start continues with its data.
 """
@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import asyncio
 import signal
-import sys
 from argparse import ArgumentParser, Namespace
 from pathlib import Path
 from typing import Final
 
+from pyraft.command import command_line
 from pyraft.host import new_event_loop
 
 from .processes import Processes, found_groups
@@ -22,7 +22,7 @@ MOST_HOSTS: Final = 9
 
 def main(arguments: list[str]) -> int:
     """Run a cluster until a signal comes, or all of its nodes have ended; return the status to exit with."""
-    parser = ArgumentParser(prog="python -m examples.shardkv local", description=__doc__)
+    parser = ArgumentParser(prog="shardkv local", description=__doc__)
     parser.add_argument("--hosts", type=int, default=3, help="processes (%(default)s)")
     parser.add_argument("--groups", type=int, default=4, help="shard groups of a new cluster (%(default)s)")
     parser.add_argument("--port", type=int, default=8301, help="of node 1 for clients; the next have the next ones")
@@ -64,7 +64,7 @@ async def _greet(processes: Processes, groups: int, page: str) -> None:
         f"\n{len(servers)} nodes serve {count} groups; their data is in {processes.directory}.\n"
         "Ctrl-C stops them. In another terminal:\n\n"
         f"    export SHARDKV_SERVERS={','.join(servers)}\n"
-        f"    {sys.executable} -m examples.shardkv ctl put colour green\n"
-        f"    {sys.executable} -m examples.shardkv ctl status\n",
+        f"    {command_line(__package__)} ctl put colour green\n"
+        f"    {command_line(__package__)} ctl status\n",
         flush=True,
     )

@@ -9,6 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from pyraft.command import import_root
 from pyraft.host import NotServedError
 
 from .meta.changes import RefusedError
@@ -18,7 +19,7 @@ from .slots import META
 MEMBERS: Final = 3
 """Members of each group, if there are so many hosts."""
 
-_SOURCE: Final = Path(__file__).parents[2]
+_SOURCE: Final = import_root(__package__)
 _LOOK_SECONDS: Final = 0.2
 _STOP_SECONDS: Final = 10.0
 
@@ -45,7 +46,7 @@ class Processes:
         own = ("--id", str(id), "--listen", self.servers[id], "--data-dir", str(self.directory / f"node-{id}"))
         common = ("--cluster", self._cluster, "--servers", ",".join(self.servers.values()))
         page = ("--http", self._http) if self._http and id == 1 else ()
-        command = (sys.executable, "-m", "examples.shardkv", "serve", *own, *common, *page)
+        command = (sys.executable, "-m", __package__, "serve", *own, *common, *page)
         process = self.running[id] = await asyncio.create_subprocess_exec(*command, cwd=_SOURCE, stderr=PIPE)
         log = asyncio.create_task(self._follow(id, process))
         self._logs.add(log)

@@ -1,4 +1,4 @@
-"""`python -m examples.shardkv serve`: run one node."""
+"""`shardkv serve`: run one node."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Final
 
+from pyraft.command import what_is_missing
 from pyraft.host import DataDirectoryError, HostOptions, LogError, new_event_loop
 
 from . import certificates
@@ -24,7 +25,7 @@ _GRACE_SECONDS: Final = 1.0
 
 def main(arguments: list[str]) -> int:
     """Run a node until a signal comes or something fails; return the status to exit with."""
-    parser = ArgumentParser(prog="python -m examples.shardkv serve", description=__doc__)
+    parser = ArgumentParser(prog="shardkv serve", description=__doc__)
     add = parser.add_argument
     add("--id", type=int, required=True, help="this node's, for ever")
     add("--cluster", default=CLUSTER, help="ID=HOST:PORT of the founders, who carry the meta group (%(default)s)")
@@ -88,6 +89,8 @@ async def _run_until_signal(options: HostOptions, given: Namespace) -> int:
         await task
     except asyncio.CancelledError:
         return 0
+    except ModuleNotFoundError as error:
+        logging.error("node %d stops: it %s", options.node, what_is_missing(error))
     except (OSError, ValueError, RuntimeError, ImportError, DataDirectoryError, LogError) as error:
         logging.error("node %d stops: %s", options.node, error)
     return 1

@@ -19,6 +19,11 @@ a port for programs elsewhere, and what they use it with; `recovery` and `backup
 
 from __future__ import annotations
 
+try:
+    import fcntl as _fcntl  # noqa: F401
+except ModuleNotFoundError:
+    raise ModuleNotFoundError("pyraft.host needs a POSIX system, such as Linux or macOS", name="fcntl") from None
+
 from pyraft.host.client import Client
 from pyraft.host.clients import ClientServer, serve_clients
 from pyraft.host.durable import SqliteStateMachine

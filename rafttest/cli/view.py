@@ -14,11 +14,9 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
-from rafttest.host_sim.seeded_run import SeededRun
 from rafttest.record.format import RecordingError, is_recording
 from rafttest.trace.comparison import visible
 from rafttest.trace.file import MalformedTraceError
-from rafttest.view.from_host_seed import timeline_of_host_seed
 from rafttest.view.from_recording import timeline_of_recording
 from rafttest.view.from_seed import timeline_of_seed
 from rafttest.view.from_trace import timeline_of_trace
@@ -89,6 +87,9 @@ def _timeline(file: str | None, seed: int | None, host_seed: int | None) -> Time
     if [file, seed, host_seed].count(None) != 2:
         raise _UsageError("give either a file or --seed, or --host-seed")
     if host_seed is not None:
+        from rafttest.host_sim.seeded_run import SeededRun  # here: the host needs POSIX
+        from rafttest.view.from_host_seed import timeline_of_host_seed
+
         return timeline_of_host_seed(SeededRun(host_seed))[0]
     if seed is not None:
         return timeline_of_seed(seed)[0]

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Mapping, Set
 from typing import TYPE_CHECKING
 
+from pyraft.command import what_is_missing
 from rafttest.cli.progress_bar import ProgressBar
 from rafttest.storage import (
     LOG_LAWS,
@@ -30,8 +31,8 @@ def run(options: argparse.Namespace) -> int:
     """Check what the command line names, and print a line for each law."""
     try:
         from hypothesis import Phase, settings
-    except ModuleNotFoundError:
-        print("this command needs Hypothesis: pip install hypothesis", file=sys.stderr)
+    except ModuleNotFoundError as error:
+        print(f"rafttest storage {what_is_missing(error)}", file=sys.stderr)
         return 2
     try:
         opened = load(options.target)

@@ -273,4 +273,4 @@ def test_some_commands_need_no_cluster(tmp_path: Path, capsys: pytest.CaptureFix
 
 def test_an_unknown_command_is_named(capsys: pytest.CaptureFixture[str]) -> None:
     assert raftexample(["loacl"]) == 2
-    assert capsys.readouterr().err == "raftexample: there is no command loacl: expected serve, local or ctl\n"
+    assert capsys.readouterr().err.startswith("raftexample: there is no command loacl: expected one of serve, local, ")

@@ -165,7 +165,7 @@ def test_nothing_to_replay_is_a_wrong_call(here: Path) -> None:
     for arguments in (["replay"], [], ["dance"]):
         finished = in_process(*arguments)
         assert finished.code == 2
-        assert finished.err.startswith("usage: python -m rafttest")
+        assert finished.err.startswith("usage: rafttest")
 
 
 def test_what_a_terminal_would_obey_is_escaped(here: Path, shell: Shell) -> None:

@@ -52,14 +52,17 @@ LAYERS: Final[tuple[frozenset[str], ...]] = tuple(
 OUTER: Final = ("pyraft.aio", "pyraft.host")
 """Packages above the core, from the lowest up. Each may import those before it, by their public names."""
 
-USER_INPUT: Final = "pyraft.user_input"
-"""Reads users' files and values. It knows nothing of Raft, and the core nothing of it; what is above may use it."""
+BESIDE: Final = ("pyraft.command", "pyraft.user_input")
+"""For commands and their input. The core knows nothing of them; what is above it may use them."""
+
+RUN: Final = ("pyraft.__main__", "pyraft.examples")
+"""Only commands start these."""
 
 EXTRAS: Final = {"pyraft.host.log.rocksdb": {"rocksdict"}, "pyraft.host.durable_rocksdb": {"rocksdict"}}
 """Modules that an extra is for, and what it installs. Nothing loads them before they are asked for."""
 
-PACKAGES: Final = frozenset({"pyraft", "pyraft.__main__", "pyraft.core", "pyraft.tracker", "pyraft.confchange"})
-"""Packages, and what is run: no module imports them."""
+PACKAGES: Final = frozenset({"pyraft", "pyraft.core", "pyraft.tracker", "pyraft.confchange"})
+"""Packages: no module imports them."""
 
 DETERMINISTIC: Final = frozenset(
     {
@@ -122,14 +125,14 @@ def outer_package(module: str) -> str | None:
 
 
 HOUSE: Final = modules("pyraft")
-CORE: Final = sorted(module for module in HOUSE if outer_package(module) is None and module != USER_INPUT)
+CORE: Final = sorted(module for module in HOUSE if outer_package(module) is None and module not in BESIDE + RUN)
 ROOMS: Final = sorted(set(CORE) - PACKAGES)
-ABOVE: Final = sorted(HOUSE.keys() - {*CORE, USER_INPUT})
+ABOVE: Final = sorted(HOUSE.keys() - {*CORE, *BESIDE, *RUN})
 
 
 def floor_of(module: str) -> int:
     """The module's layer; what stands above the core is above them all."""
-    if outer_package(module) is not None or module == USER_INPUT:
+    if outer_package(module) is not None or module in BESIDE + RUN:
         return len(LAYERS)
     return next(floor for floor, layer in enumerate(LAYERS) if module in layer)
 
@@ -173,14 +176,15 @@ def test_the_core_knows_neither_io_nor_what_stands_above_it(module: str) -> None
 
 
 def test_importing_the_core_loads_nothing_that_stands_above_it() -> None:
-    names = repr((*OUTER, USER_INPUT, "asyncio", "socket"))
+    names = repr((*OUTER, *BESIDE, "asyncio", "socket"))
     text = f"import sys, pyraft, raftpb; print([name for name in {names} if name in sys.modules])"
     done = subprocess.run([sys.executable, "-c", text], capture_output=True, text=True, check=True)
     assert done.stdout == "[]\n"
 
 
-def test_reading_input_needs_only_the_standard_library() -> None:
-    assert {imported.split(".")[0] for imported in imports(HOUSE[USER_INPUT])} <= sys.stdlib_module_names
+@pytest.mark.parametrize("module", BESIDE)
+def test_what_is_beside_the_core_needs_only_the_standard_library(module: str) -> None:
+    assert {imported.split(".")[0] for imported in imports(HOUSE[module])} <= sys.stdlib_module_names
 
 
 def public_names(package: str) -> frozenset[str]:
@@ -194,7 +198,7 @@ def test_what_stands_above_the_core_sees_of_it_what_users_see(module: str) -> No
     """
     own = outer_package(module)
     assert own is not None
-    open_packages = ("pyraft", USER_INPUT, *OUTER[: OUTER.index(own)])
+    open_packages = ("pyraft", *BESIDE, *OUTER[: OUTER.index(own)])
     wrong = []
     for package, name in imported_names(HOUSE[module]):
         if outer_package(package) == own or package.split(".")[0] == "raftpb":

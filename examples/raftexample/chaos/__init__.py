@@ -1,6 +1,6 @@
 """Faults of all kinds under load, until it is certain enough that nothing is lost.
 
-    python -m examples.raftexample.chaos [--minutes 10 | --kills N] [--faults kill,partition,...] [--seed S] [--nodes 3]
+    raftexample chaos [--minutes 10 | --kills N] [--faults kill,partition,...] [--seed S] [--nodes 3]
 
 Real processes on loopback, clients that write and read without pause. Nodes are killed; paused, so that a leader wakes
 up which has long been replaced; moved to other ports; stopped by a full disk, and held up by a slow one. Links between

@@ -248,7 +248,7 @@ async def run(directory: Path, asked: argparse.Namespace, seed: int) -> None:
 def parse(arguments: Sequence[str] | None = None) -> argparse.Namespace:
     """Return the options; exit with status 2 if they make no sense."""
     parser = argparse.ArgumentParser(
-        prog="python -m examples.raftexample.chaos",
+        prog="raftexample chaos",
         description="Causes faults of all kinds in a cluster of real processes, and checks all that it answers.",
     )
     parser.add_argument("--kills", type=int, default=50, help="end after so many (default: 50)")

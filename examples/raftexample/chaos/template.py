@@ -69,7 +69,7 @@ class Template:
     def __init__(
         self,
         environment: Mapping[str, str] | None = None,
-        program: Sequence[str] = ("-m", "examples.raftexample.chaos.template"),
+        program: Sequence[str] = ("-m", f"{__package__}.template"),
     ) -> None:
         self._process = subprocess.Popen(
             [sys.executable, *program],

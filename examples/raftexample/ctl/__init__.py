@@ -1,4 +1,4 @@
-"""`python -m examples.raftexample ctl`: the store and its cluster from the shell.
+"""`raftexample ctl`: the store and its cluster from the shell.
 
 Its modules:
 

@@ -26,7 +26,7 @@ AddCommand = Callable[..., argparse.ArgumentParser]
 def parse(arguments: list[str]) -> argparse.Namespace:
     """Return the options; exit with status 2 if they make no sense."""
     parser = argparse.ArgumentParser(
-        prog="python -m examples.raftexample ctl",
+        prog="raftexample ctl",
         description="Reads, writes and administers a running store, by way of any of its nodes.",
         epilog=_EPILOG,
         formatter_class=argparse.RawDescriptionHelpFormatter,

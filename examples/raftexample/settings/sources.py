@@ -115,7 +115,7 @@ class _Version(argparse.Action):
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
-        prog="python -m examples.raftexample serve",
+        prog="raftexample serve",
         usage="%(prog)s [OPTION ...]",
         description="One node of a replicated key-value store.",
         epilog=f"Each option may also stand in the environment, as {PREFIX}DATA_DIR for --data-dir, or in the file of "

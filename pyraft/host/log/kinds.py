@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
+from pyraft.command import what_is_missing
 from pyraft.host.log import sqlite
 from pyraft.host.log.directory import DataDirectory, kind_of
 from pyraft.host.log.segments import store as segments
@@ -34,8 +35,7 @@ def find_kind(name: str) -> Kind:
     try:
         from pyraft.host.log import rocksdb
     except ModuleNotFoundError as error:
-        problem = f"a log of the kind {name} needs {error.name}: pip install {error.name}"
-        raise ValueError(problem) from error
+        raise ValueError(f"a log of the kind {name} {what_is_missing(error)}") from error
     return Kind(rocksdb.open_rocksdb, rocksdb.open_offline, rocksdb.look)
 
 
