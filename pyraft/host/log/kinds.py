@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -10,8 +11,7 @@ from pyraft.command import what_is_missing
 from pyraft.host.log import sqlite
 from pyraft.host.log.directory import DataDirectory, kind_of
 from pyraft.host.log.segments import store as segments
-from pyraft.host.log.transaction import CheckedStore, Contents
-from raftpb import ConfState
+from pyraft.host.log.transaction import CheckedStore, View
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,8 +22,8 @@ class Kind:
     """As `open_sqlite`."""
     open_offline: Callable[[Path], CheckedStore]
     """Open an existing directory, whoever it belongs to, to change it while its node is stopped."""
-    look: Callable[[DataDirectory], tuple[Contents, dict[int, ConfState]]]
-    """Return what a log holds, and the members in the snapshot of each group, without a write to it."""
+    look: Callable[[DataDirectory], AbstractContextManager[View]]
+    """Open a log without a write to it."""
 
 
 def find_kind(name: str) -> Kind:

@@ -13,10 +13,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pyraft.host.identity import Identity
-from pyraft.host.log.directory import DataDirectory, kind_of
+from pyraft.host.log.directory import DATA, DataDirectory, kind_of
 from pyraft.host.log.interface import GroupRecord
 from pyraft.host.log.kinds import find_kind, kind_in
-from pyraft.host.log.transaction import CheckedStore
+from pyraft.host.log.transaction import CheckedStore, View
 from pyraft.host.log.writer import LogError
 from raftpb import ConfState
 
@@ -52,18 +52,30 @@ class Description:
 
 def describe(directory: Path) -> Description:
     """Read what is in `directory`, and change nothing."""
-    kind = kind_of(directory) or "sqlite"
-    with closing(DataDirectory(directory, kind, create=False)) as data:
-        contents, members = find_kind(kind).look(data)
     groups = []
-    for group, record in sorted(contents.groups.items()):
-        log = contents.logs.get(group)
-        if log is None:
-            groups.append(GroupDescription(record, 0, 0, 0, 0, 0, 0, ConfState()))
-            continue
-        numbers = (log.term, log.vote, log.commit, log.offset + 1, log.last, log.snapshot)
-        groups.append(GroupDescription(record, *numbers, members.get(group, ConfState())))
-    return Description(data.database, contents.identity, contents.nodes, tuple(groups))
+    with reading(directory) as view:
+        contents = view.contents
+        for group, record in sorted(contents.groups.items()):
+            log = contents.logs.get(group)
+            if log is None:
+                groups.append(GroupDescription(record, 0, 0, 0, 0, 0, 0, ConfState()))
+                continue
+            numbers = (log.term, log.vote, log.commit, log.offset + 1, log.last, log.snapshot)
+            groups.append(GroupDescription(record, *numbers, view.load(group).snapshot().metadata.conf_state))
+        return Description(place_of(directory), contents.identity, contents.nodes, tuple(groups))
+
+
+def place_of(directory: Path) -> Path:
+    """Return the file or the directory that has the log."""
+    return directory / DATA[kind_of(directory) or "sqlite"]
+
+
+@contextmanager
+def reading(directory: Path) -> Iterator[View]:
+    """Open the store of a stopped node without a write to it."""
+    kind = kind_of(directory) or "sqlite"
+    with closing(DataDirectory(directory, kind, create=False)) as data, find_kind(kind).look(data) as view:
+        yield view
 
 
 @contextmanager

@@ -32,8 +32,8 @@ from pyraft.host.log.directory import DataDirectory, DataDirectoryError, damaged
 from pyraft.host.log.owner import check_owner, started
 from pyraft.host.log.pending import Pending
 from pyraft.host.log.tail import Memory, TailStorage
-from pyraft.host.log.transaction import CheckedStore, Contents, LogSummary, Transaction
-from raftpb import ConfState, DecodeError, Entry, EntryType, HardState, Snapshot
+from pyraft.host.log.transaction import CheckedStore, Contents, LogSummary, Transaction, View
+from raftpb import DecodeError, Entry, EntryType, HardState, Snapshot
 
 MEMTABLE_BYTES: Final = 16 << 20
 
@@ -116,7 +116,7 @@ class RocksLog(CheckedStore):
         self._database = database
         self._resources = resources
         self._sequence = found.sequence
-        self._memory = Memory()
+        self._logs = _Logs(database, self.path)
         self._rows = _Rows(self)
         # After a failed sync the system may show data that the disk does not have: it is written to another file.
         with _as_system_errors(self.path):
@@ -183,7 +183,20 @@ class RocksLog(CheckedStore):
         self._rows = _Rows(self)
 
     def _read(self, group: int) -> WritableStorage:
-        log = self._contents.logs[group]
+        return self._logs.load(self._contents.logs[group])
+
+
+class _Logs:
+    """Reads the logs of groups from an open database."""
+
+    def __init__(self, database: Rdict, path: Path) -> None:
+        self.path = path
+        self._database = database
+        self._memory = Memory()
+
+    def load(self, log: LogSummary) -> WritableStorage:
+        """Return the log that has these numbers."""
+        group = log.group
         snapshot = Snapshot()
         content = self._database.get(_GROUP.pack(b"s", group))
         if content is not None:
@@ -240,12 +253,10 @@ class _Found:
             raise damaged(path, "it has the logs of other groups than those that were recorded")
         nodes = (database.get(b"n") or b"").decode()
         self.contents = Contents(records.decode_identity(identity[_SEQUENCE.size :]), groups, nodes, logs)
-        self.members: dict[int, ConfState] = {}
         snapshots = {}
         for group, content in _of_kind(database, b"s"):
             metadata, _ = records.decode_metadata(content)
             snapshots[group] = (metadata.index, metadata.term)
-            self.members[group] = metadata.conf_state
         for group, log in logs.items():
             self._check(log, database, snapshots.get(group, (0, 0)))
 
@@ -266,12 +277,16 @@ class _Found:
             raise damaged(self.path, f"the snapshot of group {log.group} does not belong to its log")
 
 
-def look(data: DataDirectory) -> tuple[Contents, dict[int, ConfState]]:
-    """Read the database without a write to it; return what it holds, and the members in the snapshot of each group."""
+@contextmanager
+def look(data: DataDirectory) -> Iterator[View]:
+    """Open the database without a write to it."""
     mark = data.open_mark()
-    with _explained(data.database), closing(_database(data.database, AccessType.read_only())) as database:
-        found = _Found(database, data.database, mark)
-        return found.contents, found.members
+    with ExitStack() as resources:
+        with _explained(data.database):
+            database = resources.enter_context(closing(_database(data.database, AccessType.read_only())))
+            contents = _Found(database, data.database, mark).contents
+        logs = _Logs(database, data.database)
+        yield View(contents, lambda group: logs.load(contents.logs[group]))
 
 
 def _open(path: Path, asked: Identity | None) -> RocksLog:

@@ -25,8 +25,8 @@ from pyraft.host.identity import Identity
 from pyraft.host.log.directory import DataDirectory, DataDirectoryError, damaged
 from pyraft.host.log.owner import check_owner, started
 from pyraft.host.log.tables import FORMAT, TABLES, Found, Reader, cannot_open, checksum
-from pyraft.host.log.transaction import CheckedStore, Contents, Transaction
-from raftpb import ConfState, Entry, Snapshot, encode_conf_state
+from pyraft.host.log.transaction import CheckedStore, Contents, Transaction, View
+from raftpb import Entry, Snapshot, encode_conf_state
 
 WAL_LIMIT_BYTES: Final = 4 << 20
 
@@ -270,9 +270,9 @@ def _create(connection: sqlite3.Connection, path: Path, asked: Identity | None) 
     return Found(Contents(asked), 1, {})
 
 
-def look(data: DataDirectory) -> tuple[Contents, dict[int, ConfState]]:
-    """Read the database without a write to it, and without the changes that closing it makes; return what it holds, and
-    the members in the snapshot of each group.
+@contextmanager
+def look(data: DataDirectory) -> Iterator[View]:
+    """Read the database without a write to it, and without the changes that closing it makes.
 
     SQLite needs an index of the write-ahead log for that, in a file of its own: it is removed again.
     """
@@ -292,5 +292,4 @@ def look(data: DataDirectory) -> tuple[Contents, dict[int, ConfState]]:
             helper.unlink(missing_ok=True)
     if found is None:
         raise damaged(path, "nothing was ever written to it")
-    members = {group: storage.snapshot().metadata.conf_state for group, storage in found.storages.items()}
-    return found.contents, members
+    yield View(found.contents, found.storages.__getitem__)

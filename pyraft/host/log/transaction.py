@@ -10,12 +10,12 @@ this node has promised, raises ValueError. A store adds how rows are kept (`Rows
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Protocol
 
-from pyraft import MemoryStorage, WritableStorage
+from pyraft import MemoryStorage, Storage, WritableStorage
 from pyraft.host.identity import MAX_ID, Identity
 from pyraft.host.log.interface import Admission, GroupRecord, Record, Write
 from raftpb import Entry, HardState, Snapshot, SnapshotMetadata
@@ -55,6 +55,15 @@ class Contents:
     nodes: str = ""
     logs: dict[int, LogSummary] = field(default_factory=dict)
     """One for each group that is not destroyed."""
+
+
+@dataclass(frozen=True, slots=True)
+class View:
+    """A store that is open for reading only."""
+
+    contents: Contents
+    load: Callable[[int], Storage]
+    """Return the log of a group that is in `contents.logs`."""
 
 
 class Rows(Protocol):
@@ -103,6 +112,12 @@ class Transaction:
             self._admit(record.cluster_id)
         else:
             self.nodes = record.text
+
+    def refound(self, record: GroupRecord) -> None:
+        """Give a group another founding number, which no record may do: for its recovery."""
+        _check_range(record.founding)
+        self._log(record.group)
+        self.groups[record.group] = record
 
     # -- who, and which groups
 

@@ -6,9 +6,7 @@ NEXT in the segment before, which names it. A crash leaves a file that nothing n
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
-from operator import attrgetter
 from pathlib import Path
 
 from pyraft.host.log.directory import sync_directory
@@ -47,10 +45,6 @@ class Chain:
     def last(self) -> Segment:
         """The one that is written to."""
         return self.segments[-1]
-
-    def find(self, number: int) -> Segment:
-        """Return segment `number`."""
-        return self.segments[bisect_left(self.segments, number, key=attrgetter("number"))]
 
     def append(self, items: Sequence[Item], sync: bool) -> Iterator[tuple[Item, Location]]:
         """Write `items` as one frame; return where each of them is."""

@@ -15,15 +15,13 @@ the store neither writes nor reads any more until it is opened again.
 from __future__ import annotations
 
 import secrets
-import zlib
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing
-from functools import partial
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from threading import Lock
 from typing import Final
 
-from pyraft import CompactedError, WritableStorage
+from pyraft import WritableStorage
 from pyraft.host.identity import Identity
 from pyraft.host.log import records
 from pyraft.host.log.directory import DataDirectory, damaged, locked, unusable
@@ -34,11 +32,9 @@ from pyraft.host.log.segments.chain import Chain
 from pyraft.host.log.segments.copying import Copier
 from pyraft.host.log.segments.files import Segment
 from pyraft.host.log.segments.frames import Item
-from pyraft.host.log.segments.locations import Location
+from pyraft.host.log.segments.logs import Logs
 from pyraft.host.log.segments.reading import Found, read_segments
-from pyraft.host.log.tail import Memory, TailStorage
-from pyraft.host.log.transaction import CheckedStore, Contents, Transaction
-from raftpb import ConfState, Entry, HardState, Snapshot
+from pyraft.host.log.transaction import CheckedStore, Contents, Transaction, View
 
 SEGMENT_BYTES: Final = 64 << 20
 """The length at which a segment is full. It is shorter if less is needed: a quarter of that."""
@@ -97,9 +93,9 @@ class SegmentLog(CheckedStore):
         self._held = frozenset(found.held)
         """The segments that the last head names: they stay until another one leaves them out."""
         self._locations = found.locations
-        self._memory = Memory()
         self._lock = Lock()
         """Held while locations or segments change, and while entries are read back, in another thread."""
+        self._logs = Logs(found, self._lock)
         self._batch = Batch(self._locations)
         self._copier: Copier | None = None
         self._written = 0
@@ -221,52 +217,7 @@ class SegmentLog(CheckedStore):
     # -- reading
 
     def _read(self, group: int) -> WritableStorage:
-        log = self._contents.logs[group]
-        with self._lock:
-            here = self._locations.of(group)
-            snapshot = Snapshot()
-            if here.snapshot is not None:
-                content = self._content(here.snapshot.location)
-                metadata, begin = records.decode_metadata(content)
-                snapshot = Snapshot(content[begin:], metadata)
-            terms = list(here.runs())
-        state = HardState(log.term, log.vote, log.commit)
-        base = (log.offset, log.offset_term)
-        return TailStorage(state, snapshot, base, log.last, terms, partial(self._read_entries, group), self._memory)
-
-    def _read_entries(self, group: int, lo: int, hi: int, max_size: int) -> list[Entry]:
-        """Return entries [lo, hi) within `max_size` encoded bytes, at least one; in any thread."""
-        found: list[Entry] = []
-        with self._lock:
-            for entry in self._stored_entries(group, lo, hi):
-                max_size -= entry.encoded_size()
-                if max_size < 0 and found:
-                    break
-                found.append(entry)
-        if not found:
-            raise CompactedError
-        return found
-
-    def _stored_entries(self, group: int, lo: int, hi: int) -> Iterator[Entry]:
-        """Yield the entries [lo, hi), none if the first is not there."""
-        here = self._locations.groups.get(group)
-        item = -1 if here is None else here.find(lo)
-        while here is not None and item >= 0 and lo < hi:
-            is_last = item + 1 == len(here.firsts)
-            end = hi if is_last else min(hi, here.firsts[item + 1])
-            for entry in frames.decode_entries(self._content(here.location(item))):
-                if lo <= entry.index < end:
-                    yield entry
-            lo = end
-            item = -1 if is_last else item + 1
-
-    def _content(self, location: Location) -> bytes:
-        """Read an item, and check it."""
-        segment = self._chain.find(location.segment)
-        content = segment.read(location.at, location.length)
-        if zlib.crc32(content) != location.crc:
-            raise damaged(segment.path, f"the record at byte {location.at} is not what was written")
-        return content
+        return self._logs.load(self._contents.logs[group])
 
 
 def _open(path: Path, asked: Identity | None, random: Callable[[int], int]) -> SegmentLog:
@@ -301,14 +252,14 @@ def _open_locked(
     return SegmentLog(directory, found, asked=asked, random=random, resources=resources)
 
 
-def look(data: DataDirectory) -> tuple[Contents, dict[int, ConfState]]:
-    """Read the segments without a write to them; return what they hold, and the members in each group's snapshot."""
+@contextmanager
+def look(data: DataDirectory) -> Iterator[View]:
+    """Open the segments without a write to them."""
     mark = data.open_mark()
     with locked(data.database):
         found = read_segments(data.database, mark)
     if found is None:
         raise damaged(data.database, "nothing was ever written to it")
     with closing(found):
-        groups = found.locations.groups.items()
-        members = {group: here.snapshot.metadata.conf_state for group, here in groups if here.snapshot is not None}
-    return found.contents, members
+        contents, logs = found.contents, Logs(found, Lock())
+        yield View(contents, lambda group: logs.load(contents.logs[group]))

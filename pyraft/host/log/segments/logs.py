@@ -1,0 +1,80 @@
+"""Logs: the snapshot and the entries of each group, read back from the segments."""
+
+from __future__ import annotations
+
+import zlib
+from bisect import bisect_left
+from collections.abc import Iterator
+from functools import partial
+from operator import attrgetter
+from threading import Lock
+
+from pyraft import CompactedError, WritableStorage
+from pyraft.host.log import records
+from pyraft.host.log.directory import damaged
+from pyraft.host.log.segments import frames
+from pyraft.host.log.segments.locations import Location
+from pyraft.host.log.segments.reading import Found
+from pyraft.host.log.tail import Memory, TailStorage
+from pyraft.host.log.transaction import LogSummary
+from raftpb import Entry, HardState, Snapshot
+
+
+class Logs:
+    """Reads the segments that were found, and those that are added to them."""
+
+    def __init__(self, found: Found, lock: Lock) -> None:
+        """`lock` is held while the segments or the locations of `found` change."""
+        self._segments = found.segments
+        self._locations = found.locations
+        self._lock = lock
+        self._memory = Memory()
+
+    def load(self, log: LogSummary) -> WritableStorage:
+        """Return the log that has these numbers."""
+        group = log.group
+        with self._lock:
+            here = self._locations.of(group)
+            snapshot = Snapshot()
+            if here.snapshot is not None:
+                content = self._content(here.snapshot.location)
+                metadata, begin = records.decode_metadata(content)
+                snapshot = Snapshot(content[begin:], metadata)
+            terms = list(here.runs())
+        state = HardState(log.term, log.vote, log.commit)
+        base = (log.offset, log.offset_term)
+        return TailStorage(state, snapshot, base, log.last, terms, partial(self._read_entries, group), self._memory)
+
+    def _read_entries(self, group: int, lo: int, hi: int, max_size: int) -> list[Entry]:
+        """Return entries [lo, hi) within `max_size` encoded bytes, at least one; in any thread."""
+        found: list[Entry] = []
+        with self._lock:
+            for entry in self._stored_entries(group, lo, hi):
+                max_size -= entry.encoded_size()
+                if max_size < 0 and found:
+                    break
+                found.append(entry)
+        if not found:
+            raise CompactedError
+        return found
+
+    def _stored_entries(self, group: int, lo: int, hi: int) -> Iterator[Entry]:
+        """Yield the entries [lo, hi), none if the first is not there."""
+        here = self._locations.groups.get(group)
+        item = -1 if here is None else here.find(lo)
+        while here is not None and item >= 0 and lo < hi:
+            is_last = item + 1 == len(here.firsts)
+            end = hi if is_last else min(hi, here.firsts[item + 1])
+            for entry in frames.decode_entries(self._content(here.location(item))):
+                if lo <= entry.index < end:
+                    yield entry
+            lo = end
+            item = -1 if is_last else item + 1
+
+    def _content(self, location: Location) -> bytes:
+        """Read an item, and check it."""
+        segment = self._segments[bisect_left(self._segments, location.segment, key=attrgetter("number"))]
+        content = segment.read(location.at, location.length)
+        if zlib.crc32(content) != location.crc:
+            raise damaged(segment.path, f"the record at byte {location.at} is not what was written")
+        return content
