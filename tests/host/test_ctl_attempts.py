@@ -114,25 +114,53 @@ def test_a_watch_without_changes_survives_its_node(capsys: pytest.CaptureFixture
     assert capsys.readouterr().out == "5  \\xff  = x\n"
 
 
-def test_learners_and_silent_members_are_shown_as_such(capsys: pytest.CaptureFixture[str]) -> None:
-    """Raft itself calls a learner a follower."""
+def status_of(changes, *, behind=()):
+    """Run `status` on a leader, a learner and a follower. `changes`: by id, to its state; None: it does not answer."""
     roles = {1: "voter", 2: "learner", 3: "voter"}
     members = [{"id": id, "role": role, "client_url": f"http://{id}:1"} for id, role in roles.items()]
     figures = dict.fromkeys(("term", "commit", "applied", "snapshot_index", "revision", "keys", "bytes"), 1)
 
-    async def scenario() -> None:
+    async def scenario():
         async with Cluster(["http://1:1"], 0) as cluster:
 
-            async def describe(node: int) -> dict[str, object]:
+            async def describe(node):
                 id = int(cluster.urls[node][7:8])
-                if id == 3:
+                if changes.get(id, {}) is None:
                     raise AWAY
                 role = "Leader" if id == 1 else "Follower"
-                return {"id": id, "role": role, "leader": 1, "version": "0.1.0", "members": members, **figures}
+                state = {"id": id, "role": role, "leader": 1, "version": "0.1.0", "members": members, **figures}
+                return state | changes.get(id, {})
 
-            cluster.client.describe = describe  # type: ignore[method-assign]
-            assert not await status(cluster, Namespace(), Output(is_json=False)), "one does not answer"
+            async def find(node, key):
+                if int(cluster.urls[node][7:8]) in behind:
+                    raise AWAY
 
-    asyncio.run(scenario())
+            cluster.client.describe, cluster.client.find = describe, find
+            return await status(cluster, Namespace(), Output(is_json=False))
+
+    return asyncio.run(scenario())
+
+
+def test_learners_and_silent_members_are_shown_as_such(capsys: pytest.CaptureFixture[str]) -> None:
+    """Raft itself calls a learner a follower."""
+    assert not status_of({3: None})
     rows = [line.split("http://")[0].split(maxsplit=1) for line in capsys.readouterr().out.splitlines()[1:]]
     assert [(id, role.strip()) for id, role in rows] == [("1", "leader"), ("2", "learner"), ("3", "no answer")]
+
+
+@pytest.mark.parametrize(
+    ("changes", "behind", "words"),
+    [
+        ({3: None}, (), "member 3 does not answer"),
+        ({3: {"leader": 0}}, (3,), "member 3 knows no leader"),
+        ({}, (3,), "member 3 has not caught up"),
+        ({3: {"id": 1}}, (), "member 3 is not at its URL"),
+        ({3: {"members": []}}, (), "member 3 knows other members"),
+        ({1: {"members": []}}, (), "has not joined yet"),
+    ],
+)
+def test_status_fails_unless_the_others_can_count_on_each_member(changes, behind, words, capsys):
+    assert status_of({3: {"applied": 0}}), "under writes the indexes always differ"
+    assert not status_of(changes, behind=behind)
+    (line,) = capsys.readouterr().err.splitlines()
+    assert words in line

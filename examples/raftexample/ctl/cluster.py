@@ -92,6 +92,23 @@ class Cluster:
                 return answer
         raise unknown or UnavailableError(self._why_nobody_serves(reasons))
 
+    async def ask_all(self, ask: Callable[[int], Awaitable[T]]) -> dict[int, T | None]:
+        """Return the answer of each member by its id; None if it does not give one."""
+        said = (await self.ask(self.client.describe))["members"]
+        first = -1 - len(self.urls)  # endpoints have numbers from 0 on, so members need others
+        urls = {one["id"]: one["client_url"] for one in said}
+        self.urls.update({first - id: url for id, url in urls.items() if url})
+
+        async def one(id: int) -> T | None:
+            if not urls[id]:
+                return None
+            try:
+                return await ask(first - id)
+            except (UnavailableError, UnknownOutcomeError):
+                return None
+
+        return dict(zip(urls, await asyncio.gather(*map(one, urls)), strict=True))
+
     def _why_nobody_serves(self, reasons: Mapping[int, str]) -> str:
         """Return the last reason that each node gave, with its URL."""
         named = (

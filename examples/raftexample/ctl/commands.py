@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import sys
 from argparse import Namespace
@@ -15,13 +14,13 @@ from ..client import (
     Page,
     RefusedError,
     UnavailableError,
-    UnknownOutcomeError,
     write_all,
 )
 from ..json_bytes import from_bytes
 from .backups import backup, restore
 from .cluster import Cluster, Effect
 from .output import Output, readable, table
+from .status import status
 
 _PAGE_KEYS: Final = 1000
 _FIRST_FORMAT: Final = 3
@@ -181,14 +180,14 @@ async def transfer(cluster: Cluster, options: Namespace, output: Output) -> bool
 
 async def snapshot(cluster: Cluster, _: Namespace, output: Output) -> bool:
     """Have each member that answers make a snapshot."""
-    indexes = await _ask_all(cluster, cluster.client.snapshot)
+    indexes = await cluster.ask_all(cluster.client.snapshot)
     output.show(indexes, table(("ID", "SNAPSHOT"), [(id, _shown(index)) for id, index in indexes.items()]))
     return all(isinstance(index, int) for index in indexes.values())
 
 
 async def upgrade(cluster: Cluster, _: Namespace, output: Output) -> bool:
     """Lift the store to the newest format that all members can read. Raises RefusedError if one does not answer."""
-    states = await _ask_all(cluster, cluster.client.describe)
+    states = await cluster.ask_all(cluster.client.describe)
     known = {id: state for id, state in states.items() if isinstance(state, dict)}
     if silent := states.keys() - known.keys():
         raise RefusedError(
@@ -203,57 +202,13 @@ async def upgrade(cluster: Cluster, _: Namespace, output: Output) -> bool:
     if to > now:
         await cluster.ask(lambda node: cluster.client.raise_format(node, to), Effect.REPEATED)
         with suppress(UnavailableError):
-            await _ask_all(cluster, cluster.client.snapshot)  # a version before refuses to start with it
+            await cluster.ask_all(cluster.client.snapshot)  # a version before refuses to start with it
     output.show({"format": to, "before": now}, f"format {to}" if to > now else f"at format {now} already")
     return True
 
 
 def _names(ids: Iterable[int]) -> str:
     return ", ".join(map(str, sorted(ids)))
-
-
-async def status(cluster: Cluster, _: Namespace, output: Output) -> bool:
-    """Print the state of each member; False if one does not answer, or nobody leads."""
-    states = await _ask_all(cluster, cluster.client.describe)
-    known: list[dict[str, Any]] = [state for state in states.values() if isinstance(state, dict)]
-    urls = {one["id"]: one["client_url"] for state in known for one in state["members"]}
-    commit = max((state["commit"] for state in known), default=0)
-    rows: list[list[object]] = []
-    for id, state in states.items():
-        if not isinstance(state, dict):
-            rows.append([id, "no answer", urls.get(id), *[None] * 8])
-            continue
-        progress = [state["term"], state["applied"], commit - state["applied"], state["snapshot_index"]]
-        contents = [state["revision"], state["keys"], state["bytes"]]
-        rows.append([id, _role(state), urls[id], state.get("version"), *progress, *contents])
-    names = ("ID", "ROLE", "CLIENTS", "VERSION", "TERM", "APPLIED", "LAG", "SNAPSHOT", "REVISION", "KEYS", "BYTES")
-    output.show(states, table(names, rows))
-    return len(known) == len(states) and any(state["leader"] for state in known)
-
-
-def _role(state: Mapping[str, Any]) -> str:
-    """Return the role of a member that has described itself. In Raft itself, learners are followers."""
-    if any(one["id"] == state["id"] and one["role"] == "learner" for one in state["members"]):
-        return "learner"
-    return "candidate" if state["role"] == "PreCandidate" else str(state["role"]).lower()
-
-
-async def _ask_all(cluster: Cluster, ask: Callable[[int], Awaitable[object]]) -> dict[int, object]:
-    """Return the answer of each member by its id; None if it does not give one."""
-    said = (await cluster.ask(cluster.client.describe))["members"]
-    first = -1 - len(cluster.urls)  # endpoints have numbers from 0 on, so members need others
-    urls = {one["id"]: one["client_url"] for one in said}
-    cluster.urls.update({first - id: url for id, url in urls.items() if url})
-
-    async def one(id: int) -> object:
-        if not urls[id]:
-            return None
-        try:
-            return await ask(first - id)
-        except (UnavailableError, UnknownOutcomeError):
-            return None
-
-    return dict(zip(urls, await asyncio.gather(*map(one, urls)), strict=True))
 
 
 def _shown(answer: object) -> object:

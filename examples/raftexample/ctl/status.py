@@ -1,0 +1,91 @@
+"""Status: the state of each member, and whether the cluster is healthy enough to stop one of them."""
+
+from __future__ import annotations
+
+import sys
+from argparse import Namespace
+from collections.abc import Mapping
+from functools import partial
+from typing import Any, Final
+
+from ..client import Client, UnavailableError, UnknownOutcomeError
+from .cluster import Cluster
+from .output import Output, table
+
+_COLUMNS: Final = (
+    "ID",
+    "ROLE",
+    "CLIENTS",
+    "VERSION",
+    "TERM",
+    "APPLIED",
+    "LAG",
+    "SNAPSHOT",
+    "REVISION",
+    "KEYS",
+    "BYTES",
+)
+
+State = dict[str, Any]
+
+
+async def status(cluster: Cluster, _: Namespace, output: Output) -> bool:
+    """Print the state of each member; False unless each one follows the leader and has caught up."""
+    states = await cluster.ask_all(partial(_examine, cluster.client))
+    known = [state for state in states.values() if state is not None]
+    urls = {one["id"]: one["client_url"] for state in known for one in state["members"]}
+    commit = max((state["commit"] for state in known), default=0)
+    rows: list[list[object]] = []
+    for id, state in states.items():
+        if state is None:
+            rows.append([id, "no answer", urls.get(id), *[None] * 8])
+            continue
+        progress = [state["term"], state["applied"], commit - state["applied"], state["snapshot_index"]]
+        contents = [state["revision"], state["keys"], state["bytes"]]
+        rows.append([id, _role(state), urls.get(id), state.get("version"), *progress, *contents])
+    output.show(states, table(_COLUMNS, rows))
+    problems = [f"member {id} {problem}" for id in states if (problem := _problem(id, states))]
+    if not states:
+        problems.append("the node that was asked knows no members: it has not joined yet")
+    if not output.is_json:
+        for problem in problems:
+            print(f"ctl: {problem}", file=sys.stderr)
+    return not problems
+
+
+async def _examine(client: Client, node: int) -> State:
+    """Return the state of a node, with `is_caught_up`: it has answered a linearizable read.
+
+    Indexes cannot show that: under writes they always differ, and without writes those of a node that is cut off are
+    equal. The read needs an answer of the leader, and all that was committed before.
+    """
+    await client.describe(node)  # a node that hangs is waited for only once
+    try:
+        await client.find(node, b"ctl status")
+        is_caught_up = True
+    except (UnavailableError, UnknownOutcomeError):
+        is_caught_up = False
+    return await client.describe(node) | {"is_caught_up": is_caught_up}
+
+
+def _problem(id: int, states: Mapping[int, State | None]) -> str:
+    """Return why the others cannot count on a member; empty if they can."""
+    state = states[id]
+    if state is None:
+        return "does not answer"
+    if state["id"] != id:
+        return f"is not at its URL, where node {state['id']} answers: start it with the right --client-url"
+    if not state["leader"]:
+        return "knows no leader: see its log, and whether it reaches the others"
+    if not state["is_caught_up"]:
+        return "has not caught up with the leader: wait, or see its log"
+    if {one["id"] for one in state["members"]} != states.keys():
+        return "knows other members than the node that was asked first: ask again, or ask another node"
+    return ""
+
+
+def _role(state: State) -> str:
+    """Return the role of a member that has described itself. In Raft itself, learners are followers."""
+    if any(one["id"] == state["id"] and one["role"] == "learner" for one in state["members"]):
+        return "learner"
+    return "candidate" if state["role"] == "PreCandidate" else str(state["role"]).lower()
