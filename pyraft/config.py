@@ -49,6 +49,7 @@ _SWITCHES: Final = (
     "lease_ends_with_transfer",
     "single_voter_reads_need_commit",
     "strict_pre_votes",
+    "commit_in_votes",
     "abort_reads_on_step_down",
     "retry_lost_acks_at_heartbeat",
     "bounded_lease",
@@ -186,6 +187,11 @@ class Config:
 
     strict_pre_votes: bool = True
     """Count a pre-vote only if it answers the term asked for. (etcd: also late answers to an earlier request.)"""
+
+    commit_in_votes: bool = True
+    """Requests for votes and pre-votes, and their rejections, carry the sender's commit index, and a receiver that has
+    that entry commits it. Members may differ in this; one that has it off neither tells nor learns. (etcd: only a
+    leader tells, so that a group which loses its leader during a membership change may never elect another.)"""
 
     abort_reads_on_step_down: bool = True
     """A leader that steps down before the first commit of its term reports the reads that waited for it in
@@ -350,6 +356,7 @@ class Config:
             lease_ends_with_transfer=False,
             single_voter_reads_need_commit=False,
             strict_pre_votes=False,
+            commit_in_votes=False,
             abort_reads_on_step_down=False,
             retry_lost_acks_at_heartbeat=False,
             bounded_lease=False,

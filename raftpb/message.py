@@ -284,10 +284,10 @@ class Message:
 
     `from_`, `to`: node ids. `term`: the sender's term; 0 on local messages, MsgProp and MsgReadIndex. `index`,
     `log_term`: a position in the log, usually the one before `entries` or the one acknowledged. `commit`: the sender's
-    commit index as far as it concerns the receiver. `reject`, `reject_hint`: a refusal and where to try next.
-    `context`: opaque bytes (a read position, the reason for a vote). `snapshot`: only on MsgSnap and on the two
-    messages to and from the append thread. `vote`: only on MsgStorageAppend. `responses`: what the storage thread has
-    to deliver once its work is done. Etcd's Message.
+    commit index as far as it concerns the receiver. `reject`, `reject_hint`: a refusal and where to try next; in an
+    election, the hint is the term of the entry at `commit`. `context`: opaque bytes (a read position, the reason for a
+    vote). `snapshot`: only on MsgSnap and on the two messages to and from the append thread. `vote`: only on
+    MsgStorageAppend. `responses`: what the storage thread has to deliver once its work is done. Etcd's Message.
     """
 
     __slots__ = (

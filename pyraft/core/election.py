@@ -1,5 +1,9 @@
 """Election: deciding to campaign, asking for votes, counting them, and giving one's own.
 
+A membership change takes effect when it is applied, so nodes that differ in their commit index may differ in who the
+voters are. If the leader is lost then, those who know that they have left do not campaign, and may refuse all those who
+still need their votes. So requests and rejections carry the commit index (`with_commit`, `learn_commit`).
+
 Source: thesis §3.4, §3.6.1, §4.2.3, §9.6; etcd raft.go hup, campaign, poll, Step (MsgVote, MsgPreVote).
 """
 
@@ -9,8 +13,9 @@ from typing import Final
 
 from pyraft.core import replication, transitions
 from pyraft.core.raft import Raft
+from pyraft.log_reader import UNKNOWN
 from pyraft.quorum import VOTE_LOST, VOTE_WON
-from pyraft.types import LEADER, NONE_ID, PRE_CANDIDATE, CampaignRefusal, u64
+from pyraft.types import FOLLOWER, LEADER, NONE_ID, PRE_CANDIDATE, CampaignRefusal, u64
 from raftpb.enums import ENTRY_NORMAL, MSG_PRE_VOTE, MSG_PRE_VOTE_RESP, MSG_VOTE, MSG_VOTE_RESP
 from raftpb.message import NO_ENTRIES, Message
 
@@ -67,7 +72,7 @@ def _pre_campaign(r: Raft) -> None:
         if voter == r.id:
             r.send(Message(MSG_PRE_VOTE_RESP, voter, voter, r.term + 1))
         else:
-            r.send(Message(MSG_PRE_VOTE, voter, r.id, r.term + 1, log_term=last_term, index=last_index))
+            r.send(with_commit(r, Message(MSG_PRE_VOTE, voter, r.id, r.term + 1, last_term, last_index)))
 
 
 def _campaign(r: Raft, context: bytes) -> None:
@@ -79,7 +84,7 @@ def _campaign(r: Raft, context: bytes) -> None:
         if voter == r.id:
             r.send(Message(MSG_VOTE_RESP, voter, voter, r.term))
         else:
-            r.send(Message(MSG_VOTE, voter, r.id, r.term, log_term=last_term, index=last_index, context=context))
+            r.send(with_commit(r, Message(MSG_VOTE, voter, r.id, r.term, last_term, last_index, context=context)))
 
 
 def handle_vote(r: Raft, m: Message) -> None:
@@ -126,7 +131,42 @@ def handle_vote_request(r: Raft, m: Message) -> None:
             r.election_elapsed = 0
             r.vote = m.from_
     elif r.term != 0:  # before its first term a node has none to refuse in; its silence does
-        r.send(Message(answer, m.from_, 0, r.term, 0, 0, NO_ENTRIES, 0, None, True))
+        r.send(with_commit(r, Message(answer, m.from_, 0, r.term, 0, 0, NO_ENTRIES, 0, None, True)))
+
+
+def with_commit(r: Raft, m: Message) -> Message:
+    """Put the commit index into `m`, a request or a rejection, and the term of that entry into its `reject_hint`. The
+    reference reads neither in these messages.
+    """
+    if r.commit_in_votes:
+        term: u64 = r.log.term_or_unknown(r.log.committed)
+        if term != UNKNOWN:
+            m.commit = r.log.committed
+            m.reject_hint = term
+    return m
+
+
+def learn_commit(r: Raft, m: Message) -> None:
+    """Commit what the sender of a request or a rejection has committed, if that entry is here: logs that share an entry
+    share all before it. The message may be of any term, since what is committed stays so.
+
+    This node first enters the sender's term, also for a pre-vote. The entry may have been committed as late as that. A
+    leader of an earlier term may hold another in its place, and would take this node's answer to an append, "I have all
+    up to my commit index", for a copy of its own.
+
+    A granted vote teaches nothing: it may make a leader, which commits only by counting. A candidate that learns of a
+    membership change gives up, for the reason in `hup`.
+    """
+    if not r.commit_in_votes or m.commit <= r.log.committed or not r.log.matches(m.reject_hint, m.commit):
+        return
+    senders_term: u64 = m.term - 1 if m.type is MSG_PRE_VOTE else m.term
+    if senders_term > r.term:
+        transitions.become_follower(r, senders_term, NONE_ID)
+    if r.role is LEADER:
+        return
+    r.log.commit_to(m.commit)
+    if r.role is not FOLLOWER and _has_unapplied_conf_change(r):
+        transitions.become_follower(r, r.term, NONE_ID)
 
 
 def check_quorum(r: Raft) -> None:

@@ -62,6 +62,7 @@ class Raft:
         self.persist_before_vote_request = config.persist_before_vote_request and config.async_storage_writes
         self.single_voter_reads_need_commit = config.single_voter_reads_need_commit
         self.strict_pre_votes = config.strict_pre_votes
+        self.commit_in_votes = config.commit_in_votes
         self.abort_reads_on_step_down = config.abort_reads_on_step_down
         self.retry_lost_acks_at_heartbeat = config.retry_lost_acks_at_heartbeat
         self.recheck_reads = config.recheck_reads

@@ -23,6 +23,7 @@ from raftpb.enums import (
     MSG_PRE_VOTE_RESP,
     MSG_SNAP,
     MSG_VOTE,
+    MSG_VOTE_RESP,
 )
 from raftpb.message import Message
 
@@ -36,6 +37,8 @@ def step(r: Raft, m: Message) -> None:
     if is_vote_request and election.refuses_by_lease(r, m):
         r.logger.info("%x: ignores %s from %x: a lease may be running", r.id, t, m.from_)
         return
+    if is_vote_request or (m.reject and (t is MSG_VOTE_RESP or t is MSG_PRE_VOTE_RESP)):
+        election.learn_commit(r, m)
     if m.term > r.term:
         _enter_higher_term(r, m)
     elif m.term < r.term:
@@ -70,7 +73,7 @@ def _answer_lower_term(r: Raft, m: Message) -> None:
         if r.check_quorum or r.pre_vote:
             r.send(Message(MSG_APP_RESP, m.from_))
     elif m.type is MSG_PRE_VOTE:
-        r.send(Message(MSG_PRE_VOTE_RESP, m.from_, term=r.term, reject=True))
+        r.send(election.with_commit(r, Message(MSG_PRE_VOTE_RESP, m.from_, term=r.term, reject=True)))
 
 
 def tick(r: Raft) -> None:

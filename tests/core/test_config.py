@@ -201,6 +201,7 @@ def test_the_defaults_are_safe() -> None:
             config.lease_ends_with_transfer,
             config.single_voter_reads_need_commit,
             config.strict_pre_votes,
+            config.commit_in_votes,
             config.abort_reads_on_step_down,
         ]
     )
