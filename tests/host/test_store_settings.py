@@ -47,7 +47,7 @@ def test_every_setting_is_known_to_all_three_sources(tmp_path: Path, capsys: pyt
     """A value that makes no sense is refused by its name in each, which shows that each takes it from there."""
     for field in fields(Settings):
         name = field.name.replace("_", "-")
-        if field.metadata["read"] is str or field.metadata["read"].__name__ in ("path", "listening_address"):
+        if field.metadata["read"].__name__ in ("typed_text", "typed_path", "name", "host", "listening_address"):
             continue  # any text is one
         (tmp_path / "node.toml").write_text(f'{name} = "?"\n')
         assert f"error: --{name}: " in refused(capsys, [f"--{name}=?"])
@@ -72,7 +72,7 @@ def test_a_file_has_numbers_lists_and_truths(tmp_path: Path) -> None:
         (["--zzz"], "", "", "there is no --zzz; --help names them all"),
         ([], "RAFTEXAMPLE_TICKMS", "", "RAFTEXAMPLE_TICKMS; did you mean RAFTEXAMPLE_TICK_MS?"),
         ([], "", "data_dir = 1", "there is no setting data_dir; did you mean data-dir?"),
-        ([], "", "data-dir = ", "node.toml: Invalid value"),
+        ([], "", "data-dir = ", "node.toml: not TOML: Invalid value"),
     ],
     ids=["flag", "flag like none", "variable", "key", "no TOML"],
 )

@@ -5,8 +5,12 @@ from __future__ import annotations
 import argparse
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import urlsplit
+
+from pyraft.user_input import argument, printable, quoted, typed_list, typed_path, typed_text
 
 from ..security.secret_files import read_secret
 
@@ -46,7 +50,10 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     _add_members(command)
     _add_local(command)
     options = parser.parse_args(arguments)
-    options.endpoints = [_url(one) for one in options.endpoints.split(",") if one]
+    try:
+        options.endpoints = [_url(one) for one in typed_list(options.endpoints)]
+    except ValueError as error:
+        parser.error(f"--endpoints: {error}")
     if not options.endpoints:
         parser.error("--endpoints: expected the URL of a node at least")
     return options
@@ -74,7 +81,7 @@ def _common_options() -> dict[str, dict[str, Any]]:
             "help": "a file with only your token, if the nodes need one (default: $RAFTEXAMPLE_TOKEN_FILE)",
         },
         "--ca-file": {
-            "type": _path,
+            "type": argument(_path),
             "metavar": "FILE",
             "default": os.environ.get("RAFTEXAMPLE_CA_FILE", ""),
             "help": "the authority of the nodes' certificates (default: $RAFTEXAMPLE_CA_FILE, or those of the system)",
@@ -112,7 +119,7 @@ def _add_keys(command: AddCommand) -> None:
     )
     watch.add_argument("--count", type=_positive, metavar="N", help="stop after so many revisions")
     for name, text in (("backup", "write all keys to a file"), ("restore", "write the keys of such a file")):
-        command(name, text).add_argument("file", type=Path)
+        command(name, text).add_argument("file", type=argument(typed_path))
     txn = command("txn", "do several writes in one transaction")
     txn.add_argument("transaction", help='{"if": [{"key": "a", "revision": 7}], "do": [{"put": "a", "value": "1"}]}')
 
@@ -122,7 +129,7 @@ def _add_members(command: AddCommand) -> None:
     command("status", "print the state of each member")
     add = command("add", "add a node that was started with --join")
     add.add_argument("id", type=int)
-    add.add_argument("url", help="its address for other nodes")
+    add.add_argument("url", type=typed_text, help="its address for other nodes")
     add.add_argument("--learner", action="store_true", help="add it as a learner, which has no vote")
     remove = command("remove", "remove members for ever")
     remove.add_argument("ids", type=_ids, metavar="ID,...")
@@ -144,10 +151,10 @@ def _add_members(command: AddCommand) -> None:
 def _add_local(command: AddCommand) -> None:
     """Add the commands that ask no node."""
     recover = command("recover", "let a stopped node continue alone after a quorum is lost for good")
-    recover.add_argument("directory", type=Path, help="the data directory of the node")
+    recover.add_argument("directory", type=argument(typed_path), help="the data directory of the node")
     recover.add_argument("--yes", action="store_true", help="do it; without this, only print what may be lost")
     certs = command("certs", "create an authority, certificates and tokens for a first test")
-    certs.add_argument("directory", type=Path, help="where the files go; it must have none of them")
+    certs.add_argument("directory", type=argument(typed_path), help="where the files go; it must have none of them")
     certs.add_argument("--nodes", type=_positive, default=3, metavar="N", help="for nodes 1 to N (default: 3)")
     certs.add_argument(
         "--hosts",
@@ -159,38 +166,50 @@ def _add_local(command: AddCommand) -> None:
 
 
 def _url(text: str) -> str:
-    return (text if "://" in text else f"http://{text}").rstrip("/")
+    """Return the URL of a node. Raises ValueError."""
+    scheme, _, rest = text.rpartition("://")
+    url = f"{scheme.lower() or 'http'}://{rest}".rstrip("/")
+    with suppress(ValueError):
+        parts = urlsplit(url)
+        is_one_word = url.isprintable() and " " not in url
+        if is_one_word and parts.scheme in ("http", "https") and parts.hostname and parts.port != 0:
+            return url
+    raise ValueError(f"expected URLs such as {DEFAULT_ENDPOINT} with commas between them, got {quoted(text)}")
 
 
 def _path(text: str) -> Path | None:
-    return Path(text) if text else None
+    return typed_path(text) if typed_text(text) else None
 
 
 def _token(path: str) -> str:
     """Return the token in a file; empty if there is no path."""
     try:
-        return read_secret(Path(path)).strip() if path else ""
+        token = read_secret(typed_path(path)).strip() if typed_text(path) else ""
     except OSError as error:
-        raise argparse.ArgumentTypeError(f"{path}: {error.strerror}") from None
+        raise argparse.ArgumentTypeError(printable(f"{path}: {error.strerror}")) from None
     except ValueError as error:
-        raise argparse.ArgumentTypeError(str(error)) from None
+        raise argparse.ArgumentTypeError(printable(str(error))) from None
+    if len(token.split()) > 1 or not token.isprintable():
+        raise argparse.ArgumentTypeError(printable(f"{path}: expected one token, and nothing else"))
+    return token
 
 
 def _positive(text: str) -> int:
+    text = typed_text(text)
     if not text.isdecimal() or int(text) == 0:
         raise argparse.ArgumentTypeError(f"expected a number from 1 on, got {text!r}")
     return int(text)
 
 
 def _ids(text: str) -> list[int]:
-    ids = text.split(",")
-    if not all(id.isdecimal() for id in ids):
+    ids = typed_list(text)
+    if not ids or not all(id.isdecimal() for id in ids):
         raise argparse.ArgumentTypeError(f"expected ids of members, such as 2 or 2,3, got {text!r}")
     return [int(id) for id in ids]
 
 
 def _joining(text: str) -> dict[int, str]:
-    pairs = [one.partition("=") for one in text.split(",")]
-    if not all(id.isdecimal() and url for id, _, url in pairs):
+    pairs = [[typed_text(part) for part in one.partition("=")] for one in typed_list(text)]
+    if not pairs or not all(id.isdecimal() and url for id, _, url in pairs):
         raise argparse.ArgumentTypeError(f"expected new members, such as 4=http://127.0.0.1:9024, got {text!r}")
     return {int(id): url for id, _, url in pairs}

@@ -7,6 +7,8 @@ from argparse import Namespace
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from pyraft.user_input import typed_list
+
 _CERTIFICATES: Final = """Made in {directory}: ca.pem, node-1.pem to node-{last}.pem with their keys, and tokens.
 Node N takes, besides its other options:
 
@@ -25,7 +27,7 @@ def certs(options: Namespace) -> int:
     # Its library takes a while to load, and no other command needs it.
     from ..security.authority import LOCAL_HOSTS, make
 
-    hosts = [*LOCAL_HOSTS, *(name for name in options.hosts.split(",") if name)]
+    hosts = [*LOCAL_HOSTS, *typed_list(options.hosts)]
     try:
         make(options.directory, range(1, options.nodes + 1), hosts, options.days)
     except FileExistsError as error:

@@ -6,12 +6,14 @@ import os
 import stat
 from pathlib import Path
 
+from pyraft.user_input import decode_text
+
 
 def read_secret(path: Path) -> str:
-    """Return the text of a file with secrets. Raises OSError, ValueError if others may read it."""
-    with path.open(encoding="utf-8") as file:
+    """Return the text of a file with secrets. Raises OSError; ValueError if others may read it, or it is no text."""
+    with path.open("rb") as file:
         _check(path, os.fstat(file.fileno()))
-        return file.read()
+        return decode_text(file.read(), str(path))
 
 
 def check_secret(path: Path) -> None:

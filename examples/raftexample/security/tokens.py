@@ -45,11 +45,11 @@ class Tokens:
             words = re.split(r"(?:^|\s)#", line, maxsplit=1)[0].split()  # a token may have a # within
             if not words:
                 continue
-            if len(words) != 3 or words[1] not in ROLES:
+            if len(words) != 3 or words[1].lower() not in ROLES:
                 raise ValueError(f"{place}, line {number}: expected NAME ROLE TOKEN, ROLE one of {', '.join(ROLES)}")
             if len(words[2]) < LEAST_CHARACTERS:
                 raise ValueError(f"{place}, line {number}: expected a token of {LEAST_CHARACTERS} characters at least")
-            self._tokens.append(_Token(_digest(words[2]), Caller(words[0], ROLES[words[1]])))
+            self._tokens.append(_Token(_digest(words[2]), Caller(words[0], ROLES[words[1].lower()])))
         if not self._tokens:
             raise ValueError(f"{place} has no token: nobody could do anything")
 

@@ -11,13 +11,13 @@ import argparse
 import difflib
 import os
 import platform
-import tomllib
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import Field, fields
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
 import pyraft
+from pyraft.user_input import InputError, parse_toml, printable, read_text, typed_path, typed_text
 
 from .checks import complete
 from .table import Settings
@@ -47,14 +47,17 @@ def parse(arguments: Sequence[str] | None = None, environment: Mapping[str, str]
     options, unknown = parser.parse_known_args(arguments)
     environment = os.environ if environment is None else environment
     if unknown:
-        parser.error(f"there is no {unknown[0]}{_nearest(unknown[0], [f'--{name}' for name in _FIELDS])}")
-    file = options.config or environment.get(f"{PREFIX}CONFIG")
+        parser.error(
+            f"there is no {printable(unknown[0], 80)}{_nearest(unknown[0], [f'--{name}' for name in _FIELDS])}"
+        )
+    file = options.config or environment.get(f"{PREFIX}CONFIG", "")
     try:
-        given = {**(_from_file(Path(file)) if file else {}), **_from_environment(environment), **_from_flags(options)}
+        in_file = _from_file(typed_path(file)) if typed_text(file) else {}
+        given = {**in_file, **_from_environment(environment), **_from_flags(options)}
         values: dict[str, Any] = {_FIELDS[name].name: _read(name, *one) for name, one in given.items()}
         return complete(Settings(**values))
     except ValueError as error:
-        parser.error(str(error))
+        parser.error(printable(str(error)))
 
 
 def _from_flags(options: argparse.Namespace) -> Given:
@@ -77,14 +80,14 @@ def _from_environment(environment: Mapping[str, str]) -> Given:
 def _from_file(path: Path) -> Given:
     """Raises ValueError if the file cannot be read, or has a key that is none of the options."""
     try:
-        said = tomllib.loads(path.read_text(encoding="utf-8"))
-    except OSError as error:
-        raise ValueError(f"--config {path}: {error.strerror}") from None
-    except ValueError as error:
-        raise ValueError(f"--config {path}: {error}") from None
-    for key in said:
+        said = parse_toml(read_text(path), str(path))
+    except InputError as error:
+        raise ValueError(f"--config {error}") from None
+    for key, value in said.items():
         if key not in _FIELDS:
-            raise ValueError(f"{path}: there is no setting {key}{_nearest(key, _FIELDS)}")
+            raise ValueError(f"{path}: there is no setting {printable(key, 80)}{_nearest(key, _FIELDS)}")
+        if any(isinstance(one, dict | list) for one in (value if isinstance(value, list) else [value])):
+            raise ValueError(f"{path}: {key}: expected a value as on the command line, or a list of such values")
     return {key: (f"{path}: {key}", _text(value)) for key, value in said.items()}
 
 
@@ -103,7 +106,7 @@ def _read(name: str, where: str, text: str) -> object:
 
 
 def _nearest(name: str, names: Iterable[str]) -> str:
-    near = difflib.get_close_matches(name.partition("=")[0], names, n=1)
+    near = difflib.get_close_matches(name.partition("=")[0][:80], names, n=1)
     return f"; did you mean {near[0]}?" if near else "; --help names them all"
 
 

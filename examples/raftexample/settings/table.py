@@ -10,6 +10,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from pyraft.user_input import typed_path, typed_text
+
 from ..clients import affordable_clients
 from .values import (
     address,
@@ -17,9 +19,10 @@ from .values import (
     choice,
     flag,
     founders,
+    host,
     listening_address,
+    name,
     number,
-    path,
 )
 
 DEFAULT_CLUSTER: Final = "http://127.0.0.1:9021"
@@ -57,9 +60,11 @@ class Settings:
         ),
     )
     cluster_name: str = field(
-        default="raftexample", metadata=_about(str, "S", "the name of the cluster; nodes with another one are refused")
+        default="raftexample", metadata=_about(name, "S", "the name of the cluster; nodes with another one are refused")
     )
-    data_dir: Path = field(default=_LATER, metadata=_about(path, "D", "the data directory (default: raftexample-N)"))
+    data_dir: Path = field(
+        default=_LATER, metadata=_about(typed_path, "D", "the data directory (default: raftexample-N)")
+    )
     log: str = field(
         default="sqlite",
         metadata=_about(
@@ -77,9 +82,10 @@ class Settings:
         default="", metadata=_about(address, "ADDRESS", "address of this node for the others, if it has changed")
     )
     port: int = field(default=9121, metadata=_about(number(0, 65535), "PORT", "port for clients"))
-    bind: str = field(default="127.0.0.1", metadata=_about(str, "ADDRESS", "address for clients"))
+    bind: str = field(default="127.0.0.1", metadata=_about(host, "ADDRESS", "address for clients"))
     client_url: str = field(
-        default=_LATER, metadata=_about(str, "URL", "URL of this node for clients (default: from --bind and --port)")
+        default=_LATER,
+        metadata=_about(typed_text, "URL", "URL of this node for clients (default: from --bind and --port)"),
     )
     stream_port: int | None = field(
         default=None,
@@ -95,32 +101,33 @@ class Settings:
     )
 
     cert_file: Path | None = field(
-        default=None, metadata=_about(path, "FILE", "this node's certificate for clients, which then use https")
+        default=None, metadata=_about(typed_path, "FILE", "this node's certificate for clients, which then use https")
     )
-    key_file: Path | None = field(default=None, metadata=_about(path, "FILE", "its private key"))
+    key_file: Path | None = field(default=None, metadata=_about(typed_path, "FILE", "its private key"))
     trusted_ca_file: Path | None = field(
         default=None,
         metadata=_about(
-            path, "FILE", "authority of the other nodes' certificates for clients (default: those of the system)"
+            typed_path, "FILE", "authority of the other nodes' certificates for clients (default: those of the system)"
         ),
     )
     tokens_file: Path | None = field(
         default=None,
-        metadata=_about(path, "FILE", "tokens for clients, one line each: NAME ROLE TOKEN"),
+        metadata=_about(typed_path, "FILE", "tokens for clients, one line each: NAME ROLE TOKEN"),
     )
     stream_trusted_ca_file: Path | None = field(
         default=None,
         metadata=_about(
-            path, "FILE", "programs at --stream-port need a certificate of this authority, and may read and write"
+            typed_path, "FILE", "programs at --stream-port need a certificate of this authority, and may read and write"
         ),
     )
     peer_cert_file: Path | None = field(
         default=None,
-        metadata=_about(path, "FILE", "this node's certificate for other nodes; it names the node: node-N"),
+        metadata=_about(typed_path, "FILE", "this node's certificate for other nodes; it names the node: node-N"),
     )
-    peer_key_file: Path | None = field(default=None, metadata=_about(path, "FILE", "its private key"))
+    peer_key_file: Path | None = field(default=None, metadata=_about(typed_path, "FILE", "its private key"))
     peer_trusted_ca_file: Path | None = field(
-        default=None, metadata=_about(path, "FILE", "authority that has signed the nodes' certificates, and no others")
+        default=None,
+        metadata=_about(typed_path, "FILE", "authority that has signed the nodes' certificates, and no others"),
     )
     insecure: bool = field(
         default=False,
@@ -153,7 +160,7 @@ class Settings:
         default=False, metadata=_about(flag, "", "POST /N and DELETE /N act on members, as in etcd's raftexample")
     )
     record: Path | None = field(
-        default=None, metadata=_about(path, "DIR", "record all inputs of the core, in up to 64 MiB")
+        default=None, metadata=_about(typed_path, "DIR", "record all inputs of the core, in up to 64 MiB")
     )
     log_level: str = field(
         default="info",

@@ -2,76 +2,89 @@
 
 from __future__ import annotations
 
+import logging
+import re
 from collections.abc import Callable
-from pathlib import Path
 
 from pyraft.host import normalize_address
+from pyraft.user_input import printable, quoted, typed_choice, typed_list, typed_text
 
 
 def number(least: int, most: int) -> Callable[[str], int]:
     """Return the function that reads a number from `least` to `most`."""
 
     def read(text: str) -> int:
+        text = typed_text(text)
         if not (text.isascii() and text.isdigit() and len(text) < 20 and least <= int(text) <= most):
-            raise ValueError(f"expected a number from {least} to {most}, got {text!r}")
+            raise ValueError(f"expected a number from {least} to {most}, got {quoted(text)}")
         return int(text)
 
     return read
 
 
 def choice(*names: str) -> Callable[[str], str]:
-    """Return the function that reads one of `names`."""
-
-    def read(text: str) -> str:
-        if text not in names:
-            raise ValueError(f"expected one of {', '.join(names)}, got {text!r}")
-        return text
-
-    return read
+    """Return the function that reads one of `names`, in any letter case."""
+    return lambda text: typed_choice(text, names)
 
 
 def flag(text: str) -> bool:
-    """Return True for "true", False for "false"."""
-    if text not in ("true", "false"):
-        raise ValueError(f"expected true or false, got {text!r}")
-    return text == "true"
+    """Return True for true, yes, on and 1, False for their opposites; in any letter case."""
+    word = typed_text(text).lower()
+    if word not in ("true", "yes", "on", "1", "false", "no", "off", "0"):
+        raise ValueError(f"expected true or false, got {quoted(text)}")
+    return word in ("true", "yes", "on", "1")
 
 
-def path(text: str) -> Path:
-    """Return the place of a file or directory."""
-    if not text:
-        raise ValueError("expected a path")
-    return Path(text)
+def name(text: str) -> str:
+    """Return the name of a cluster, without a line end. Spaces stay: running clusters may have them in their names."""
+    text = text.strip("\ufeff\t\r\n")
+    if text != typed_text(text):
+        logging.getLogger("raftexample").warning("spaces and quotes are a part of the cluster's name %s", quoted(text))
+    return text
+
+
+def host(text: str) -> str:
+    """Return a name or an IP address to listen at, without the brackets that one of IPv6 may have."""
+    text = typed_text(text).removeprefix("[").removesuffix("]")
+    if not text.isprintable() or " " in text or "/" in text or text.count(":") == 1:
+        raise ValueError(f"expected a name or an IP address, without a port, got {quoted(text)}")
+    return text
 
 
 def address(text: str) -> str:
     """Return an address of this node in its one spelling; empty stays empty."""
+    text = typed_text(text)
     return normalize_address(text) if text else ""
 
 
 def listening_address(text: str) -> str:
     """Return an address to listen at, `0.0.0.0:9021` for instance, without the `http://` that it may have."""
-    return text.rpartition("://")[2].rstrip("/")
+    return typed_text(text).rpartition("://")[2].rstrip("/")
 
 
 def addresses(text: str) -> list[str]:
     """Return addresses that stand with commas between them."""
-    if not text:
+    if not typed_list(text):
         raise ValueError(
             "expected the address of any member of the running cluster, for instance http://127.0.0.1:9021; this "
             "node's own is --listen, and --cluster is for the nodes that found a cluster"
         )
-    return [normalize_address(one) for one in text.split(",")]
+    return [normalize_address(one) for one in typed_list(text)]
 
 
 def founders(text: str) -> dict[int, str]:
     """Return the addresses of the founding nodes by id: `id=address,...`, or only addresses, by place from 1."""
     found: dict[int, str] = {}
-    for place, member in enumerate(text.split(","), start=1):
+    members = typed_list(text)
+    if not members:
+        raise ValueError("expected an address host:port for each node")
+    if re.search(r"(^|,)\s*,\s*[^\s,]", text) and not all("=" in member for member in members):
+        raise ValueError(f"an address is missing between commas, and ids count by place: {quoted(text)}")
+    for place, member in enumerate(members, start=1):
         id_text, equals, address = member.rpartition("=")
         id = place if not equals else int(id_text) if id_text.strip().isdecimal() else 0
         if id == 0 or id in found:
-            raise ValueError(f"expected id=host:port with another id for each node, got {member}")
+            raise ValueError(f"expected id=host:port with another id for each node, got {printable(member, 80)}")
         address = normalize_address(address)
         if address in found.values() and not address.endswith(":0"):
             raise ValueError(f"{address} is named twice")
