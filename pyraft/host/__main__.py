@@ -1,61 +1,78 @@
-"""`python -m pyraft.host`: show or change the data directory of a stopped node (`pyraft.host.recovery`); check a
+"""The commands of `pyraft`: show or change the data directory of a stopped node (`pyraft.host.recovery`); check a
 backup, or start a new cluster from it (`pyraft.host.backup`).
 """
 
 from __future__ import annotations
 
 import argparse
+import shlex
 import sys
-from pathlib import Path
+from argparse import Namespace
+from collections.abc import Callable
 
 from pyraft.host.backup import Backup, restore, verify
+from pyraft.host.identity import MAX_ID, normalize_address
 from pyraft.host.log.directory import DATA, DataDirectoryError
 from pyraft.host.log.migration import migrate
 from pyraft.host.log.writer import LogError
+from pyraft.host.membership import list_ids
 from pyraft.host.recovery import move, recover, show
 from pyraft.host.snapshots.archive import ArchiveError
 from pyraft.host.snapshots.store import SnapshotDamagedError
+from pyraft.host.survivors import Choice, compare
+from pyraft.user_input import argument, printable, quoted, typed_choice, typed_list, typed_path, typed_text
 
 _WARNING = """\
-This makes the node in {place} decide alone, for a cluster whose quorum is lost for good. What may be lost:
-writes that other nodes acknowledged and this one never received. First look at every survivor (show): recover the
-one with the highest term, then the highest last entry. Afterwards
-  - never start the other old nodes again with their directories;
-  - start this one, and let new nodes join it, with new ids and empty directories.
+This is for a quorum that is lost for good. What may be lost: writes that other nodes acknowledged and this one never
+received. First compare all survivors (pyraft show DIRECTORY DIRECTORY ...), and recover each group on one of them only:
+the one whose last entry has the highest term, then the highest index. Afterwards
+  - never start the lost nodes again;
+  - {others};
+  - start this one, and add members that the group has never had.
 Nothing was changed. To do it, add --yes."""
+_LEAVES = "this node is of a new cluster, which refuses all other old nodes (with --group NAME it stays in the old one)"
+_STAYS = "the other survivors are no members of these groups any more, and stay in their other groups"
 
 
 def parser() -> argparse.ArgumentParser:
     """Return what reads the command line."""
     parser = argparse.ArgumentParser(
-        prog="python -m pyraft.host", description="Show and change the directories of stopped nodes; use backups."
+        prog="pyraft", description="Show and change the directories of stopped nodes; use backups."
     )
     commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
+    path, kind, kinds = argument(typed_path), argument(typed_choice, DATA), "{" + ",".join(DATA) + "}"
 
-    def command(name: str, text: str) -> argparse.ArgumentParser:
-        return commands.add_parser(name, help=text, description=f"{text[0].upper()}{text[1:]}.")
+    def command(name: str, run: Callable[[Namespace], int], text: str) -> Callable[..., argparse.Action]:
+        one = commands.add_parser(name, help=text, description=f"{text[0].upper()}{text[1:]}.")
+        one.set_defaults(run=run)
+        return one.add_argument
 
-    one = command("show", "print the node of a directory, the addresses of the others, and the end of each log")
-    one.add_argument("directory", type=Path)
-    one = command("move", "write the new addresses of all nodes into a directory, after all have changed at once")
-    one.add_argument("directory", type=Path)
-    one.add_argument("addresses", nargs="+", metavar="ID=HOST:PORT")
-    one = command("recover", "let this node continue alone after a quorum is lost for good")
-    one.add_argument("directory", type=Path)
-    one.add_argument("--yes", action="store_true", help="do it; without this, only print what may be lost")
-    one = command("verify", "read a backup and check that it is complete")
-    one.add_argument("backup", type=Path)
-    one = command("restore", "create the directory of one founder of a new cluster from a backup")
-    one.add_argument("backup", type=Path)
-    one.add_argument("directory", type=Path)
-    one.add_argument("--name", required=True, help="the name of the new cluster")
-    one.add_argument("--node", type=int, required=True, metavar="ID", help="the founder's id")
-    one.add_argument("--log", choices=DATA, default="sqlite", help="the kind of log (default: sqlite)")
-    one.add_argument("founders", nargs="+", metavar="ID=HOST:PORT", help="the addresses of all founders")
-    one = command("migrate-log", "convert the log of a directory to another kind")
-    one.add_argument("--from", dest="source", choices=DATA, required=True, help="the present kind")
-    one.add_argument("--to", dest="target", choices=DATA, required=True, help="the new kind")
-    one.add_argument("directory", type=Path)
+    add = command("show", _show, "print the node of a directory and the end of each log; compare the survivors")
+    add("directory", type=path)
+    add("others", type=path, nargs="*", default=[], metavar="directory", help="those of all other nodes that remain")
+    add = command(
+        "move", _move, "write the new addresses of all nodes into a directory, after all have changed at once"
+    )
+    add("directory", type=path)
+    add("addresses", nargs="+", metavar="ID=HOST:PORT")
+    add = command("recover", _recover, "let this node continue alone after a quorum is lost for good")
+    add("directory", type=path)
+    add("--group", dest="groups", action="append", metavar="NAME", help="only this group; may be repeated")
+    add("--as", dest="new_id", type=argument(_id), metavar="ID", help="an unused id for a node that was leaving")
+    add("--yes", action="store_true", help="do it; without this, only print what may be lost")
+    add = command("verify", _verify, "read a backup and check that it is complete")
+    add("backup", type=path)
+    add = command("restore", _restore, "create the directory of one founder of a new cluster from a backup")
+    add("backup", type=path)
+    add("directory", type=path)
+    add("--name", type=typed_text, required=True, help="the name of the new cluster")
+    add("--node", type=argument(_id), required=True, metavar="ID", help="the founder's id")
+    add("--log", type=kind, metavar=kinds, default="sqlite", help="the kind of log (default: sqlite)")
+    add("founders", nargs="+", metavar="ID=HOST:PORT", help="the addresses of all founders")
+    add = command("migrate-log", _migrate, "convert the log of a directory to another kind")
+    add("--from", dest="source", type=kind, metavar=kinds, required=True, help="the present kind")
+    add("--to", dest="target", type=kind, metavar=kinds, required=True, help="the new kind")
+    add("directory", type=path)
     return parser
 
 
@@ -63,59 +80,119 @@ def main(arguments: list[str] | None = None) -> int:
     """Do what the command line asks for; return the exit code."""
     options = parser().parse_args(arguments)
     try:
-        if options.command == "show":
-            print(show(options.directory))
-        elif options.command == "move":
-            move(options.directory, _addresses(options.addresses))
-            print("written; start each node with its own new address")
-        elif options.command == "verify":
-            print(f"{options.backup} is whole: {_describe(verify(options.backup))}")
-        elif options.command == "restore":
-            founders = _addresses(options.founders)
-            backup = restore(
-                options.backup,
-                options.directory,
-                cluster=options.name,
-                node=options.node,
-                founders=founders,
-                log=options.log,
-            )
-            print(f"restored {_describe(backup)}")
-            print(
-                f"do the same for each founder; then start node {options.node} with {options.directory}, as a founder"
-            )
-        elif options.command == "migrate-log":
-            done = migrate(options.directory, options.source, options.target)
-            print(f"copied {done.groups} groups with {done.entries} entries; digest of both logs: {done.digest}")
-            print(f"start the node with a log of the kind {options.target} from now on")
-        elif not options.yes:
-            show(options.directory)
-            print(_WARNING.format(place=options.directory))
-            return 1
-        else:
-            for group in recover(options.directory):
-                removed = ", ".join(map(str, group.removed))
-                print(f"group {group.name}: this node is the only voter; removed {removed}")
-                print(f"  last entry {group.last} of term {group.term}; {group.unsure} were not known to be committed")
-            print("done; start this node, and let new nodes join it, with new ids and empty directories")
+        code: int = options.run(options)
     except ArchiveError as error:
-        print(f"pyraft.host: {options.backup}: {error}", file=sys.stderr)
+        print(printable(f"pyraft: {options.backup}: {error}"), file=sys.stderr)
         return 1
     except (DataDirectoryError, LogError, SnapshotDamagedError, ValueError, OSError) as error:
-        print(f"pyraft.host: {error}", file=sys.stderr)
+        print(printable(f"pyraft: {error}"), file=sys.stderr)
         return 1
+    except KeyboardInterrupt:
+        print("pyraft: interrupted; run the same command again", file=sys.stderr)
+        return 130
+    return code
+
+
+def _say(line: str) -> None:
+    print(printable(line))
+
+
+def _show(options: Namespace) -> int:
+    directories = [options.directory, *options.others]
+    print("\n\n".join(map(show, directories)))
+    if options.others:
+        choices = compare(directories)
+        print(f"\nIf only these {len(directories)} nodes remain:")
+        for choice in choices:
+            _advise(choice)
     return 0
 
 
+def _advise(choice: Choice) -> None:
+    group = f"group {choice.group} (voters {list_ids(choice.voters)})"
+    if choice.has_quorum:
+        _say(f"{group} has its quorum: start these nodes, and do not recover it")
+        return
+    _say(f"{group} has lost its quorum; node {choice.node} has the most, to entry {choice.last} of term {choice.term}")
+    command = f"  pyraft recover {shlex.quote(str(choice.directory))} --group={shlex.quote(choice.group)}"
+    if choice.needs_new_id:
+        _say(f"  node {choice.node} was leaving it, and needs a new id; if it has other groups, recover a copy:")
+    _say(f"{command} --as NEW_ID" if choice.needs_new_id else command)
+
+
+def _move(options: Namespace) -> int:
+    move(options.directory, _addresses(options.addresses))
+    print("written; start each node with its own new address")
+    return 0
+
+
+def _recover(options: Namespace) -> int:
+    recovered = recover(options.directory, options.groups, new_id=options.new_id, dry_run=not options.yes)
+    outcome = "is the only voter; removed" if options.yes else "would be the only voter, without"
+    for group in recovered:
+        _say(f"group {group.name}: this node {outcome} {list_ids(group.removed) or 'nobody'}")
+        print(f"  last entry {group.last} of term {group.term}; {group.unsure} were not known to be committed")
+    if not recovered:
+        print("no group needs recovery here: this node is their only member already, or no member")
+    if options.new_id is not None:
+        print(f"start it as node {options.new_id} afterwards; under this id it is a member of no other group")
+    if not options.yes:
+        print(_WARNING.format(others=_STAYS if options.groups else _LEAVES))
+        return 1
+    print("done; start this node, and let new nodes join it, with new ids and empty directories")
+    return 0
+
+
+def _verify(options: Namespace) -> int:
+    _say(f"{options.backup} is whole: {_describe(verify(options.backup))}")
+    return 0
+
+
+def _restore(options: Namespace) -> int:
+    founders, directory, node = _addresses(options.founders), options.directory, options.node
+    backup = restore(options.backup, directory, cluster=options.name, node=node, founders=founders, log=options.log)
+    _say(f"restored {_describe(backup)}")
+    _say(f"do the same for each founder; then start node {node} with {directory}, as a founder")
+    return 0
+
+
+def _migrate(options: Namespace) -> int:
+    done = migrate(options.directory, options.source, options.target)
+    print(f"copied {done.groups} groups with {done.entries} entries; digest of both logs: {done.digest}")
+    print(f"start the node with a log of the kind {options.target} from now on")
+    return 0
+
+
+def _id(text: str) -> int:
+    """Read the id of a node. Raises ValueError."""
+    digits = typed_text(text)
+    if not digits.isdecimal() or len(digits) > 20 or not 0 < int(digits) <= MAX_ID:
+        raise ValueError(f"expected the id of a node, a number from 1 to 2^63 - 1, got {quoted(text)}")
+    return int(digits)
+
+
 def _addresses(texts: list[str]) -> dict[int, str]:
-    """Read ID=HOST:PORT. Raises ValueError."""
-    return {int(id): address for id, _, address in (text.partition("=") for text in texts)}
+    """Read ID=HOST:PORT, as separate arguments or with commas between them. Raises ValueError."""
+    addresses: dict[int, str] = {}
+    for item in (item for text in texts for item in typed_list(text)):
+        name, equals, place = item.partition("=")
+        if not equals:
+            raise ValueError(f"expected ID=HOST:PORT, got {quoted(item)}")
+        id, address = _id(name), normalize_address(typed_text(place))
+        if addresses.get(id, address) != address:
+            raise ValueError(f"node {id} has two addresses, {addresses[id]} and {address}")
+        if others := [other for other, taken in addresses.items() if taken == address and other != id]:
+            raise ValueError(f"nodes {others[0]} and {id} have the same address {address}")
+        addresses[id] = address
+    if not addresses:
+        raise ValueError("expected ID=HOST:PORT, got nothing")
+    return addresses
 
 
 def _describe(backup: Backup) -> str:
     return (
         f"group {backup.group} of cluster {backup.cluster}, as of index {backup.index}, {backup.size} bytes; it had "
-        f"the voters {', '.join(map(str, backup.voters))}"
+        f"the voters {list_ids(backup.voters)}"
     )
 
 

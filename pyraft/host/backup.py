@@ -1,6 +1,7 @@
 """Backup: a group's state in a file, and a new cluster that begins with it.
 
     Group.backup()     a running node   ─> archive
+    save               a running node   ─> archive in a file
     verify             archive          ─> what is in it, or what is wrong with it
     restore            archive          ─> the data directory of a founder of a new cluster
 
@@ -12,20 +13,26 @@ Source: etcdctl snapshot restore.
 
 from __future__ import annotations
 
+import asyncio
+import tempfile
 from collections.abc import Mapping
-from contextlib import closing
+from contextlib import aclosing, closing
 from dataclasses import dataclass, replace
 from hashlib import blake2b
 from pathlib import Path
 
+from pyraft.host.group import Group
 from pyraft.host.identity import cluster_id, founding_number, group_number, normalize_address
-from pyraft.host.log.directory import DataDirectoryError
+from pyraft.host.log.directory import DATA, DataDirectoryError, holds_data, kind_of, sync_directory
 from pyraft.host.log.interface import GroupRecord, Write
 from pyraft.host.log.kinds import find_kind
+from pyraft.host.log.offline import describe
 from pyraft.host.membership import Members
+from pyraft.host.options import HostOptions
 from pyraft.host.snapshots.archive import Archive, ArchiveError
 from pyraft.host.snapshots.manifest import Manifest
 from pyraft.host.snapshots.store import SnapshotStore, snapshots_in
+from pyraft.user_input import StrPath, as_path
 from raftpb import ConfState, HardState, Snapshot, SnapshotMetadata
 
 
@@ -42,9 +49,27 @@ class Backup:
     """Those of the old cluster."""
 
 
-def verify(path: Path) -> Backup:
+async def save(group: Group, path: StrPath, *, max_age: float = 0.0) -> None:
+    """Write `group.backup(max_age=max_age)` to a file. The file gets its name when it is complete and synced, so a
+    failure leaves an earlier backup of that name as it was. Raises as `Group.backup`.
+    """
+    path = as_path(path)
+    descriptor, unfinished = tempfile.mkstemp(prefix=f"{path.name}.", suffix=".part", dir=path.parent)
+    try:
+        with open(descriptor, "wb") as file:
+            async with aclosing(group.backup(max_age=max_age)) as pieces:
+                async for piece in pieces:
+                    await asyncio.to_thread(file.write, piece)
+        await asyncio.to_thread(sync_directory, Path(unfinished))  # which does the same for a file
+        Path(unfinished).replace(path)
+    finally:
+        Path(unfinished).unlink(missing_ok=True)
+    await asyncio.to_thread(sync_directory, path.parent)
+
+
+def verify(path: StrPath) -> Backup:
     """Read and check all of an archive; return what is in it. Raises ArchiveError, OSError."""
-    with path.open("rb") as file:
+    with as_path(path).open("rb") as file:
         archive = Archive(file)
         for _ in archive.blocks():
             pass
@@ -52,17 +77,22 @@ def verify(path: Path) -> Backup:
 
 
 def restore(
-    path: Path, directory: Path, *, cluster: str, node: int, founders: Mapping[int, str], log: str = "sqlite"
+    path: StrPath, directory: StrPath, *, cluster: str, node: int, founders: Mapping[int, str], log: str = "sqlite"
 ) -> Backup:
     """Make `directory` that of `node`, a founder of a new cluster that begins with the state in an archive.
 
     `founders`: the addresses of all of them, by id. `log`: its kind, as in `HostOptions.log`. Then
-    start each as a founder, with its directory and the same list.
+    start each as a founder, with its directory and the same list. If it is interrupted, call it again.
     Raises ArchiveError, OSError; ValueError for founders that cannot be; DataDirectoryError if the directory is in use.
     """
+    path, directory = as_path(path), as_path(directory, "directory")
     addresses = {id: normalize_address(address) for id, address in sorted(founders.items())}
     if node not in addresses:
         raise ValueError(f"node {node} is not among the founders {sorted(addresses)}")
+    HostOptions(cluster=cluster, node=node, founders=addresses, log=log)  # raises for what no node could start with
+    _check_unused(directory)
+    if path.is_file():  # a pipe can be read only once
+        verify(path)
     with path.open("rb") as file:
         archive = Archive(file)
         manifest = _with_members(archive.manifest, addresses)
@@ -71,12 +101,28 @@ def restore(
         group = archive.about.group
         with closing(find_kind(log).open(directory, cluster=cluster, cluster_id=founded, node=node)) as store:
             if store.groups:
-                raise DataDirectoryError(directory, "holds groups already", "Choose an empty directory")
+                raise _used(directory)
             snapshot = _unpack(archive, manifest, group_number(group), snapshots_in(directory))
             number, founding = group_number(group), founding_number(founded, group, addresses)
             state = HardState(snapshot.metadata.term, 0, snapshot.metadata.index)
             store.commit([GroupRecord(number, group, founding), Write(number, hard_state=state, snapshot=snapshot)])
     return _describe(archive)
+
+
+def _check_unused(directory: Path) -> None:
+    """Raise DataDirectoryError if `directory` has a group; opening its log would count as a start of its node."""
+    kind = kind_of(directory)
+    if kind and holds_data(directory / DATA[kind]):
+        try:
+            groups = describe(directory).groups
+        except DataDirectoryError:  # perhaps the log of an attempt that was interrupted: opening it decides
+            return
+        if groups:
+            raise _used(directory)
+
+
+def _used(directory: Path) -> DataDirectoryError:
+    return DataDirectoryError(directory, "holds groups already", "Choose an empty directory")
 
 
 def _with_members(manifest: Manifest, addresses: Mapping[int, str]) -> Manifest:

@@ -13,7 +13,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+import math
+from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from pyraft import Status
@@ -423,13 +424,25 @@ class Group:
         await self._until(is_made, driver.snapshots.made, seconds, "the snapshot is not finished yet")
         return driver.storage.snapshot().metadata.index
 
-    async def backup(self) -> AsyncIterator[bytes]:
-        """Yield the state as it is now, piece by piece, as an archive: write it to a file, or send it elsewhere.
-        `python -m pyraft.host restore` founds a new cluster from it.
+    async def backup(self, *, max_age: float = 0.0) -> AsyncGenerator[bytes, None]:
+        """Yield the state piece by piece, as an archive: write it to a file (`pyraft.host.backup.save`), or send it
+        elsewhere. `pyraft restore` founds a new cluster from it.
 
-        Raises NotServedError if the group is closed; OSError, SnapshotDamagedError: what was written is useless then.
+        It has all writes that were acknowledged on any node before the first piece was asked for. `max_age`: as in
+        `read`; `math.inf` takes whatever this node has, also without a quorum or after its removal.
+
+        Raises NotServedError, RemovedError; OSError, SnapshotDamagedError: what was written is useless then.
         """
         self._check_open()
+        if max_age != math.inf:
+            try:
+                await self.read(max_age=max_age)
+            except NotServedError as error:
+                self._check_open()
+                way_out = "max_age=math.inf takes the state of this node, which may lack acknowledged writes"
+                raise NotServedError(f"no backup: {error.reason}; {way_out}", may_still_happen=False) from error
+        if not self.members.ids:
+            raise NotServedError("no backup: this node has received nothing of the group", may_still_happen=False)
         snapshots = self.driver.snapshots
         try:
             opened = await snapshots.open_files()

@@ -1,15 +1,16 @@
 """Recovery: what an operator does to the data directory of a stopped node.
 
-    show       what the directory holds, and how far its logs go
+    show       what the directory holds, and how far its logs go (`pyraft.host.survivors` compares several)
     move       write down where other nodes are now, when all of them have moved at once
     recover    let this node alone decide, when a quorum is lost for good
 
 A node whose own address changes needs none of this: it says so itself, to whichever node it still finds.
 
-`recover` takes every entry that this node has for committed, and adds a change of membership that leaves it as the only
-voter of each group. It gives the cluster a new id, so that nodes of the old one are refused should they ever return:
-otherwise they might decide among themselves, as the quorum that they are, and there would be two histories. Writes that
-were acknowledged by a quorum without this node are lost; nothing can tell which.
+`recover` takes every entry that this node has of a group for committed, and adds entries that end a membership change
+under way and leave it as the only member. Writes that were acknowledged by a quorum without this node are lost; nothing
+can tell which. The old members must never mix their history with the new one, so the group gets a new founding number,
+which every message carries. If no groups are named, all are recovered and the node gets a new cluster id as well. It is
+all one transaction.
 
 Source: etcd's --force-new-cluster; braft reset_peers.
 """
@@ -17,23 +18,27 @@ Source: etcd's --force-new-cluster; braft reset_peers.
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from pyraft import ConfChangeError, Config, NullLogger, RawNode, WritableStorage
-from pyraft.host.identity import Identity, normalize_address
+from pyraft import ConfChangeError, Config, NullLogger, RawNode, Storage
+from pyraft.host.identity import MAX_ID, Identity, normalize_address
 from pyraft.host.log.interface import GroupRecord, Write
-from pyraft.host.log.offline import changing, describe
+from pyraft.host.log.offline import changing, place_of, reading
+from pyraft.host.log.transaction import View
 from pyraft.host.machine import Request
-from pyraft.host.membership import Context, Members
+from pyraft.host.membership import Context, Members, list_ids
 from pyraft.host.nodes import NodeTable
-from pyraft.host.snapshots.inline import with_files
+from pyraft.host.outbox import MAX_PROCESSES
+from pyraft.host.requests import Batch, Item, Kind, Registration
+from pyraft.host.snapshots.inline import is_inline, with_files
 from pyraft.host.snapshots.saved import read_saved
-from pyraft.host.snapshots.store import SnapshotStore, snapshots_in
+from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotReader, snapshots_in
 from pyraft.host.state import ReplicaState
+from pyraft.user_input import StrPath, as_path, printable
 from raftpb import (
     ConfChangeSingle,
     ConfChangeType,
@@ -75,38 +80,103 @@ class _NoMachine:
         pass
 
 
-def show(directory: Path) -> str:
+class Replay:
+    """The log of one group on a stopped node, applied to its last entry as far as the members depend on it."""
+
+    def __init__(self, directory: Path, view: View, record: GroupRecord) -> None:
+        """Read the log, and change nothing. Raises SnapshotDamagedError, ValueError, LogError."""
+        self.record = record
+        self.storage = storage = view.load(record.group)
+        self.hard_state = storage.initial_state()[0]
+        self.last = storage.last_index()
+        self.last_term = storage.term(self.last)
+        self._directory = directory
+        self.state = ReplicaState(_NoMachine())
+        if not storage.snapshot().is_empty():
+            with self._open_snapshot() as reader:
+                self.state.install_snapshot(read_saved(reader))
+        node = view.contents.identity.node
+        self._core = RawNode(Config(id=node, storage=storage, applied=self.state.index, logger=NullLogger()))
+        self.committed = self.members
+        """The members as of the last entry that is known to be committed."""
+        for entry in _entries(storage, self.state.index + 1):
+            self.apply(entry)
+            if entry.index <= self.hard_state.commit:
+                self.committed = self.members
+
+    @property
+    def members(self) -> Members:
+        """The members as of the last entry."""
+        return self.state.members
+
+    def apply(self, entry: Entry) -> None:
+        """Apply the next entry."""
+        if entry.type is EntryType.EntryNormal:
+            self.state.apply_requests([entry])
+        elif self.state.refuse_change(entry) is None:
+            with suppress(ConfChangeError):
+                self.state.apply_change(entry, self._core.apply_conf_change(decode_change(entry)))
+
+    def check_snapshot(self) -> None:
+        """Read all of the snapshot. Raises SnapshotDamagedError."""
+        if not self.storage.snapshot().is_empty():
+            with self._open_snapshot() as reader:
+                for _ in (block for file in reader.manifest.files for block in reader.blocks(file)):
+                    pass
+
+    def _open_snapshot(self) -> SnapshotReader:
+        group, snapshot = self.record.group, self.storage.snapshot()
+        snapshots = snapshots_in(None if is_inline(snapshot) else self._directory)
+        return snapshots.open(group, with_files(group, snapshot, snapshots))
+
+
+def show(directory: StrPath) -> str:
     """Return what `directory` holds, as lines of text. Raises DataDirectoryError."""
-    found = describe(directory)
-    identity = found.identity
-    lines = [
-        f"{found.place}",
-        f"cluster {identity.cluster!r}, id {identity.cluster_id or 'none: no member has let it in yet'}",
-        f"node {identity.node}, started {identity.incarnation} times",
-    ]
-    for node in _table(identity, found.nodes):
-        lines.append(f"node {node.id} is at {node.address or 'an unknown address'}")
-    for group in found.groups:
-        if group.record.is_destroyed:
-            lines.append(f"group {group.record.name}: destroyed")
-            continue
-        lines.append(
-            f"group {group.record.name}: term {group.term}, entries {group.first} to {group.last}, committed "
-            f"{group.commit}, snapshot {group.snapshot}"
-        )
-    return "\n".join(lines)
+    directory = as_path(directory, "directory")
+    with reading(directory) as view:
+        identity = view.contents.identity
+        lines = [
+            f"{place_of(directory)}",
+            f"cluster {identity.cluster!r}, id {identity.cluster_id or 'none: no member has let it in yet'}",
+            f"node {identity.node}, started {identity.incarnation} times",
+        ]
+        for node in _table(identity, view.contents.nodes):
+            lines.append(f"node {node.id} is at {node.address or 'an unknown address'}")
+        for record in sorted(view.contents.groups.values(), key=lambda record: record.name):
+            lines.append(f"group {record.name}: {_describe(directory, view, record)}")
+    return "\n".join(map(printable, lines))
 
 
-def move(directory: Path, addresses: Mapping[int, str]) -> None:
+def _describe(directory: Path, view: View, record: GroupRecord) -> str:
+    if record.is_destroyed:
+        return "destroyed"
+    log = view.contents.logs[record.group]
+    try:
+        members = Replay(directory, view, record).members
+        voters = f"voters {list_ids(members.voters) or 'unknown'}"
+        voters += f", learners {list_ids(members.learners)}" if members.learners else ""
+    except (SnapshotDamagedError, ValueError):
+        voters = "voters unknown: the snapshot is damaged"
+    return (
+        f"term {log.term}, entries {log.offset + 1} to {log.last}, committed {log.commit}, snapshot {log.snapshot}, "
+        f"{voters}; last entry: term {view.load(record.group).term(log.last)}, index {log.last}"
+    )
+
+
+def move(directory: StrPath, addresses: Mapping[int, str]) -> None:
     """Write down that the nodes in `addresses` are there now. Raises DataDirectoryError; ValueError for an address that
     is none, or a node that is not known.
     """
+    directory = as_path(directory, "directory")
     new = {id: normalize_address(address) for id, address in addresses.items()}
     with changing(directory) as store, store.transaction(sync=True) as transaction:
         table = _table(store.identity, transaction.nodes)
         known = {node.id for node in table}
         if strangers := sorted(new.keys() - known - {store.identity.node}):
-            raise ValueError(f"node {strangers[0]} is not known in {directory}; known are {sorted(known)}")
+            raise ValueError(
+                f"node {strangers[0]} is not known in {directory}; known are {sorted(known)}. Correct the id, or "
+                "leave it out: a node learns of newer members from the others"
+            )
         for id, address in new.items():
             table.relocate(id, address)
         transaction.nodes = table.encode()
@@ -123,73 +193,140 @@ def _table(identity: Identity, text: str) -> NodeTable:
     return table
 
 
-def recover(directory: Path) -> list[Recovered]:
-    """Make this node the only voter of each of its groups; return what was done, and what may be lost.
+def recover(
+    directory: StrPath, groups: Collection[str] | None = None, *, new_id: int | None = None, dry_run: bool = False
+) -> list[Recovered]:
+    """Make this node the only member of `groups`; return what was done, and what may be lost.
 
-    Raises DataDirectoryError; ValueError, and changes nothing, if it was about to leave one of them: there it could
-    never decide again.
+    With `groups`, the node stays in its cluster and in its other groups. Without, it leaves the cluster with all its
+    groups, which must have the same voters: otherwise some of them may still have a quorum elsewhere. `new_id`: the
+    directory belongs to a node of this unused id from now on, which is a member of the recovered groups only; for a
+    survivor that was leaving a group, or had left it. `dry_run`: change nothing.
+
+    Raises DataDirectoryError, SnapshotDamagedError, ValueError; then nothing was changed.
     """
-    recovered = []
-    snapshots = snapshots_in(directory)
-    with changing(directory) as store:
-        node = store.identity.node
-        plans = []
-        for record in store.groups.values():
-            if record.is_destroyed:
+    directory = as_path(directory, "directory")
+    if isinstance(groups, str):
+        raise TypeError(f"expected groups as a list of names, got {groups!r}")
+    with reading(directory) as view:  # a refusal writes nothing
+        plans = _plan(directory, view, groups, new_id)
+    if dry_run:
+        return [plan.done for plan in plans]
+    identity = view.contents.identity
+    with changing(directory) as store, store.transaction(sync=True) as transaction:
+        if store.identity != identity or store.groups != view.contents.groups:
+            raise ValueError(f"another process has used {directory} just now: stop it, and try again")
+        cluster_id = secrets.token_hex(16) if groups is None else identity.cluster_id
+        transaction.identity = replace(identity, cluster_id=cluster_id, node=new_id or identity.node)
+        for plan in plans:
+            transaction.refound(plan.record)
+            transaction.add(plan.write)
+    return [plan.done for plan in plans]
+
+
+@dataclass(frozen=True, slots=True)
+class _Plan:
+    """What the recovery of one group writes."""
+
+    record: GroupRecord
+    write: Write
+    done: Recovered
+
+
+def _plan(directory: Path, view: View, names: Collection[str] | None, new_id: int | None) -> list[_Plan]:
+    """Return the plan of each group that needs one. Raises as `recover`."""
+    identity = view.contents.identity
+    node = identity.node if new_id is None else new_id
+    is_renamed = node != identity.node
+    if is_renamed:
+        table = _table(identity, view.contents.nodes)
+        if not 0 < node <= MAX_ID or table.get(node) is not None or table.is_removed(node):
+            raise ValueError(f"expected an id from 1 to 2^63 - 1 that the cluster has never used, got {node}")
+    plans = []
+    by_voters: dict[frozenset[int], list[str]] = {}
+    for record in _named(directory, view, names):
+        try:
+            replay = Replay(directory, view, record)
+            members = replay.members
+            if names is None and (not members.ids or (node not in members.ids and not is_renamed)):
                 continue
-            storage = store.load(record.group)
-            members = _members_of(record.group, storage, snapshots, node)
-            if node in members.leaving:
-                raise ValueError(f"node {node} was about to leave group {record.name}: choose another survivor")
-            if node in members.ids and members.ids != {node}:
-                plans.append((record, storage, members))
-        with store.transaction(sync=True) as transaction:
-            transaction.identity = replace(transaction.identity, cluster_id=secrets.token_hex(16))
-            for record, storage, members in plans:
-                write, done = _take_alone(record, storage, members, node)
-                transaction.add(write)
-                recovered.append(done)
-    return recovered
+            _check_member(replay, node, is_renamed)
+            by_voters.setdefault(members.voters, []).append(record.name)
+            if members.ids | replay.committed.ids != {node} or members.goal is not None:
+                replay.check_snapshot()
+                plans.append(_take_alone(replay, node))
+        except SnapshotDamagedError as error:
+            raise SnapshotDamagedError(
+                f"group {record.name}: {error}. Start this node beside another survivor, from which it fetches the "
+                "state, or recover that one"
+            ) from error
+    if names is None and len(by_voters) > 1:
+        found = "; ".join(f"{', '.join(same)}: voters {list_ids(voters)}" for voters, same in by_voters.items())
+        raise ValueError(
+            f"the groups of node {identity.node} have different voters ({found}), so some may still have a quorum "
+            "without it: name those that have lost theirs (--group NAME)"
+        )
+    return plans
 
 
-def _take_alone(record: GroupRecord, storage: WritableStorage, members: Members, node: int) -> tuple[Write, Recovered]:
-    """Return the entries that remove everybody but `node`, all of them committed."""
-    hard_state, _ = storage.initial_state()
-    last = storage.last_index()
-    term = max(hard_state.term, storage.term(last)) + 1
+def _named(directory: Path, view: View, names: Collection[str] | None) -> list[GroupRecord]:
+    """Return the groups of these names, or all. Raises ValueError."""
+    records = {record.name: record for record in view.contents.groups.values() if not record.is_destroyed}
+    if names is None:
+        return [records[name] for name in sorted(records)]
+    if missing := sorted({*names} - records.keys()):
+        raise ValueError(f"{directory} has no group {missing[0]!r}; it has {sorted(records)}")
+    if not names:
+        raise ValueError(f"expected the name of a group; {directory} has {sorted(records)}")
+    return [records[name] for name in sorted({*names})]
+
+
+def _check_member(replay: Replay, node: int, is_renamed: bool) -> None:
+    """Raise ValueError unless `node` can become the only member."""
+    members, name = replay.members, replay.record.name
+    if not members.ids:
+        raise ValueError(f"this node has received nothing of group {name}: choose another survivor")
+    if is_renamed and node in members.ids | members.removed | members.addresses.keys():
+        raise ValueError(f"expected an id that group {name} has never used, got {node}")
+    if node in members.leaving | members.removed:
+        verb = "was about to leave" if node in members.leaving else "has left"
+        raise ValueError(
+            f"node {node} {verb} group {name}: choose another survivor, or, if this one has the most, let it continue "
+            "under a new id (--as ID)"
+        )
+
+
+def _take_alone(replay: Replay, node: int) -> _Plan:
+    """Return the entries that end the goal and remove everybody but `node`, all of them committed."""
+    members, record, state = replay.members, replay.record, replay.state
+    term = max(replay.hard_state.term, replay.last_term) + 1
+    entries: list[Entry] = []
+
+    def append(type: EntryType, data: bytes) -> None:
+        entries.append(Entry(type, term, replay.last + 1 + len(entries), data))
+        replay.apply(entries[-1])
+
+    if members.goal is not None:  # the node would go on with it, and perhaps hand the group to those who are lost
+        append(EntryType.EntryNormal, Registration(node, secrets.randbits(63), MAX_PROCESSES).encode())
+        end = Item(1, members.goal_number.to_bytes(8) + b"the group was recovered", Kind.END_GOAL)
+        append(EntryType.EntryNormal, Batch(state.sessions_made, 1, [end]).encode())
     steps: list[tuple[ConfChangeSingle, ...]] = [()] if members.is_joint else []
     if node not in members.conf_state.voters:
         steps.append((ConfChangeSingle(ConfChangeType.ConfChangeAddNode, node),))
     others = sorted(members.ids - {node})
     staying = [id for id in others if id not in members.leaving]  # the others are removed by the first step
     steps += [(ConfChangeSingle(ConfChangeType.ConfChangeRemoveNode, id),) for id in staying]
-    entries = []
-    for number, step in enumerate(steps):
-        context = Context(members.version + number).encode() if step else b""
-        change = ConfChangeV2(step, context=context)
-        entries.append(Entry(EntryType.EntryConfChangeV2, term, last + 1 + number, encode_conf_change_v2(change)))
-    write = Write(record.group, entries, HardState(term, node, last + len(entries)))
-    unsure = last - hard_state.commit
-    return write, Recovered(record.name, last, storage.term(last), unsure, tuple(others))
+    for step in steps:
+        context = Context(state.members.version).encode() if step else b""
+        append(EntryType.EntryConfChangeV2, encode_conf_change_v2(ConfChangeV2(step, context=context)))
+    founding = (record.founding + secrets.randbelow(2**32 - 2)) % (2**32 - 1) + 1  # any other in [1, 2^32)
+    write = Write(record.group, entries, HardState(term, node, replay.last + len(entries)))
+    removed = sorted((members.ids | replay.committed.ids) - {node})
+    done = Recovered(record.name, replay.last, replay.last_term, replay.last - replay.hard_state.commit, tuple(removed))
+    return _Plan(replace(record, founding=founding), write, done)
 
 
-def _members_of(group: int, storage: WritableStorage, snapshots: SnapshotStore, node: int) -> Members:
-    """Return the members as they are once every entry in `storage` is applied."""
-    state = ReplicaState(_NoMachine())
-    if not storage.snapshot().is_empty():
-        with snapshots.open(group, with_files(group, storage.snapshot(), snapshots)) as reader:
-            state.install_snapshot(read_saved(reader))
-    core = RawNode(Config(id=node, storage=storage, applied=state.index, logger=NullLogger()))
-    for entry in _entries(storage, state.index + 1):
-        if entry.type is EntryType.EntryNormal:
-            state.apply_requests([entry])
-        elif state.refuse_change(entry) is None:
-            with suppress(ConfChangeError):
-                state.apply_change(entry, core.apply_conf_change(decode_change(entry)))
-    return state.members
-
-
-def _entries(storage: WritableStorage, next: int) -> Iterator[Entry]:
+def _entries(storage: Storage, next: int) -> Iterator[Entry]:
     """Yield the entries from `next` on; a log may be larger than memory."""
     end = storage.last_index() + 1
     while next < end:

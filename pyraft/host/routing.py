@@ -64,16 +64,16 @@ class Routing:
             record = self._log.store.groups.get(group)
             state = "not open" if record is None or not record.is_destroyed else "destroyed"
             raise GroupNotHereError(f"the group is {state} on node {self._node}")
-        own = self.founding_of(group)
-        if founding and own and founding != own:
-            raise GroupNotHereError(
-                f"group {here.name} of node {self._node} was founded by other members than that of node {sender}: give "
-                "all founders the same list"
-            )
         if sender in here.members.removed:
             # It was not there when its removal was committed, and nobody sends it the log any more.
             self._send_note(sender, _REMOVAL_NOTE, _GROUP.pack(group))
             return None
+        own = self.founding_of(group)
+        if founding and own and founding != own:
+            raise GroupNotHereError(
+                f"group {here.name} of node {self._node} was founded by other members than that of node {sender}: give "
+                "all founders the same list; if it was recovered, only new members can join it"
+            )
         if founding and not own:
             self._adopt(here, founding)
             return None

@@ -12,8 +12,9 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import Future
+from contextlib import suppress
 from types import TracebackType
 from typing import Any, Final, TypeVar
 
@@ -139,6 +140,20 @@ class BlockingGroup:
     def change(self, **more: Any) -> Future[Members]:
         """As `Group.change`."""
         return self._host.call(self.group.change(**more))
+
+    def backup(self, *, max_age: float = 0.0) -> Iterator[bytes]:
+        """As `Group.backup`; waits for each piece."""
+        pieces = self.group.backup(max_age=max_age)
+
+        async def take() -> bytes:
+            return await anext(pieces, b"")
+
+        try:
+            while piece := self._host.call(take()).result():
+                yield piece
+        finally:
+            with suppress(NotServedError):  # the host is closed
+                self._host.call(pieces.aclose())
 
     def status(self) -> GroupStatus:
         """As `Group.status`."""

@@ -191,7 +191,7 @@ def test_show_says_what_is_there(tmp_path: Path, capsys: pytest.CaptureFixture[s
         (["show", "nowhere"], "nowhere"),
         (["move", "1", "7=127.0.0.1:1"], "node 7 is not known"),
         (["move", "1", "2=0.0.0.0:1"], "that other nodes can reach"),
-        (["move", "1", "two=h:1"], "invalid literal"),
+        (["move", "1", "two=h:1"], "expected the id of a node"),
     ],
     ids=["no directory", "a stranger", "an address that is none", "an id that is none"],
 )

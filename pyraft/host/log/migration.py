@@ -23,6 +23,7 @@ from pyraft.host.log.directory import DATA, DataDirectoryError, kind_of, reset_m
 from pyraft.host.log.interface import Write
 from pyraft.host.log.kinds import find_kind
 from pyraft.host.log.transaction import CheckedStore
+from pyraft.user_input import StrPath, as_path
 from raftpb import Entry, Snapshot, SnapshotMetadata, encode_conf_state, encode_entry
 
 _PAGE_BYTES: Final = 4 << 20
@@ -39,12 +40,13 @@ class Migrated:
     """Of all that both logs hold."""
 
 
-def migrate(directory: Path, source: str, target: str) -> Migrated:
+def migrate(directory: StrPath, source: str, target: str) -> Migrated:
     """Replace the log of the kind `source` in `directory` by an equal one of the kind `target`.
 
     Raises DataDirectoryError if the directory cannot be read, is in use, or has another kind; OSError if there is no
     space. Then nothing has changed.
     """
+    directory = as_path(directory, "directory")
     found, beside = kind_of(directory), directory / "migration"
     if found == target != source and beside.exists():
         with closing(find_kind(target).open_offline(directory)) as new:
@@ -53,9 +55,12 @@ def migrate(directory: Path, source: str, target: str) -> Migrated:
         return copied
     if found != source or source == target:
         problem = f"holds a log of the kind {found}" if found else "holds no data of a node"
-        raise DataDirectoryError(directory, problem, f"Expected one of the kind {source}, and another to make")
+        way_out = f"Expected one of the kind {source}, and another to make"
+        if found == target:
+            way_out += f"; it needs no migration: start the node with a log of the kind {target}"
+        raise DataDirectoryError(directory, problem, way_out)
     with closing(find_kind(source).open_offline(directory)) as old:  # it is locked until the new one counts
-        _delete(beside, *directory.glob(f"{DATA[target]}*"))
+        _delete(beside, *_files(directory, target))
         identity = old.identity
         names = {"cluster": identity.cluster, "cluster_id": identity.cluster_id}
         with closing(find_kind(target).open(beside, **names, node=identity.node)) as new:
@@ -75,7 +80,12 @@ def migrate(directory: Path, source: str, target: str) -> Migrated:
 def _finish(directory: Path, source: str, target: str) -> None:
     """Remove the old log, and last the directory beside it, which shows that this is to be done."""
     with closing(find_kind(target).open_offline(directory)):  # from now on the mark counts what is there
-        _delete(*directory.glob(f"{DATA[source]}*"), directory / "migration")
+        _delete(*_files(directory, source), directory / "migration")
+
+
+def _files(directory: Path, kind: str) -> list[Path]:
+    """Return all that a log of `kind` may have in `directory`. A file with a similar name is the operator's."""
+    return [directory / f"{DATA[kind]}{suffix}" for suffix in ("-wal", "-shm", "-journal", "")]
 
 
 def _copy(old: CheckedStore, new: CheckedStore) -> None:

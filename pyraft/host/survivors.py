@@ -1,0 +1,138 @@
+"""Survivors: which groups have lost their quorum, and which of the remaining nodes has the most of each.
+
+Logs compare as in an election (thesis §3.6.1): by the term of the last entry, then by its index. The current term says
+nothing, since survivors that have met share it. Without a quorum this rule can still prefer a log that lacks a
+committed entry of an older term (thesis figure 3.7), so a log that lacks what another survivor knows to be committed is
+never chosen.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+
+from pyraft.host.log.offline import reading
+from pyraft.host.log.transaction import View
+from pyraft.host.membership import Members
+from pyraft.host.recovery import Replay
+from pyraft.host.snapshots.store import SnapshotDamagedError
+from pyraft.user_input import StrPath, as_path
+
+
+@dataclass(frozen=True, slots=True)
+class Choice:
+    """The survivor that has the most of a group."""
+
+    group: str
+    directory: Path
+    node: int
+    term: int
+    last: int
+    """Term and index of its last entry."""
+    voters: tuple[int, ...]
+    has_quorum: bool
+    """The survivors are a quorum: start them, and do not recover the group."""
+    needs_new_id: bool
+    """The node was leaving the group, or has left it: `recover` needs `new_id`."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Survivor:
+    directory: Path
+    node: int
+    replay: Replay
+
+    def lacks(self, other: _Survivor) -> bool:
+        """Return True if the last entry that `other` knows to be committed is not in this log."""
+        mine, commit = self.replay, other.replay.hard_state.commit
+        if commit <= mine.hard_state.commit:
+            return False
+        return commit > mine.last or mine.storage.term(commit) != other.replay.storage.term(commit)
+
+    def was_left_behind_by(self, other: _Survivor) -> bool:
+        """Return True if the group was recovered without this node, and `other` is of the recovered one."""
+        is_another = self.replay.record.founding != other.replay.record.founding
+        return is_another and self.node in other.replay.members.removed
+
+
+def compare(directories: Iterable[StrPath]) -> list[Choice]:
+    """Return a choice for each group, by name, given the directories of all nodes that remain. Changes nothing.
+
+    Raises DataDirectoryError, SnapshotDamagedError; ValueError if they are not different nodes of one cluster.
+    """
+    paths = [as_path(directory, "directories") for directory in directories]
+    with ExitStack() as opened:
+        views = {path: opened.enter_context(reading(path)) for path in dict.fromkeys(paths)}
+        _check_one_cluster(views)
+        groups: dict[str, list[_Survivor]] = {}
+        for path, view in views.items():
+            for survivor in _read(path, view):
+                groups.setdefault(survivor.replay.record.name, []).append(survivor)
+        return [_choose(name, groups[name]) for name in sorted(groups)]
+
+
+def _check_one_cluster(views: dict[Path, View]) -> None:
+    clusters: dict[str, Path] = {}
+    nodes: dict[int, Path] = {}
+    for path, view in views.items():
+        identity = view.contents.identity
+        if nodes.setdefault(identity.node, path) != path:
+            raise ValueError(f"{nodes[identity.node]} and {path} are both of node {identity.node}: leave the copy out")
+        if identity.cluster_id:
+            clusters.setdefault(identity.cluster_id, path)
+    if len(clusters) > 1:
+        one, other, *_ = clusters.values()
+        raise ValueError(f"{one} and {other} are of different clusters, or one of them was recovered already")
+
+
+def _read(directory: Path, view: View) -> list[_Survivor]:
+    """Return the groups of which a node has received anything."""
+    survivors = []
+    for group in view.contents.logs:
+        record = view.contents.groups[group]
+        try:
+            replay = Replay(directory, view, record)
+        except SnapshotDamagedError as error:
+            raise SnapshotDamagedError(
+                f"group {record.name} in {directory}: {error}. Start this node beside another survivor, from which it "
+                "fetches the state"
+            ) from error
+        if replay.members.ids:
+            survivors.append(_Survivor(directory, view.contents.identity.node, replay))
+    return survivors
+
+
+def _choose(name: str, found: Sequence[_Survivor]) -> Choice:
+    current = [one for one in found if not any(map(one.was_left_behind_by, found))]
+    recovered = {one.replay.record.founding for one in current for old in found if old.was_left_behind_by(one)}
+    current = [one for one in current if not recovered or one.replay.record.founding in recovered]
+    if len({one.replay.record.founding for one in current}) != 1:
+        places = ", ".join(str(one.directory) for one in found)
+        raise ValueError(
+            f"{places} hold more than one group named {name}: it was recovered, or founded by different members; "
+            "leave out the directories of nodes that are not members any more"
+        )
+
+    def rank(one: _Survivor) -> tuple[bool, int, int, bool, int]:
+        replay = one.replay
+        return not any(map(one.lacks, current)), replay.last_term, replay.last, not _has_to_leave(one), -one.node
+
+    best = max(current, key=rank)
+    replay, nodes = best.replay, {one.node for one in current}
+    has_quorum = _has_quorum(replay.committed, nodes) and _has_quorum(replay.members, nodes)
+    voters = tuple(sorted(replay.members.voters))
+    return Choice(
+        name, best.directory, best.node, replay.last_term, replay.last, voters, has_quorum, _has_to_leave(best)
+    )
+
+
+def _has_to_leave(survivor: _Survivor) -> bool:
+    members = survivor.replay.members
+    return survivor.node in members.leaving | members.removed
+
+
+def _has_quorum(members: Members, nodes: Collection[int]) -> bool:
+    halves = (members.conf_state.voters, members.conf_state.voters_outgoing)
+    return all(2 * sum(id in nodes for id in half) > len(half) for half in halves if half)
