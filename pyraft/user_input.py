@@ -3,9 +3,11 @@
     read_text, read_lines, decode_text      UTF-8, UTF-16 and UTF-32, with or without a byte order mark; any line ends
     parse_json, parse_toml                  with a limit to the nesting
     typed_text, typed_list, typed_choice    without the spaces, quotes and line ends around a value
+    typed_members                           a list of ID=ADDRESS
     typed_path, as_path                     the same, and `~`
     argument                                any of these as the `type` of an argparse option
-    printable, quoted                       without control characters
+    printable, quoted, for_terminal         without control characters
+    escape_record, escape_logs              the same for all that is logged
 
 All that is refused raises InputError. The commands read all their input through this module; the core does not use it.
 """
@@ -19,10 +21,11 @@ import logging
 import os
 import re
 import tomllib
+import traceback
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import IO, Any, Final, TypeVar
 
 __all__ = [
     "InputError",
@@ -30,6 +33,9 @@ __all__ = [
     "argument",
     "as_path",
     "decode_text",
+    "escape_logs",
+    "escape_record",
+    "for_terminal",
     "parse_json",
     "parse_toml",
     "printable",
@@ -38,6 +44,7 @@ __all__ = [
     "read_text",
     "typed_choice",
     "typed_list",
+    "typed_members",
     "typed_path",
     "typed_text",
 ]
@@ -213,6 +220,19 @@ def typed_list(text: str) -> list[str]:
     return [item for part in re.split(r"[,\r\n]", typed_text(text)) if (item := typed_text(part))]
 
 
+def typed_members(text: str) -> dict[int, str]:
+    """Return the addresses in a list of `ID=ADDRESS`, by id. Raises InputError."""
+    found: dict[int, str] = {}
+    for member in typed_list(text) or [""]:
+        id, _, address = map(typed_text, member.partition("="))
+        if not (id.isdecimal() and len(id) < 20 and address):
+            raise InputError(f"expected ID=HOST:PORT, got {quoted(member)}")
+        if int(id) in found:
+            raise InputError(f"node {id} is named twice")
+        found[int(id)] = address
+    return found
+
+
 def typed_choice(text: str, names: Iterable[str]) -> str:
     """Return the one of `names` that `text` is, in any letter case. Raises InputError."""
     names, text = list(names), typed_text(text)
@@ -286,6 +306,45 @@ def printable(text: str | bytes, limit: int | None = None) -> str:
     if not text.isprintable():
         text = "".join(one if one.isprintable() else repr(one)[1:-1] for one in text)
     return text if limit is None or len(text) <= limit else f"{text[: max(limit - 3, 0)]}..."
+
+
+def for_terminal(data: bytes, stream: IO[Any]) -> bytes:
+    """Return a value to write to `stream`: unchanged for a file or a pipe, and for a terminal with escapes for all
+    control characters but line ends and tabs.
+    """
+    if not stream.isatty():
+        return data
+    return re.sub(r"[^\t\n]+", lambda part: printable(part[0]), data.decode(errors="backslashreplace")).encode()
+
+
+def escape_record(record: logging.LogRecord) -> bool:
+    """A filter for a logger or a handler. It lets every record pass, with its message as one printable line, and with
+    escapes in the messages of its traceback.
+    """
+    try:
+        message = record.getMessage()
+    except (TypeError, ValueError):  # the handler reports a wrong call, and does not raise
+        return True
+    if not message.isprintable():
+        record.msg, record.args = printable(message), ()
+    error = record.exc_info[1] if record.exc_info else None
+    if record.exc_info and error is not None and not record.exc_text:
+        text = logging.Formatter().formatException(record.exc_info)
+        seen: list[BaseException] = []
+        while error is not None and error not in seen:
+            seen.append(error)
+            for line in traceback.format_exception_only(error)[:1]:
+                text = text.replace(line.rstrip("\n"), printable(line.rstrip("\n")))
+            error = error.__cause__ or error.__context__
+        record.exc_text = "\n".join(map(printable, text.split("\n")))
+    return True
+
+
+def escape_logs(package: str) -> None:
+    """Give `escape_record` to each logger that the modules of `package` have made; loggers do not inherit filters."""
+    for name, logger in list(logging.root.manager.loggerDict.items()):
+        if f"{name}.".startswith(f"{package}.") and isinstance(logger, logging.Logger):
+            logger.addFilter(escape_record)
 
 
 def quoted(text: str, limit: int | None = 80) -> str:

@@ -25,14 +25,14 @@ def arguments() -> Namespace:
     add_server_options(roles.add_parser("server", help="run one node of the cluster"))
     client = roles.add_parser("client", help="ask the cluster for something")
     add_client_options(client)
-    client.add_argument("request", choices=("add", "get"))
+    client.add_argument("request", type=str.lower, choices=("add", "get"))
     client.add_argument("amount", type=int, nargs="?", default=1, help="what to add (%(default)s)")
     return parser.parse_args()
 
 
 async def ask(given: Namespace) -> int:
     """Send the request that was given; return the value."""
-    client = CounterClient(given.servers.split(","))
+    client = CounterClient(given.servers)
     try:
         return await (client.add(given.amount) if given.request == "add" else client.get())
     finally:

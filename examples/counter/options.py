@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from argparse import ArgumentParser, Namespace
 from collections.abc import Iterator
@@ -9,6 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from pyraft.host import DataDirectoryError, HostOptions
+from pyraft.user_input import argument, printable, typed_list, typed_members, typed_path, typed_text
 
 CANNOT_START = (DataDirectoryError, OSError, ValueError)
 """The errors of a node with wrong options, without its directory, or without its port."""
@@ -21,13 +23,27 @@ def add_server_options(parser: ArgumentParser) -> None:
     """Add the options of a node."""
     parser.add_argument("--id", type=int, required=True, help="this node's, one of those in --cluster")
     parser.add_argument("--cluster", default=CLUSTER, help="ID=HOST:PORT of all nodes, with commas (%(default)s)")
-    parser.add_argument("--listen", help="HOST:PORT for clients (127.0.0.1:8101 for node 1, and so on)")
-    parser.add_argument("--data-dir", type=Path, help="(node-1 for node 1, and so on)")
+    parser.add_argument(
+        "--listen", type=typed_text, help="HOST:PORT for clients (127.0.0.1:8101 for node 1, and so on)"
+    )
+    parser.add_argument("--data-dir", type=argument(typed_path), help="(node-1 for node 1, and so on)")
 
 
 def add_client_options(parser: ArgumentParser) -> None:
     """Add the options of a client."""
-    parser.add_argument("--servers", default=SERVERS, help="HOST:PORT of some or all, with commas (%(default)s)")
+    parser.add_argument(
+        "--servers",
+        type=argument(_servers),
+        default=SERVERS,
+        help="HOST:PORT of some or all, with commas (%(default)s)",
+    )
+
+
+def _servers(text: str) -> list[str]:
+    servers = typed_list(text)
+    if not servers or not all(re.fullmatch(r"\S+:\d+", one) for one in servers):
+        raise ValueError(f"expected HOST:PORT with commas between them, got {text!r}")
+    return servers
 
 
 @contextmanager
@@ -36,16 +52,15 @@ def errors_in_a_line(name: str, *errors: type[Exception]) -> Iterator[None]:
     try:
         yield
     except errors as error:
-        sys.exit(f"{name}: {error}")
+        sys.exit(printable(f"{name}: {error}"))
 
 
 def host_options(given: Namespace, cluster: str) -> HostOptions:
     """Return the options of a node. Raises ValueError."""
-    founders = dict(one.split("=", 1) for one in given.cluster.split(","))
     return HostOptions(
         cluster=cluster,
         node=given.id,
-        founders={int(id): address for id, address in founders.items()},
+        founders=typed_members(given.cluster),
         data_dir=given.data_dir or Path(f"node-{given.id}"),
         client_address=given.listen or f"127.0.0.1:{8100 + given.id}",
     )

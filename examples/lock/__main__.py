@@ -52,7 +52,7 @@ async def run_while_held(lock: Lock, command: list[str]) -> int:
 
 async def run_locked(given: Namespace) -> int:
     """Run the command while this process has the lock; return its exit code."""
-    client = LockClient(given.servers.split(","))
+    client = LockClient(given.servers)
     try:
         async with client.locked(given.name, f"process-{os.getpid()}", given.seconds) as lock:
             return await run_while_held(lock, given.command)

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from pyraft.command import command_line, import_root
+from pyraft.user_input import argument, typed_path
 
 from .client import Client, ProtocolError, RefusedError, UnknownOutcomeError
 from .security.secret_files import read_secret
@@ -42,7 +43,7 @@ def main(arguments: list[str]) -> int:
     )
     parser.add_argument(
         "--data-dir",
-        type=Path,
+        type=argument(typed_path),
         default=Path("raftexample-local"),
         metavar="D",
         help="for all nodes (default: %(default)s)",

@@ -3,17 +3,27 @@
 from __future__ import annotations
 
 from argparse import ArgumentParser, Namespace
-from pathlib import Path
 
 from pyraft.host import TlsFiles
+from pyraft.user_input import argument, typed_path
 
 
 def add_arguments(parser: ArgumentParser) -> None:
     """Add them to a command line."""
     add = parser.add_argument
-    add("--tls-ca", type=Path, metavar="FILE", help="speak TLS with those whose certificates this authority has signed")
-    add("--tls-cert", type=Path, metavar="FILE", help="own certificate; that of node 1 is for node-1, and so on")
-    add("--tls-key", type=Path, metavar="FILE", help="its key")
+    add(
+        "--tls-ca",
+        type=argument(typed_path),
+        metavar="FILE",
+        help="speak TLS with those whose certificates this authority has signed",
+    )
+    add(
+        "--tls-cert",
+        type=argument(typed_path),
+        metavar="FILE",
+        help="own certificate; that of node 1 is for node-1, and so on",
+    )
+    add("--tls-key", type=argument(typed_path), metavar="FILE", help="its key")
 
 
 def read(given: Namespace) -> TlsFiles | None:

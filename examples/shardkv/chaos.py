@@ -13,7 +13,6 @@ For additions of 1 this is linearizability. An addition without an answer may co
 from __future__ import annotations
 
 import asyncio
-import shutil
 import sys
 from argparse import ArgumentParser, Namespace
 from contextlib import suppress
@@ -23,6 +22,7 @@ from random import Random
 from typing import Final
 
 from pyraft.host import Client, NotServedError, new_event_loop
+from pyraft.user_input import argument, typed_path
 
 from .client import ShardClient
 from .meta.changes import RefusedError
@@ -83,7 +83,12 @@ def main(arguments: list[str]) -> int:
     add("--seed", type=int, default=1, help="of what is moved and killed, not of the timing")
     add("--port", type=int, default=8401)
     add("--peer-port", type=int, default=9401)
-    add("--data-dir", type=Path, default=Path("shardkv-chaos"), help="deleted first (%(default)s)")
+    add(
+        "--data-dir",
+        type=argument(typed_path),
+        default=Path("shardkv-chaos"),
+        help="its nodes are deleted first (%(default)s)",
+    )
     given = parser.parse_args(arguments)
     if given.hosts < 1 or given.groups < 2:
         parser.error(f"expected 1 host and 2 groups at least, got {given.hosts} and {given.groups}")
@@ -92,8 +97,8 @@ def main(arguments: list[str]) -> int:
 
 
 async def _run(given: Namespace) -> int:
-    shutil.rmtree(given.data_dir, ignore_errors=True)
     processes = Processes(given.data_dir, given.hosts, given.port, given.peer_port)
+    processes.delete_data()
     report = Report({b"counter %d" % number: Counted() for number in range(COUNTERS)})
     try:
         for id in processes.servers:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
-from argparse import ArgumentParser, Namespace
+from argparse import ArgumentParser, ArgumentTypeError, Namespace
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -13,6 +13,7 @@ from itertools import groupby
 from typing import Final
 
 from pyraft.host import NotServedError
+from pyraft.user_input import for_terminal, printable, quoted, typed_list, typed_text
 
 from . import certificates
 from .client import KeyValueError, ShardClient
@@ -39,7 +40,7 @@ async def run(arguments: list[str]) -> int:
     try:
         return await _run(given)
     except (KeyValueError, RefusedError, NotServedError, ValueError, OSError) as error:
-        print(error, file=sys.stderr)
+        print(printable(str(error)), file=sys.stderr)
         return 3 if isinstance(error, NotServedError) and error.may_still_happen else 1
 
 
@@ -53,13 +54,13 @@ def _parser() -> ArgumentParser:
     for name, text in (("status", "nodes, groups, moves"), ("groups", "all groups"), ("slots", "who has which slots")):
         add(name, help=text)
     join = add("join", help="add groups, and give them their share of the slots")
-    join.add_argument("groups", nargs="+", metavar="NODE,NODE,NODE", help="the members of a group")
+    join.add_argument("groups", nargs="+", type=_nodes, metavar="NODE,NODE,NODE", help="the members of a group")
     members = add("members", help="give a group these members: new ones learn first, others leave for good")
     members.add_argument("group", type=int)
-    members.add_argument("nodes", metavar="NODE,NODE,NODE")
+    members.add_argument("nodes", type=_nodes, metavar="NODE,NODE,NODE")
     add("leave", help="have a group give its slots away, and end").add_argument("group", type=int)
     move = add("move", help="move slots to a group")
-    move.add_argument("slots", metavar="SLOT[-SLOT]")
+    move.add_argument("slots", type=typed_text, metavar="SLOT[-SLOT]")
     move.add_argument("group", type=int)
     add("cancel", help="undo the move of a slot").add_argument("slot", type=int)
     add("rebalance", help="give each group about as many slots")
@@ -76,7 +77,7 @@ def _parser() -> ArgumentParser:
 
 
 async def _run(given: Namespace) -> int:
-    async with Routes(given.servers.split(","), given.seconds, certificates.read(given)) as routes:
+    async with Routes(typed_list(given.servers), given.seconds, certificates.read(given)) as routes:
         await routes.refresh()
         if given.command in _KEY_COMMANDS:
             return await _KEY_COMMANDS[given.command](ShardClient(routes, given.seconds), given)
@@ -119,6 +120,13 @@ async def _check_new(found: ClusterMap, group: int, nodes: str) -> None:
     known = found.groups[group].nodes if group in found.groups else ()
     if dead := await _silent(found, [node for node in _numbers(nodes) if node not in known]):
         raise _not_running(found, dead[0])
+
+
+def _nodes(text: str) -> str:
+    """Return a list of nodes as the meta group reads it."""
+    if typed_text(text).endswith(","):  # `join 1, 2, 3` would make three groups of one node each
+        raise ArgumentTypeError(f"expected nodes such as 1,2,3, without spaces, got {quoted(text)}")
+    return ",".join(typed_list(text))
 
 
 def _numbers(nodes: str) -> list[int]:
@@ -195,7 +203,7 @@ def show_slots(found: ClusterMap) -> str:
 
 def show_status(found: ClusterMap) -> str:
     """Return nodes, groups and the number of moves."""
-    nodes = "\n".join(f"node {id} at {address}" for id, address in sorted(found.nodes.items()))
+    nodes = "\n".join(f"node {id} at {printable(address)}" for id, address in sorted(found.nodes.items()))
     moves = f"{len(found.moves)} of {len(found.owners)} slots are on their way"
     return f"version {found.version}\n{nodes}\n{show_groups(found)}\n{moves}"
 
@@ -208,7 +216,7 @@ _VIEWS: Final = {"groups": show_groups, "slots": show_slots, "status": show_stat
 async def _get(client: ShardClient, given: Namespace) -> int:
     value = await client.get(given.key)
     if value is None:
-        print(f"{os.fsdecode(given.key)}: no such key (slot {slot_of(given.key)})", file=sys.stderr)
+        print(f"{printable(given.key)}: no such key (slot {slot_of(given.key)})", file=sys.stderr)
         return 1
     _print(value)
     return 0
@@ -235,12 +243,12 @@ async def _append(client: ShardClient, given: Namespace) -> int:
 
 async def _scan(client: ShardClient, given: Namespace) -> int:
     async for key, value in client.pairs(given.prefix):
-        _print(key + b"\t" + value)
+        _print(f"{printable(key)}\t{printable(value)}".encode() if sys.stdout.isatty() else key + b"\t" + value)
     return 0
 
 
 def _print(data: bytes) -> None:
-    sys.stdout.buffer.write(data + b"\n")
+    sys.stdout.buffer.write(for_terminal(data, sys.stdout) + b"\n")
     sys.stdout.buffer.flush()
 
 

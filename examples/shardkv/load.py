@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import shutil
 from argparse import ArgumentParser, Namespace
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -20,6 +19,7 @@ from pathlib import Path
 from statistics import median
 
 from pyraft.host import new_event_loop
+from pyraft.user_input import argument, typed_path
 
 from .client import ShardClient
 from .processes import Processes, found_groups
@@ -41,7 +41,12 @@ def main(arguments: list[str]) -> int:
     add("--groups", type=int, default=4)
     add("--port", type=int, default=8501)
     add("--peer-port", type=int, default=9501)
-    add("--data-dir", type=Path, default=Path("shardkv-load"), help="deleted first (%(default)s)")
+    add(
+        "--data-dir",
+        type=argument(typed_path),
+        default=Path("shardkv-load"),
+        help="its nodes are deleted first (%(default)s)",
+    )
     given = parser.parse_args(arguments)
     if given.hosts < 1 or given.groups < 2 or given.rounds < 1:
         parser.error("expected 1 host, 2 groups and 1 round at least")
@@ -50,8 +55,8 @@ def main(arguments: list[str]) -> int:
 
 
 async def _run(given: Namespace) -> int:
-    shutil.rmtree(given.data_dir, ignore_errors=True)
     processes = Processes(given.data_dir, given.hosts, given.port, given.peer_port)
+    processes.delete_data()
     rates: dict[str, list[Rate]] = {"one group": [], f"{given.groups} groups": []}
     try:
         for id in processes.servers:

@@ -13,6 +13,7 @@ from typing import Final
 
 from pyraft.command import command_line
 from pyraft.host import new_event_loop
+from pyraft.user_input import argument, typed_path
 
 from .processes import Processes, found_groups
 from .routes import Routes
@@ -28,7 +29,7 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--port", type=int, default=8301, help="of node 1 for clients; the next have the next ones")
     parser.add_argument("--peer-port", type=int, default=9301, help="of node 1 for the other nodes, likewise")
     parser.add_argument("--http", type=int, default=8300, help="port of a page with the map; 0 for none (%(default)s)")
-    parser.add_argument("--data-dir", type=Path, default=Path("shardkv-local"))
+    parser.add_argument("--data-dir", type=argument(typed_path), default=Path("shardkv-local"))
     given = parser.parse_args(arguments)
     if not 1 <= given.hosts <= MOST_HOSTS or given.groups < 1:
         parser.error(f"expected 1 to {MOST_HOSTS} hosts and 1 group at least, got {given.hosts} and {given.groups}")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 import sys
 from asyncio.subprocess import PIPE, Process
 from contextlib import suppress
@@ -39,6 +40,11 @@ class Processes:
         self.running: dict[int, Process] = {}
         self._cluster = ",".join(f"{id}=127.0.0.1:{peer_port + id - 1}" for id in self.servers)
         self._logs: set[asyncio.Task[None]] = set()
+
+    def delete_data(self) -> None:
+        """Delete the directories of these nodes, and nothing else that is in `directory`."""
+        for id in self.servers:
+            shutil.rmtree(self.directory / f"node-{id}", ignore_errors=True)
 
     async def start(self, id: int) -> Process:
         """Start a node, for the first time or again."""

@@ -12,6 +12,7 @@ from typing import Final
 
 from pyraft.command import what_is_missing
 from pyraft.host import DataDirectoryError, HostOptions, LogError, new_event_loop
+from pyraft.user_input import argument, escape_record, typed_list, typed_members, typed_path, typed_text
 
 from . import certificates
 from .node import MAX_CONNECTIONS, Node
@@ -28,22 +29,51 @@ def main(arguments: list[str]) -> int:
     parser = ArgumentParser(prog="shardkv serve", description=__doc__)
     add = parser.add_argument
     add("--id", type=int, required=True, help="this node's, for ever")
-    add("--cluster", default=CLUSTER, help="ID=HOST:PORT of the founders, who carry the meta group (%(default)s)")
-    add("--servers", default=SERVERS, help="HOST:PORT where the founders serve clients (%(default)s)")
-    add("--listen", help="HOST:PORT for clients of this node (127.0.0.1:8301 for node 1, and so on)")
-    add("--advertise", default="", help="HOST:PORT for the other nodes, if this one is no founder and joins")
-    add("--http", default="", metavar="HOST:PORT", help="show the map of slots there, and figures for Prometheus")
-    add("--grpc", default="", metavar="HOST:PORT", help="serve gRPC there too (rpc/eraftkv.proto; needs grpcio)")
+    add(
+        "--cluster",
+        type=argument(typed_members),
+        default=CLUSTER,
+        help="ID=HOST:PORT of the founders, who carry the meta group (%(default)s)",
+    )
+    add("--servers", type=typed_list, default=SERVERS, help="HOST:PORT where the founders serve clients (%(default)s)")
+    add("--listen", type=typed_text, help="HOST:PORT for clients of this node (127.0.0.1:8301 for node 1, and so on)")
+    add(
+        "--advertise",
+        type=typed_text,
+        default="",
+        help="HOST:PORT for the other nodes, if this one is no founder and joins",
+    )
+    add(
+        "--http",
+        type=typed_text,
+        default="",
+        metavar="HOST:PORT",
+        help="show the map of slots there, and figures for Prometheus",
+    )
+    add(
+        "--grpc",
+        type=typed_text,
+        default="",
+        metavar="HOST:PORT",
+        help="serve gRPC there too (rpc/eraftkv.proto; needs grpcio)",
+    )
     add("--connections", type=int, default=MAX_CONNECTIONS, help="the most that clients may have; each needs a file")
-    add("--grpc-cert", type=Path, metavar="FILE", help="with --grpc-key: serve it over TLS")
-    add("--grpc-key", type=Path, metavar="FILE")
-    add("--grpc-ca", type=Path, metavar="FILE", help="take only clients with a certificate of this authority")
-    add("--data-dir", type=Path, help="(shardkv-1 for node 1, and so on)")
+    add("--grpc-cert", type=argument(typed_path), metavar="FILE", help="with --grpc-key: serve it over TLS")
+    add("--grpc-key", type=argument(typed_path), metavar="FILE")
+    add(
+        "--grpc-ca",
+        type=argument(typed_path),
+        metavar="FILE",
+        help="take only clients with a certificate of this authority",
+    )
+    add("--data-dir", type=argument(typed_path), help="(shardkv-1 for node 1, and so on)")
     certificates.add_arguments(parser)
     given = parser.parse_args(arguments)
-    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s")
+    handler = logging.StreamHandler()
+    handler.addFilter(escape_record)
+    logging.basicConfig(handlers=[handler], level=logging.INFO, format="%(asctime)s %(message)s")
     try:
-        founders = {int(id): address for id, address in (one.split("=", 1) for one in given.cluster.split(","))}
+        founders = given.cluster
         options = HostOptions(
             cluster="shardkv",
             node=given.id,
@@ -62,7 +92,7 @@ def main(arguments: list[str]) -> int:
 
 async def _run(options: HostOptions, given: Namespace) -> None:
     """Run a node until something fails, and raise that."""
-    servers = given.servers.split(",")
+    servers = given.servers
     async with await Node.open(options, servers, connections=given.connections) as node, AsyncExitStack() as stack:
         if given.grpc:
             from .rpc.service import read_credentials, serve

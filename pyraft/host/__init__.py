@@ -66,6 +66,9 @@ from pyraft.host.requests import ClientNumber
 from pyraft.host.snapshots.files import DiskFiles, MemoryFiles
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotReader, SnapshotStore, SnapshotWriter
 from pyraft.host.threads import BlockingGroup, BlockingHost
+from pyraft.user_input import escape_logs
+
+escape_logs(__name__)  # names of groups, addresses and what peers say reach the log in many places
 
 __all__ = [
     "BlockingGroup",

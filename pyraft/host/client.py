@@ -46,6 +46,7 @@ from pyraft.host.net.resolver import split_address
 from pyraft.host.net.tls import TlsFiles
 from pyraft.host.nodes import PeerRefusedError
 from pyraft.host.sessions import MAX_REPLIES
+from pyraft.user_input import typed_list, typed_text
 
 _ATTEMPT_SECONDS: Final = 10.0
 """After so long without an answer another node is asked; a node gives up after 5 (`GroupOptions.request_seconds`)."""
@@ -92,6 +93,7 @@ class Client:
 
         Raises ValueError for addresses that are none, OSError if the certificates cannot be read.
         """
+        addresses = typed_list(addresses) if isinstance(addresses, str) else [typed_text(one) for one in addresses]
         if not addresses:
             raise ValueError("expected the address of a node at least, got none")
         for address in addresses:

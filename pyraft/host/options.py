@@ -11,6 +11,7 @@ from pyraft.host.identity import MAX_ID, normalize_address
 from pyraft.host.log.directory import DATA
 from pyraft.host.net.limits import Limits
 from pyraft.host.net.tls import TlsFiles
+from pyraft.user_input import as_path, typed_list, typed_text
 
 _AROUND_ENTRY: Final = 2**16
 """Bytes of a message that are left for what surrounds an entry."""
@@ -44,7 +45,8 @@ class HostOptions:
     """This node's id, in [1, 2^63). Never use it with another data directory."""
 
     data_dir: Path | None = None
-    """The directory of logs and snapshots. None: in memory, for tests and caches; all is lost with the process."""
+    """The directory of logs and snapshots; a `str` is taken too, with `~` for the home directory. None: in memory, for
+    tests and caches; all is lost with the process."""
 
     log: str = "sqlite"
     """The kind of log in `data_dir`: `sqlite`, `segments`, or `rocksdb` (with the extra of that name). A directory
@@ -77,6 +79,12 @@ class HostOptions:
     """Limits for connections: sizes and times."""
 
     def __post_init__(self) -> None:
+        if self.data_dir is not None:
+            object.__setattr__(self, "data_dir", as_path(self.data_dir, "data_dir"))
+        if isinstance(self.join, str):
+            object.__setattr__(self, "join", tuple(typed_list(self.join)))
+        if isinstance(self.log, str):
+            object.__setattr__(self, "log", typed_text(self.log).lower())
         if not 0 < self.node <= MAX_ID:
             raise ValueError(f"node is {self.node}; expected a number from 1 to 2^63 - 1")
         if not self.cluster or len(self.cluster) > 100 or not self.cluster.isprintable():

@@ -148,3 +148,36 @@ def test_it_takes_only_clients_with_a_certificate_if_that_is_asked_for(tmp_path:
             await server.stop(None)
 
     run(scenario())
+
+
+def test_an_intermediate_authority_in_files_of_windows(tmp_path: Path) -> None:
+    root = trustme.CA()
+    authority = root.create_child_ca()
+    certificate, key, trusted = (tmp_path / name for name in ("cert.pem", "key.pem", "ca.pem"))
+    ours = authority.issue_cert("localhost")
+    for path, pem in (
+        (certificate, ours.cert_chain_pems[0]),
+        (key, ours.private_key_pem),
+        (trusted, authority.cert_pem),
+    ):
+        path.write_text(pem.bytes().decode(), encoding="utf-16", newline="\r\n")
+    with pytest.raises(OSError, match=r"cert\.pem: expected a private key"):
+        read_credentials(certificate, certificate)
+
+    async def ask(port: int, signer: trustme.CA) -> int:
+        issued = signer.issue_cert("client")
+        shown = issued.private_key_pem.bytes(), b"".join(one.bytes() for one in issued.cert_chain_pems)
+        trust = grpc.ssl_channel_credentials(authority.cert_pem.bytes(), *shown)
+        async with grpc.aio.secure_channel(f"localhost:{port}", trust) as channel:
+            found = await Stub(channel).change(pb.ClusterShardGroupChangeReq(change_type=pb.QUERY), timeout=30.0)
+            return found.config_version
+
+    async def scenario() -> None:
+        async with store(tmp_path, 1) as (_, routes):
+            server, port = await serve(routes, "127.0.0.1:0", read_credentials(certificate, key, trusted))
+            assert await ask(port, authority) == routes.map.version
+            with pytest.raises(grpc.aio.AioRpcError):
+                await ask(port, root.create_child_ca())
+            await server.stop(None)
+
+    run(scenario())

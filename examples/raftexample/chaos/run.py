@@ -18,11 +18,13 @@ from types import FrameType
 from typing import Final
 
 from pyraft.host import new_event_loop
+from pyraft.user_input import argument, typed_choice, typed_list, typed_path
 
 from ..bookkeeping import Bookkeeping
 from ..client import Client, ProtocolError, UnavailableError, UnknownOutcomeError
 from ..cluster_processes import ClusterProcesses, NodeDiedError
 from ..load import Load
+from ..settings.table import LOGS
 from . import membership, partitions, processes, snapshots
 from .disks import Disks
 from .judge import Judge
@@ -255,7 +257,7 @@ def parse(arguments: Sequence[str] | None = None) -> argparse.Namespace:
     parser.add_argument("--minutes", type=float, help="end after so long instead, however many nodes were killed")
     parser.add_argument(
         "--faults",
-        type=lambda text: text.split(","),
+        type=lambda text: typed_list(text.lower()),
         default=list(KINDS),
         metavar="KIND,...",
         help=f"of {', '.join(KINDS)} (default: all)",
@@ -263,10 +265,21 @@ def parse(arguments: Sequence[str] | None = None) -> argparse.Namespace:
     parser.add_argument("--seed", type=int, help="of the choices that are made here; the rest is up to the machine")
     parser.add_argument("--nodes", type=int, default=3, help="how many at the beginning (default: 3)")
     parser.add_argument("--tick-ms", type=int, default=50, help="elections take 10 to 20 of these (default: 50)")
-    parser.add_argument("--log", default="sqlite", metavar="KIND", help="as raftexample has it (default: sqlite)")
-    parser.add_argument("--directory", type=Path, help="where to keep the nodes' files (default: a new one in /tmp)")
     parser.add_argument(
-        "--picture", type=Path, metavar="FILE", help="where to draw the run, as SVG (default: among the nodes' files)"
+        "--log",
+        type=argument(typed_choice, LOGS),
+        default="sqlite",
+        metavar="KIND",
+        help="as raftexample has it (default: sqlite)",
+    )
+    parser.add_argument(
+        "--directory", type=argument(typed_path), help="where to keep the nodes' files (default: a new one in /tmp)"
+    )
+    parser.add_argument(
+        "--picture",
+        type=argument(typed_path),
+        metavar="FILE",
+        help="where to draw the run, as SVG (default: among the nodes' files)",
     )
     parser.add_argument(
         "--serves-seconds",

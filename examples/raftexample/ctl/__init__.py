@@ -17,6 +17,8 @@ import sys
 from contextlib import suppress
 from typing import Final
 
+from pyraft.user_input import printable
+
 from ..client import (
     ConditionFailedError,
     ProtocolError,
@@ -67,9 +69,9 @@ def main(arguments: list[str]) -> int:
             sys.stdout.close()
         return 0
     except OSError as error:  # a file of a backup, or that of the authority
-        return _complain(f"{error.filename or options.ca_file}: {error.strerror}", EXIT_REFUSED)
+        return _complain(f"{error.filename}: {error.strerror}" if error.filename else error, EXIT_REFUSED)
 
 
 def _complain(problem: object, code: int) -> int:
-    print(f"ctl: {problem}", file=sys.stderr)
+    print(printable(f"ctl: {problem}"), file=sys.stderr)
     return code

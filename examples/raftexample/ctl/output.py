@@ -7,6 +7,8 @@ import sys
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from pyraft.user_input import for_terminal, printable
+
 _LONGEST: Final = 60
 """Characters of a value in a table."""
 
@@ -22,7 +24,7 @@ class Output:
         if self.is_json:
             print(json.dumps(said), flush=True)
         elif text:
-            print(text, flush=True)
+            print("\n".join(map(printable, text.split("\n"))), flush=True)
 
     def rows(
         self, names: Sequence[str], rows: Sequence[Sequence[object]], said: Iterable[object], *, is_first: bool
@@ -36,17 +38,17 @@ class Output:
         print("\n".join(lines if is_first else lines[1:]))
 
     def value(self, said: object, value: bytes) -> None:
-        """Print a value just as it is, and the end of the line."""
+        """Print a value and the end of the line: just as it is, unless a terminal would obey it."""
         if self.is_json:
             self.show(said)
         else:
-            sys.stdout.buffer.write(value + b"\n")
+            sys.stdout.buffer.write(for_terminal(value, sys.stdout) + b"\n")
             sys.stdout.flush()
 
 
 def table(names: Sequence[str], rows: Sequence[Sequence[object]]) -> str:
     """Return rows with aligned columns below their names."""
-    cells = [list(names), *(["" if cell is None else str(cell) for cell in row] for row in rows)]
+    cells = [list(names), *(["" if cell is None else printable(str(cell)) for cell in row] for row in rows)]
     widths = [max(len(row[place]) for row in cells) for place in range(len(names))]
     return "\n".join(
         "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in cells
@@ -55,5 +57,4 @@ def table(names: Sequence[str], rows: Sequence[Sequence[object]]) -> str:
 
 def readable(data: bytes) -> str:
     """Return bytes for a terminal: without control characters, and cut if they are many."""
-    text = "".join(one if one.isprintable() else repr(one)[1:-1] for one in data.decode(errors="backslashreplace"))
-    return text if len(text) <= _LONGEST else f"{text[: _LONGEST - 3]}..."
+    return printable(data, _LONGEST)

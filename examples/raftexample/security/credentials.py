@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pyraft.host import TlsFiles
+from pyraft.pem_files import client_context, load_certificate, read_pem
 
 from ..settings import Settings
 from .secret_files import check_secret
@@ -37,30 +38,27 @@ def read_credentials(settings: Settings) -> Credentials:
     peers = _files(settings.peer_cert_file, settings.peer_key_file, settings.peer_trusted_ca_file)
     stream = _files(certificate, key, settings.stream_trusted_ca_file)
     try:
-        for path in _paths(settings):  # the errors of `ssl` do not name the file that is missing
-            path.open("rb").close()
         tokens = Tokens.read(settings.tokens_file) if settings.tokens_file else None
-        others = ssl.create_default_context(cafile=settings.trusted_ca_file)
-        clients = _client_context(certificate, key) if certificate and key else None
+        others = client_context(settings.trusted_ca_file)
+        clients = _for_clients(certificate, key) if certificate and key else None
         for files in (peers, stream):
             if files is not None:
                 check_secret(files.key)
                 files.context(is_server=True)
     except ssl.SSLError as error:
-        names = ", ".join(str(path) for path in _paths(settings))
-        raise ValueError(f"certificate, key and authority do not fit together ({error.reason}): {names}") from None
+        raise ValueError(str(error)) from None
     except OSError as error:
         raise ValueError(f"{error.filename}: {error.strerror}") from None
     uses = {"clients": certificate, "nodes": settings.peer_cert_file}
     return Credentials(clients, tokens, peers, stream, others, {use: _end(file) for use, file in uses.items() if file})
 
 
-def _client_context(certificate: Path, key: Path) -> ssl.SSLContext:
+def _for_clients(certificate: Path, key: Path) -> ssl.SSLContext:
     """Raises OSError; ValueError if others may read the key."""
     check_secret(key)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
-    context.load_cert_chain(certificate, key)
+    load_certificate(context, certificate, key)
     return context
 
 
@@ -68,15 +66,7 @@ def _files(certificate: Path | None, key: Path | None, authority: Path | None) -
     return TlsFiles(certificate, key, authority) if certificate and key and authority else None
 
 
-def _paths(settings: Settings) -> list[Path]:
-    every = (
-        *(settings.cert_file, settings.key_file, settings.trusted_ca_file, settings.stream_trusted_ca_file),
-        *(settings.peer_cert_file, settings.peer_key_file, settings.peer_trusted_ca_file),
-    )
-    return [path for path in every if path is not None]
-
-
 def _end(certificate: Path) -> float:
     from cryptography import x509  # takes a while, and most first tries need none
 
-    return x509.load_pem_x509_certificate(certificate.read_bytes()).not_valid_after_utc.timestamp()
+    return x509.load_pem_x509_certificate(read_pem(certificate, "CERTIFICATE")).not_valid_after_utc.timestamp()

@@ -6,6 +6,7 @@ A call with a deadline ends a little earlier, so that its status can say whether
 from __future__ import annotations
 
 import asyncio
+import ssl
 from collections import defaultdict
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -14,6 +15,7 @@ from typing import Any, Final
 import grpc
 
 from pyraft.host import NotServedError
+from pyraft.pem_files import load_authority, load_certificate, read_pem
 
 from ..client import KeyValueError, ShardClient
 from ..meta.changes import RefusedError
@@ -170,10 +172,13 @@ def read_credentials(certificate: Path | None, key: Path | None, authority: Path
         if certificate or key or authority:
             raise ValueError("gRPC over TLS needs a certificate and its key; one of them was not given")
         return None
-    pair = (key.read_bytes(), certificate.read_bytes())
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)  # only to check the files: gRPC would say that it cannot bind
+    load_certificate(context, certificate, key)
+    pair = (read_pem(key, "PRIVATE KEY"), read_pem(certificate, "CERTIFICATE"))
     if authority is None:
         return grpc.ssl_server_credentials([pair])
-    return grpc.ssl_server_credentials([pair], authority.read_bytes(), require_client_auth=True)
+    load_authority(context, authority)
+    return grpc.ssl_server_credentials([pair], read_pem(authority, "CERTIFICATE"), require_client_auth=True)
 
 
 async def serve(routes: Routes, listen: str, credentials: Any = None) -> tuple[Any, int]:

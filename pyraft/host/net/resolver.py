@@ -80,7 +80,7 @@ def _settle(result: asyncio.Future[list[Target]], found: list[Target], failure: 
 
 def split_address(listen: str) -> tuple[str, int]:
     """Return host and port. Raises ValueError."""
-    host, _, port = listen.rpartition(":")
+    host, _, port = listen.strip().rpartition(":")
     host = host.removeprefix("[").removesuffix("]")
     with suppress(ValueError):
         if host and port.isascii() and port.isdigit() and int(port) < 2**16 and not set(host) & set("/@?# "):

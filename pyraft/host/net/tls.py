@@ -14,24 +14,31 @@ from pathlib import Path
 from typing import Final
 
 from pyraft.host.nodes import PeerRefusedError, Refusal
+from pyraft.pem_files import load_authority, load_certificate
+from pyraft.user_input import StrPath, as_path
 
 _NO_TLS: Final = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "UNKNOWN_PROTOCOL", "UNSUPPORTED_PROTOCOL")
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, init=False)
 class TlsFiles:
-    """Files in PEM form."""
+    """Files in PEM form, each given as a `str` or a `Path`."""
 
     certificate: Path
     """This node's certificate, and those between it and the authority's."""
     key: Path
     """Its private key, without a passphrase."""
     authority: Path
-    """The certificate of the authority that has signed those of all nodes."""
+    """The certificate of the authority that has signed those of all nodes: a root, or an intermediate one alone."""
     node_name: str = "node-{id}"
     """The DNS name, with `{id}` for the node's id, that a node's certificate has among its subjectAltNames. Empty: none
     is asked for, and whoever has any certificate of the authority can pose as any node.
     """
+
+    def __init__(self, certificate: StrPath, key: StrPath, authority: StrPath, node_name: str = "node-{id}") -> None:
+        for name, path in (("certificate", certificate), ("key", key), ("authority", authority)):
+            object.__setattr__(self, name, as_path(path, name))
+        object.__setattr__(self, "node_name", node_name)
 
     def context(self, is_server: bool) -> ssl.SSLContext:
         """Read the files. Raises OSError, of which SSLError is a kind, if they are missing or do not fit together."""
@@ -39,8 +46,8 @@ class TlsFiles:
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.check_hostname = False  # nodes move, and are known by their ids
         context.verify_mode = ssl.CERT_REQUIRED
-        context.load_verify_locations(self.authority)
-        context.load_cert_chain(self.certificate, self.key)
+        load_authority(context, self.authority)
+        load_certificate(context, self.certificate, self.key)
         return context
 
     def check_names(self, names: Collection[str], id: int) -> None:

@@ -1,0 +1,119 @@
+"""Certificates and keys from users' files, for `ssl` and for other libraries that take PEM.
+
+The files are read as `pyraft.user_input` reads text, and may be indented or joined without a line end. A certificate
+may also be in DER form. A file that cannot be opened raises the OSError that says so; all else raises `ssl.SSLError`,
+whose text names the file and the cause. Nothing asks for a passphrase.
+"""
+
+from __future__ import annotations
+
+import base64
+import os
+import re
+import ssl
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from pyraft.user_input import InputError, StrPath, decode_text, printable
+
+__all__ = ["client_context", "load_authority", "load_certificate", "read_pem"]
+
+_BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]{1,40})-----((?:[^-]|-(?!----))*+)-----END \1-----")
+_DER_STARTS: Final = (b"\x30\x81", b"\x30\x82")
+
+
+def client_context(authority: StrPath | None = None) -> ssl.SSLContext:
+    """Return the context of a client that checks host names, and trusts `authority`, or else those of the system.
+
+    It accepts the same certificates on every version of Python, which `ssl.create_default_context` does not.
+    """
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    if authority is None:
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+        context.load_default_certs()
+    else:
+        load_authority(context, authority)
+    return context
+
+
+def load_authority(context: ssl.SSLContext, authority: StrPath) -> None:
+    """Trust the certificates in a file. An intermediate authority is trusted without its root, and without the other
+    authorities of that root.
+    """
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    with _clean_file(authority, "CERTIFICATE") as file:
+        try:
+            context.load_verify_locations(file)
+        except ssl.SSLError as error:
+            raise _refusal(authority, f"not a valid certificate: {error}", error) from None
+
+
+def load_certificate(context: ssl.SSLContext, certificate: StrPath, key: StrPath) -> None:
+    """Show this certificate to others. The two may be one file."""
+    with _clean_file(certificate, "CERTIFICATE") as chain_file, _clean_file(key, "PRIVATE KEY") as key_file:
+        try:
+            context.load_cert_chain(chain_file, key_file, password=b"")
+        except ssl.SSLError as error:
+            cause = f"its first certificate and the key in {os.fspath(key)} are damaged or do not fit together: {error}"
+            raise _refusal(certificate, cause, error) from None
+
+
+def read_pem(path: StrPath, kind: str) -> bytes:
+    """Return the blocks of a file in the strict form of PEM. One must be of `kind`: CERTIFICATE or PRIVATE KEY."""
+    return _clean(Path(path).read_bytes(), path, kind)
+
+
+def _clean(data: bytes, path: StrPath, kind: str) -> bytes:
+    try:
+        text = decode_text(data)
+    except InputError:  # the blocks are ASCII, whatever the comments around them are
+        text = data.decode("latin-1")
+    text = "\n".join(line for line in text.split("\n") if not line.lstrip().startswith("#"))
+    blocks: list[tuple[str, str]] = _BLOCK.findall(text)
+    if len(blocks) != text.count("-----BEGIN "):
+        raise _refusal(path, "a block has no END line; is the file cut off?")
+    if not blocks and kind == "CERTIFICATE" and data.startswith(_DER_STARTS):
+        blocks = [(kind, base64.b64encode(data).decode())]
+    if not any(label.endswith(kind) for label, _ in blocks):
+        found = f"a {blocks[0][0].lower()}" if blocks else "no line -----BEGIN ...-----"
+        raise _refusal(path, f"expected a {kind.lower()} in PEM form, found {found}")
+    lines = []
+    for label, body in blocks:
+        if "ENCRYPTED" in label or "Proc-Type:" in body:
+            if kind == "CERTIFICATE":
+                continue
+            way_out = f"openssl pkey -in {os.fspath(path)} -out plain.key"
+            raise _refusal(path, f"the key is encrypted with a passphrase; make one without: {way_out}")
+        letters = "".join(body.replace("\\r", "").replace("\\n", "").split())  # as copied from JSON
+        rows = (letters[at : at + 64] for at in range(0, len(letters), 64))
+        lines += [f"-----BEGIN {label}-----", *rows, f"-----END {label}-----"]
+    return "".join(f"{line}\n" for line in lines).encode()
+
+
+@contextmanager
+def _clean_file(path: StrPath, kind: str) -> Iterator[StrPath]:
+    """Yield a file with the strict form, because `ssl` takes keys only from files. On Linux no copy reaches a disk."""
+    data = Path(path).read_bytes()
+    clean = _clean(data, path, kind)
+    if clean == data and Path(path).is_file():
+        yield path
+    elif sys.platform == "linux" and hasattr(os, "memfd_create") and os.path.isdir("/proc/self/fd"):
+        with open(os.memfd_create("pem"), "wb") as file:
+            file.write(clean)
+            file.flush()
+            yield f"/proc/self/fd/{file.fileno()}"
+    else:
+        with tempfile.TemporaryDirectory() as folder:  # only its owner may enter it
+            Path(folder, "pem").write_bytes(clean)
+            yield Path(folder, "pem")
+
+
+def _refusal(path: StrPath, cause: str, error: ssl.SSLError | None = None) -> ssl.SSLError:
+    refusal = ssl.SSLError(ssl.SSL_ERROR_SSL.value, printable(f"{os.fspath(path)}: {cause}"))
+    refusal.library, refusal.reason = (error.library, error.reason) if error else ("PEM", "BAD_FILE")
+    return refusal

@@ -1,0 +1,95 @@
+"""Options of the host and command lines as people type them, and users' text in logs."""
+
+import asyncio
+import logging
+import os
+import sys
+from argparse import ArgumentParser
+
+import pytest
+
+from examples.counter.options import add_client_options, add_server_options, host_options
+from examples.raftexample.ctl.output import Output, table
+from examples.shardkv import ctl
+from examples.shardkv.processes import Processes
+from pyraft.host import GroupOptions, Host, HostOptions
+from pyraft.user_input import escape_record
+
+ODD = "a\nERROR b\x1b[31m"
+
+
+class Count:
+    value = 0
+
+    def apply(self, requests):
+        self.value += len(requests)
+        return [b""] * len(requests)
+
+    def capture(self):
+        return lambda value=self.value: b"%d" % value
+
+    def install(self, data):
+        self.value = int(data)
+
+
+def test_a_group_with_an_odd_name_opens_again_and_stays_text_in_the_log(tmp_path, monkeypatch, caplog):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    caplog.set_level(logging.DEBUG)
+    options = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"}, data_dir="~/raft\r", log="SQLite")
+    assert options.data_dir == tmp_path / "raft"
+
+    async def count():
+        async with await Host.open(options) as host:
+            group = await host.open_group(ODD, machine := Count(), options=GroupOptions(request_seconds=60))
+            await group.propose(b"1")
+            return machine.value
+
+    assert [asyncio.run(count()) for _ in range(2)] == [1, 2]
+    assert r"group a\nERROR b\x1b[31m" in caplog.text
+    assert all(message.isprintable() for message in caplog.messages)
+
+
+def test_a_traceback_keeps_its_lines_and_gains_none():
+    try:
+        raise ValueError(ODD) from KeyError(ODD)
+    except ValueError:
+        record = logging.LogRecord("x", logging.ERROR, "", 0, "%s: 100%%", (ODD,), sys.exc_info())
+    escape_record(record)
+    lines = logging.Formatter().format(record).split("\n")
+    assert (lines[0], lines[-1]) == (r"a\nERROR b\x1b[31m: 100%", r"ValueError: a\nERROR b\x1b[31m")
+    assert "Traceback (most recent call last):" in lines
+
+
+def test_values_are_escaped_for_a_terminal_alone(capsysbinary, monkeypatch):
+    Output(is_json=False).value(None, ODD.encode())
+    assert capsysbinary.readouterr().out == f"{ODD}\n".encode()
+    assert table(["key"], [[ODD]]) == "key\n" + r"a\nERROR b\x1b[31m"
+    screen, terminal = os.openpty()
+    with open(screen, "rb", buffering=0) as shown, open(terminal, "w") as stream, monkeypatch.context() as patch:
+        patch.setattr(sys, "stdout", stream)
+        Output(is_json=False).value(None, b"\x1b[2J\t\xff")
+        assert shown.readline() == b"\\x1b[2J\t\\xff\r\n"
+
+
+def test_lists_of_the_counter_and_the_lock():
+    parser = ArgumentParser()
+    add_server_options(parser)
+    add_client_options(parser)
+    given = parser.parse_args(["--id=1", "--cluster=1 = a:1, 2=b:2,\r", "--servers=a:3, b:4"])
+    assert (host_options(given, "c").founders, given.servers) == ({1: "a:1", 2: "b:2"}, ["a:3", "b:4"])
+    for text, cause in (("a:1", "expected ID=HOST:PORT"), ("1=a:1,1=b:1", "node 1 is named twice")):
+        with pytest.raises(ValueError, match=cause):
+            host_options(parser.parse_args(["--id=1", f"--cluster={text}"]), "c")
+
+
+def test_shardkv_does_not_take_a_list_with_spaces_for_several_groups(capsys):
+    with pytest.raises(SystemExit):
+        ctl.main(["--servers=127.0.0.1:0", "--seconds=0.1", "join", "1,", "2,", "3"])
+    assert "without spaces" in capsys.readouterr().err
+
+
+def test_shardkv_deletes_only_the_data_of_its_nodes(tmp_path):
+    for name in ("node-1", "letters"):
+        (tmp_path / name).mkdir()
+    Processes(tmp_path, 3, 0, 0).delete_data()
+    assert [path.name for path in tmp_path.iterdir()] == ["letters"]
