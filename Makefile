@@ -4,8 +4,11 @@ PYTHON ?= python3
 VENV := .venv
 PY := $(VENV)/bin/python
 CODE := raftpb pyraft rafttest examples benchmarks tests setup.py
+# What runs on Windows, too; mypy follows its imports.
+PORTABLE := raftpb pyraft/*.py pyraft/aio rafttest/__main__.py rafttest/cli/replay.py
 TRACES ?= tests/traces
 MINUTES ?= 10
+SIM_MINUTES ?= 5
 JOBS ?= $(shell nproc 2>/dev/null || echo 1)
 # Many tests wait for processes and timers, so there is one process more than processors. The tests of a file stay together,
 # because they share what it sets up; tests/conftest.py has the order.
@@ -14,10 +17,10 @@ PARALLEL := --numprocesses $(shell expr $(JOBS) + 1) --dist loadfile --no-loadsc
 # Tests start hundreds of processes, and planted bugs get a copy of the source each. None should compile it all again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: chaos docs interpreters demo test check coverage reference interop leases proto wheel compiled bench soak mutants clean help
+.PHONY: chaos docs interpreters demo test test-long check coverage replay reference interop leases proto wheel compiled bench soak mutants clean help
 
 help:  ## print this list
-	@grep -hE '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
+	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
 
 # Two sizes of one environment: what the library and its examples run with, and what developers need besides.
 $(VENV)/.runs: requirements.txt
@@ -39,18 +42,28 @@ demo: $(VENV)/.runs  ## a replicated store that survives the loss of its leader;
 	@$(PY) -m examples.raftexample.demo
 	@$(PY) -m rafttest replay $(TRACES)
 
-test: $(VENV)/.ready  ## all tests, with a third of the random histories that .ci/run has
-	@$(PY) -m pytest $(PARALLEL) --hypothesis-profile=sample
+test: $(VENV)/.ready  ## the quick tests of every part, in about three minutes
+	@$(PY) -m pytest $(PARALLEL) --hypothesis-profile=sample -m 'not long'
+
+test-long: $(VENV)/.ready  ## the long tests, all random histories, and each simulator for SIM_MINUTES
+	@$(PY) -m pytest $(PARALLEL) -m 'long or histories or hypothesis'
+	@$(PY) -m rafttest sim --minutes $(SIM_MINUTES) --jobs $(JOBS)
+	@$(PY) -m rafttest sim-host --minutes $(SIM_MINUTES) --jobs $(JOBS)
+	@$(PY) -m rafttest lease-search --states 700 --jobs $(JOBS)
 
 check: $(VENV)/.ready  ## lint, format and types, in seconds
 	@$(VENV)/bin/ruff check $(CODE)
 	@$(VENV)/bin/ruff format --check $(CODE)
 	@$(VENV)/bin/mypy
+	@$(VENV)/bin/mypy --platform win32 --cache-dir .mypy_cache/win32 $(PORTABLE)
 
 coverage: $(VENV)/.ready  ## the branches that the quick tests in one process do not reach
-	@.ci/pytest $(PY) $(PARALLEL) --cov --cov-report= --hypothesis-profile=brief
+	@$(PY) -m pytest $(PARALLEL) --cov --cov-report= --hypothesis-profile=brief
 	@$(PY) -m coverage report --omit 'raftpb/raft_pb2.py,pyraft/host/*' --fail-under=98
 	@$(PY) -m coverage report --include 'pyraft/host/*' --fail-under=94
+
+replay: $(VENV)/.runs  ## traces against the core: make replay TRACES=path
+	@$(PY) -m rafttest replay $(TRACES)
 
 reference: $(VENV)/.ready  ## the project's traces against the Go reference (needs Go): make reference TRACES=path
 	@$(PY) -m rafttest compare $(TRACES)
@@ -78,7 +91,7 @@ docs: requirements-docs.txt  ## the guides and the API as a site, in build/site
 wheel: $(VENV)/.ready  ## build the wheel into dist/, compiled unless PYRAFT_COMPILE=0
 	@$(PY) -m build --no-isolation --wheel --outdir dist .
 
-compiled: $(VENV)/.ready  ## all tests and traces against the installed compiled wheel
+compiled: $(VENV)/.ready  ## install as the README says; then all tests and traces against that
 	@.ci/compiled
 
 interpreters:  ## all tests on the oldest and the newest Python that is installed, interpreted and compiled

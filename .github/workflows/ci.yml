@@ -16,7 +16,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          fetch-depth: 0 # the baseline of the instruction counts
+          fetch-depth: 0 # the releases, and the baseline of the instruction counts
       - run: sudo apt-get update && sudo apt-get install --yes valgrind
       - uses: actions/setup-python@v5
         with:
@@ -44,10 +44,10 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: ${{ matrix.python }}
-      - run: python -m pip install -r requirements-dev.txt
-      - run: python -m pip install --no-build-isolation --no-deps .
+      - run: python -m pip install .
         env:
           PYRAFT_COMPILE: ${{ matrix.compile }}
+      - run: python -m pip install -r requirements-dev.txt
       - name: the core's tests and the traces, away from the source
         run: |
           mkdir ../away
