@@ -69,7 +69,7 @@ def _with_a_recording(folder: Path) -> dict[str, Any]:
 
 PREPARE: dict[tuple[str, int], Callable[[Path], dict[str, Any]]] = {
     ("ready.md", 0): _with_a_log,
-    ("ready.md", 1): _with_a_node,
+    ("ready.md", 2): _with_a_node,
     ("recording.md", 0): _with_a_config,
     ("recording.md", 1): _with_a_recording,
 }

@@ -3,24 +3,24 @@
 from __future__ import annotations
 
 import re
-import shutil
 import signal
 import socket
 import subprocess
-import sys
 import time
 from contextlib import ExitStack
-from importlib.metadata import distribution, distributions, requires
+from importlib.metadata import distributions
 from pathlib import Path
 from random import randrange
 
 import pytest
-from packaging.requirements import Requirement
+from installing import build_wheel, copy_source, install
 
 ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs" / "guide" / "first-service.md"
 if not (ROOT / "setup.py").is_file():
     pytest.skip("needs the checkout: it builds a wheel", allow_module_level=True)
+
+pytestmark = pytest.mark.long
 
 INSTALL = ["python3 -m venv env", "env/bin/pip install ../pyraft"]
 """The first commands of the page, which the fixture `folder` follows without a package registry."""
@@ -30,20 +30,7 @@ INSTALL = ["python3 -m venv env", "env/bin/pip install ../pyraft"]
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """An empty directory but for `env`, where the wheel and what it requires are installed, and nothing else."""
     source, folder = tmp_path_factory.mktemp("source"), tmp_path_factory.mktemp("first")
-    for name in ("pyraft", "raftpb", "rafttest"):
-        shutil.copytree(ROOT / name, source / name, ignore=shutil.ignore_patterns("__pycache__", "*.so"))
-    for name in ("setup.py", "pyproject.toml", "README.md", "LICENSE"):
-        shutil.copy(ROOT / name, source)
-    build = [sys.executable, "-m", "build", "--no-isolation", "--wheel", "--outdir", "dist", "."]
-    subprocess.run(build, cwd=source, env={"PYRAFT_COMPILE": "0"}, check=True, capture_output=True)
-    subprocess.run([sys.executable, "-m", "venv", "--without-pip", "env"], cwd=folder, check=True)
-    (wheel,) = (source / "dist").glob("*.whl")
-    pip = [sys.executable, "-m", "pip", "--python", "env/bin/python", "install", "--quiet", "--no-index", "--no-deps"]
-    subprocess.run([*pip, "--disable-pip-version-check", wheel], cwd=folder, check=True)
-    (packages,) = (folder / "env" / "lib").glob("python*/site-packages")
-    for requirement in map(Requirement, requires("pyraft-core") or ()):
-        if requirement.marker is None or requirement.marker.evaluate({"extra": ""}):
-            copy_distribution(requirement.name, packages)
+    install(build_wheel(copy_source(source), "--wheel", PYRAFT_COMPILE="0"), folder)
     return folder
 
 
@@ -51,14 +38,6 @@ def test_nothing_else_is_installed(folder: Path) -> None:
     packages = next((folder / "env" / "lib").glob("python*/site-packages"))
     installed = {one.metadata["Name"].replace("-", "_") for one in distributions(path=[str(packages)])}
     assert installed == {"pyraft_core", "protobuf", "sortedcontainers", "mypy_extensions", "librt"}
-
-
-def copy_distribution(name: str, packages: Path) -> None:
-    """Install what is installed here, there."""
-    for file in distribution(name).files or ():
-        if ".." not in file.parts and "__pycache__" not in file.parts:
-            (packages / file).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy(str(file.locate()), packages / file)
 
 
 def free_base() -> int:
@@ -106,8 +85,8 @@ class Reader:
 
 def test_ten_thousand_increments_are_ten_thousand_although_the_leader_is_killed(folder: Path) -> None:
     reader = Reader(folder)
-    install, servers, (load,) = reader.commands
-    assert install == INSTALL
+    first, servers, (load,) = reader.commands
+    assert first == INSTALL
     with ExitStack() as terminals:
         nodes = [reader.start(command, terminals) for command in servers]
         leader = int(read_until(nodes[0], r"group counter: node (\d) leads term \d+"))

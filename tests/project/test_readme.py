@@ -10,7 +10,7 @@ import socket
 from collections import deque
 from pathlib import Path
 from random import Random
-from types import CodeType
+from types import CodeType, SimpleNamespace
 from typing import Any
 
 import pytest
@@ -145,9 +145,12 @@ class Group:
         return {id: member.applied for id, member in self.members.items()}
 
 
-def test_the_first_program_prints_what_it_says(capsys: pytest.CaptureFixture[str]) -> None:
-    text = code_of(README, "The loop")
-    exec(compile(text, "README.md", "exec"), {})
+@pytest.mark.parametrize(
+    ("file", "heading"), [(README, "Drive the core from your own loop"), (READY, "The loop of the library")]
+)
+def test_a_program_prints_what_it_says(file: Path, heading: str, capsys: pytest.CaptureFixture[str]) -> None:
+    text = code_of(file, heading)
+    exec(compile(text, file.name, "exec"), {})
     assert capsys.readouterr().out == text.rpartition("# ")[2]
 
 
@@ -242,6 +245,13 @@ def test_an_impossible_change_of_an_older_leader_is_skipped(capsys: pytest.Captu
     member.round()
     assert capsys.readouterr().out == "entry 2 is skipped: removed all voters\n"
     assert member.applied == [b"next"]
+
+
+def test_the_counter_survives_any_request() -> None:
+    scope: dict[str, Any] = {}
+    exec(code_of(README, "A replicated service").partition("\nasyncio.run")[0], scope)
+    requests = [SimpleNamespace(data=data) for data in (b"+2", b"abc", b"", b"\xff", b"9" * 5000, b"-1")]
+    assert scope["Counter"]().apply(requests) == [b"2", *[b"not a number"] * 4, b"1"]
 
 
 def test_the_service_counts(

@@ -1,0 +1,111 @@
+"""What a wheel installs, and what the build does when it cannot compile. .ci/compiled runs the README's install."""
+
+import subprocess
+import sys
+import zipfile
+
+import pytest
+from installing import ROOT, build_wheel, copy_source, install
+
+if not (ROOT / "setup.py").is_file():
+    pytest.skip("needs the checkout: it builds wheels", allow_module_level=True)
+
+pytestmark = pytest.mark.long
+
+
+def run(folder, command):
+    return subprocess.run(f"env/bin/{command}".split(), cwd=folder, capture_output=True, text=True, check=False)
+
+
+@pytest.fixture(scope="module")
+def wheel(tmp_path_factory):
+    """Built from the source distribution, on a machine without a C compiler."""
+    return build_wheel(copy_source(tmp_path_factory.mktemp("source")), CC="no-such-compiler")
+
+
+@pytest.fixture(scope="module")
+def folder(wheel, tmp_path_factory):
+    folder = tmp_path_factory.mktemp("installed")
+    install(wheel, folder)
+    return folder
+
+
+def test_the_wheel_has_every_file_of_the_packages_and_the_stores_and_no_other(wheel):
+    with zipfile.ZipFile(wheel) as archive:
+        found = {name for name in archive.namelist() if ".dist-info/" not in name}
+    wanted = {
+        f"{prefix}{path.relative_to(ROOT)}"
+        for prefix, names in (("", "raftpb pyraft rafttest"), ("pyraft/", "examples/raftexample examples/shardkv"))
+        for name in names.split()
+        for path in (ROOT / name).rglob("*")
+        if path.is_file() and path.suffix not in (".pyc", ".so")
+    }
+    assert found == wanted | {"pyraft/why_interpreted.txt"}
+
+
+def test_without_a_compiler_it_is_interpreted_and_says_why(folder):
+    said = run(folder, "python -m pyraft").stdout
+    assert ", pure Python, " in said
+    assert "there is no C compiler (no-such-compiler)" in said
+    assert run(folder, "pyraft").stdout == said
+
+
+@pytest.mark.parametrize("command", ["pyraft show", "rafttest replay", "rafttest sim-host", "shardkv local"])
+def test_a_command_needs_no_extra(folder, command):
+    done = run(folder, f"{command} --help")
+    assert (done.returncode, done.stdout.startswith(f"usage: {command}")) == (0, True), done
+
+
+@pytest.mark.parametrize(
+    ("command", "extra"),
+    [
+        ("raftexample local -n 3", "examples"),
+        ("raftexample --id 1", "examples"),
+        ("raftexample ctl status", "examples"),
+        ("rafttest storage pyraft.host:open_sqlite", "test"),
+        ("rafttest sim --dask 127.0.0.1:1", "dask"),
+        ("shardkv serve --id 1 --grpc 127.0.0.1:0", "grpc"),
+        ("shardkv serve --id 1 --http 127.0.0.1:0", "examples"),
+    ],
+)
+def test_a_missing_extra_is_named_in_one_line(folder, command, extra):
+    done = run(folder, command)
+    assert done.returncode != 0
+    (line,) = done.stderr.splitlines()
+    assert line.endswith(f"pip install 'pyraft-core[{extra}]'")
+    assert [path.name for path in folder.iterdir()] == ["env"]
+
+
+def test_a_compiler_that_fails_late_leaves_nothing_compiled(tmp_path):
+    """It passes the check for a compiler, and builds the first module."""
+    compiler = tmp_path / "cc"
+    compiler.write_text(
+        '#!/bin/sh\ncase "$*" in *enums.c*) exit 4 ;; esac\n'
+        'while [ $# -gt 0 ]; do [ "$1" != -o ] || echo nonsense > "$2"; shift; done\n'
+    )
+    compiler.chmod(0o755)
+    wheel = build_wheel(copy_source(tmp_path / "source"), "--wheel", CC=str(compiler), LDSHARED=str(compiler))
+    packages = install(wheel, tmp_path)
+    assert [*packages.glob("pyraft*.so"), *packages.glob("pyraft/**/*.so"), *packages.glob("raftpb/*.so")] == []
+    said = run(tmp_path, "pyraft").stdout
+    assert "The core is interpreted: compiling failed: " in said
+    assert str(compiler) in said
+
+
+def test_if_mypyc_refuses_the_source_auto_goes_on_and_1_fails(tmp_path):
+    source = copy_source(tmp_path / "source")
+    (source / "pyraft" / "quota.py").write_text("def (")
+    with pytest.raises(RuntimeError, match=r"quota\.py"):
+        build_wheel(source, "--wheel", PYRAFT_COMPILE="1")
+    (source / "build" / "lib" / "pyraft").mkdir(parents=True)
+    (source / "build" / "lib" / "pyraft" / "stale.so").touch()
+    with zipfile.ZipFile(build_wheel(source, "--wheel")) as archive:
+        assert archive.read("pyraft/why_interpreted.txt").startswith(b"preparing the compilation failed: ")
+        assert [name for name in archive.namelist() if name.endswith(".so")] == []
+
+
+def test_the_three_uses_run_with_the_commands_of_this_environment(tmp_path):
+    command = [sys.executable, ROOT / "tests/project/three_uses.py", ROOT / "README.md", ROOT / "tests/traces"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    assert done.stdout.endswith("kept the value\n")
