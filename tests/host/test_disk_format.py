@@ -69,4 +69,4 @@ def test_a_directory_of_format_1_is_refused(tmp_path: Path) -> None:
     with pytest.raises(DataDirectoryError) as refused:
         open_log(directory)
     assert refused.value.problem == "has format 1; this version reads 2"
-    assert "start with an empty directory" in refused.value.way_out
+    assert "raftexample convert" in refused.value.way_out

@@ -29,6 +29,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from pyraft.host.log import format_1
+
 _SLOT: Final = struct.Struct(">QI")
 _SLOT_DISTANCE: Final = 512
 """The two slots lie in sectors of their own: a torn write of one leaves the other."""
@@ -72,6 +74,7 @@ class DataDirectory:
         self._mark_path = path / "raft.mark"
         self._mark_fd = -1
         try:
+            _refuse_format_1(path)
             if not create and not self._has_data():
                 raise DataDirectoryError(path, "holds no data of a node", "Check the path")
             make_directory(path, 0o700)
@@ -164,6 +167,16 @@ class DataDirectory:
                 self._mark_path, f"is damaged, so nothing shows that {self.database.name} is complete", MEMBER_IS_LOST
             )
         return max(found)
+
+
+def _refuse_format_1(path: Path) -> None:
+    """Raise DataDirectoryError if `path` is a directory of format 1, converted or not."""
+    if format_1.is_converted(path):
+        raise DataDirectoryError(
+            path, "was converted by `raftexample convert`", f"Give {path / format_1.CONVERTED} in its place"
+        )
+    if format_1.has_format_1(path):
+        raise DataDirectoryError(path / DATA["sqlite"], "has format 1; this version reads 2", format_1.WAY_OUT)
 
 
 def kind_of(path: Path) -> str:

@@ -22,6 +22,7 @@ from typing import Final
 
 from pyraft import MemoryStorage
 from pyraft.host.identity import Identity
+from pyraft.host.log import format_1
 from pyraft.host.log.directory import DataDirectoryError, damaged, in_use, unusable
 from pyraft.host.log.interface import GroupRecord
 from pyraft.host.log.transaction import Contents, LogSummary, restored
@@ -54,8 +55,6 @@ TABLES: Final = {
         "conf_state BLOB NOT NULL, data BLOB NOT NULL, crc INTEGER NOT NULL)"
     ),
 }
-
-_FORMAT_1: Final = "A version before 0.1.0 wrote it, and its format is not supported; start with an empty directory"
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,7 +132,7 @@ class Reader:
         if tables != {name: statement.encode() for name, statement in TABLES.items()} and format == FORMAT:
             raise damaged(self._path, "its tables are not those of its format")
         if format != FORMAT:
-            way_out = _FORMAT_1 if format == 1 else "Use the version that wrote it, or newer"
+            way_out = format_1.WAY_OUT if format == 1 else "Use the version that wrote it, or newer"
             raise DataDirectoryError(self._path, f"has format {format}; this version reads {FORMAT}", way_out)
 
     def _identity(self) -> tuple[Identity, int, int]:

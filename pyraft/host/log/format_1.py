@@ -1,0 +1,40 @@
+"""Recognise a data directory of format 1, which this version does not open, without changing any of its files."""
+
+from __future__ import annotations
+
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+from typing import Final
+
+CONVERTED: Final = "converted"
+"""The data directory that `raftexample convert` makes inside one of format 1."""
+CONVERSION_FILE: Final = "conversion.json"
+"""The file in it that says what it was made from."""
+
+WAY_OUT: Final = (
+    "If it is raftexample's, stop all nodes and run `raftexample convert DIRECTORY ...` with the data directories of "
+    "all of them: that keeps every key and changes no old file. For another application see docs/converting.md"
+)
+
+
+def is_converted(directory: Path) -> bool:
+    """Return True if the node's data is in `directory / CONVERTED`."""
+    return (directory / CONVERTED / CONVERSION_FILE).exists()
+
+
+def has_format_1(directory: Path) -> bool:
+    """Return True if the database in `directory` has format 1; False also if that cannot be told.
+
+    It is opened as immutable: otherwise SQLite would move the write-ahead log of a killed node into it.
+    """
+    database = directory / "raft.db"
+    if not database.is_file():
+        return False
+    try:
+        with closing(sqlite3.connect(f"{database.absolute().as_uri()}?immutable=1", uri=True)) as connection:
+            cursor = connection.execute("SELECT * FROM identity")
+            columns = [column[0] for column in cursor.description]
+    except (sqlite3.Error, UnicodeDecodeError, MemoryError):  # a damaged file; whoever opens it says so
+        return False
+    return columns == ["id", "format", "cluster", "node", "sequence", "crc"]
