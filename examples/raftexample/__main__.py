@@ -3,6 +3,7 @@
     raftexample [serve] --id 1 --cluster http://127.0.0.1:9021,... --port 9121      one node
     raftexample local -n 3                  a cluster on this machine
     raftexample ctl put colour green        reads, writes and administration
+    raftexample convert DIRECTORY ...       data directories of format 1, for this version
     raftexample chaos --minutes 1           a cluster under faults, with every answer checked
 
 Each has --help. docs/raftexample.md is the guide.
@@ -20,6 +21,7 @@ _COMMANDS: Final = {
     "serve": (".node", "serve"),
     "local": (".local", "main"),
     "ctl": (".ctl", "main"),
+    "convert": (".convert.command", "main"),
     "chaos": (".chaos.run", "main"),
 }
 """The module and the function of each. Only the one that is asked for is imported."""

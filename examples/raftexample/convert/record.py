@@ -1,0 +1,62 @@
+"""The record of a conversion, which lies in each new directory; and where a node finds its data."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+from pyraft.host import DataDirectoryError
+from pyraft.host.log.directory import sync_directory
+from pyraft.host.log.format_1 import CONVERSION_FILE, CONVERTED, is_converted
+
+from .old_directory import read_mark
+
+
+@dataclass(frozen=True, slots=True)
+class Record:
+    """What a new directory was made from. A conversion that is repeated makes the same choices."""
+
+    cluster_id: str
+    source: int
+    """The node whose log was taken."""
+    members: list[int]
+    """The members of the new cluster."""
+    sequence: int
+    """The last transaction of this node's old directory."""
+
+    def write(self, directory: Path) -> None:
+        """Write it durably into a new directory."""
+        file = directory / CONVERSION_FILE
+        file.write_text(json.dumps(asdict(self)) + "\n", encoding="ascii")
+        sync_directory(file)
+        sync_directory(directory)
+
+
+def read_record(path: Path) -> Record | None:
+    """Return the record of the old directory `path`; None if it is not converted.
+
+    Raises DataDirectoryError, also if the old version has written to it since: the new directory lacks that.
+    """
+    if not is_converted(path):
+        return None
+    new = path / CONVERTED
+    try:
+        record = Record(**json.loads((new / CONVERSION_FILE).read_bytes()))
+        is_outdated = (read_mark(path) or 0) > record.sequence
+    except (OSError, ValueError, TypeError) as error:
+        way_out = f"Check the disk and the permissions; a node can start with --data-dir {new}"
+        raise DataDirectoryError(new / CONVERSION_FILE, f"cannot be read: {error}", way_out) from error
+    if is_outdated:
+        raise DataDirectoryError(
+            path,
+            "the old version has written to it after the conversion",
+            f"To keep those writes, move the folder {CONVERTED} out of every node's directory, and run `raftexample "
+            f"convert` again. To go on without them, start this node with --data-dir {new}",
+        )
+    return record
+
+
+def data_directory(path: Path) -> Path:
+    """Return the directory of a node that was given `path` as --data-dir. Raises as `read_record`."""
+    return path if read_record(path) is None else path / CONVERTED
