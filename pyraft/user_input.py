@@ -39,6 +39,7 @@ __all__ = [
     "parse_json",
     "parse_toml",
     "printable",
+    "printable_lines",
     "quoted",
     "read_lines",
     "read_text",
@@ -308,6 +309,11 @@ def printable(text: str | bytes, limit: int | None = None) -> str:
     return text if limit is None or len(text) <= limit else f"{text[: max(limit - 3, 0)]}..."
 
 
+def printable_lines(text: str) -> str:
+    """Return a text of several lines with each as `printable` has it."""
+    return "\n".join(map(printable, text.split("\n")))
+
+
 def for_terminal(data: bytes, stream: IO[Any]) -> bytes:
     """Return a value to write to `stream`: unchanged for a file or a pipe, and for a terminal with escapes for all
     control characters but line ends and tabs.
@@ -336,7 +342,7 @@ def escape_record(record: logging.LogRecord) -> bool:
             for line in traceback.format_exception_only(error)[:1]:
                 text = text.replace(line.rstrip("\n"), printable(line.rstrip("\n")))
             error = error.__cause__ or error.__context__
-        record.exc_text = "\n".join(map(printable, text.split("\n")))
+        record.exc_text = printable_lines(text)
     return True
 
 

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from pyraft.user_input import for_terminal, printable
+from pyraft.user_input import for_terminal, printable, printable_lines
 
 _LONGEST: Final = 60
 """Characters of a value in a table."""
@@ -24,7 +24,7 @@ class Output:
         if self.is_json:
             print(json.dumps(said), flush=True)
         elif text:
-            print("\n".join(map(printable, text.split("\n"))), flush=True)
+            print(printable_lines(text), flush=True)
 
     def rows(
         self, names: Sequence[str], rows: Sequence[Sequence[object]], said: Iterable[object], *, is_first: bool
