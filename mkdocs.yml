@@ -37,6 +37,7 @@ nav:
       - The host: host.md
       - Large and durable state: guide/state.md
       - Back up and restore: guide/backup.md
+      - Operating a cluster: operating.md
       - The Ready contract: ready.md
       - Writing a Storage: storage.md
       - Writing a transport: transport.md

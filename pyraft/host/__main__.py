@@ -102,7 +102,7 @@ def _show(options: Namespace) -> int:
     print("\n\n".join(map(show, directories)))
     if options.others:
         choices = compare(directories)
-        print(f"\nIf only these {len(directories)} nodes remain:")
+        print("\nIf only these nodes remain:")
         for choice in choices:
             _advise(choice)
     return 0

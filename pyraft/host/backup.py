@@ -15,11 +15,12 @@ from __future__ import annotations
 
 import asyncio
 import tempfile
-from collections.abc import Mapping
+from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing, closing
 from dataclasses import dataclass, replace
 from hashlib import blake2b
 from pathlib import Path
+from typing import BinaryIO
 
 from pyraft.host.group import Group
 from pyraft.host.identity import cluster_id, founding_number, group_number, normalize_address
@@ -57,14 +58,18 @@ async def save(group: Group, path: StrPath, *, max_age: float = 0.0) -> None:
     descriptor, unfinished = tempfile.mkstemp(prefix=f"{path.name}.", suffix=".part", dir=path.parent)
     try:
         with open(descriptor, "wb") as file:
-            async with aclosing(group.backup(max_age=max_age)) as pieces:
-                async for piece in pieces:
-                    await asyncio.to_thread(file.write, piece)
+            await _write(group.backup(max_age=max_age), file)
         await asyncio.to_thread(sync_directory, Path(unfinished))  # which does the same for a file
         Path(unfinished).replace(path)
     finally:
         Path(unfinished).unlink(missing_ok=True)
     await asyncio.to_thread(sync_directory, path.parent)
+
+
+async def _write(pieces: AsyncGenerator[bytes, None], file: BinaryIO) -> None:
+    async with aclosing(pieces):
+        async for piece in pieces:
+            await asyncio.to_thread(file.write, piece)
 
 
 def verify(path: StrPath) -> Backup:

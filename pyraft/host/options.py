@@ -50,7 +50,7 @@ class HostOptions:
 
     log: str = "sqlite"
     """The kind of log in `data_dir`: `sqlite`, `segments`, or `rocksdb` (with the extra of that name). A directory
-    keeps its kind until `python -m pyraft.host migrate-log` changes it. A log of your own goes to `Host.open`."""
+    keeps its kind until `pyraft migrate-log` changes it. A log of your own goes to `Host.open`."""
 
     founders: Mapping[int, str] = field(default_factory=dict)
     """The addresses of the founding nodes by id, including this one. Later the node asks them for the present addresses

@@ -28,6 +28,7 @@ def test_the_commands_do_what_the_guide_says(tmp_path: Path) -> None:
     assert len(commands) == 6
     for command in commands:
         line, _, expected = command.partition("\n")
+        line = re.sub(r"^pyraft ", "python -m pyraft ", line)
         done = subprocess.run(
             line, shell=True, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=60, check=False
         )
