@@ -40,8 +40,8 @@ What may end a promise, and what happens:
                           of it has appended a later change, which came from this leader and began a promise.
     snapshot              Nothing: it comes from the leader, and begins a promise.
 
-What ends a lease: its time; any change of term or role; MsgTimeoutNow. It does not end with a change of membership (see
-above), and a leader that is no voter any more steps down (`Config.step_down_on_removal`).
+What ends a lease: its time; any change of term or role; MsgTimeoutNow; `RawNode.end_lease`. It does not end with a
+change of membership (see above), and a leader that is no voter any more steps down (`Config.step_down_on_removal`).
 
 Every member must keep its promises, or nobody may read by lease. A group changes `Config.read_only_option` node by node
 in two rounds: first every node gets `Config.promise_lease`, then every node the other option.
@@ -189,7 +189,11 @@ class LeaderLease:
 
     def end(self) -> None:
         """End the lease: the term or the role changes."""
-        self.until = 0
         self.is_transferred = False
+        self.give_up()
+
+    def give_up(self) -> None:
+        """End the lease; only heartbeats that leave from now on can begin another."""
+        self.until = 0
         if self.rounds:
             self.rounds = []

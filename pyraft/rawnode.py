@@ -391,6 +391,15 @@ class RawNode:
         with self._guard:
             roles.forget_leader(r)
 
+    def end_lease(self) -> None:
+        """Make a leader give up its lease: reads ask a quorum until one has answered heartbeats that are sent after
+        this call. Use it if a member may not keep its promise, or if the clock has stood still. Does nothing on other
+        nodes, and without `Config.bounded_lease`.
+        """
+        if self._guard.is_closed:
+            self._guard.open()
+        self._raft.lease.give_up()
+
     # -- news from the transport
 
     def report_unreachable(self, id: int) -> None:

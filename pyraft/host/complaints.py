@@ -70,7 +70,7 @@ class Complaints:
         for number, group in groups.items():
             if group.driver.log.ticks_under_way >= self._patience:
                 stuck.append(group.name)
-            if group.leader or group.is_removed:
+            if group.leader or group.is_removed or group.driver.suspended:  # that has been logged
                 if number in self._leaderless:
                     del self._leaderless[number]
                     self._logged.discard((number, 0))

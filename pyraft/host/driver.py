@@ -36,6 +36,7 @@ from pyraft import (
     StepError,
 )
 from pyraft.host import digests
+from pyraft.host.announcements import PROMISE, REQUEST_BYTES, Levels, with_level
 from pyraft.host.core_config import core_config
 from pyraft.host.digests import Digests
 from pyraft.host.errors import NotServedError
@@ -48,6 +49,7 @@ from pyraft.host.membership import Members, founding_contexts
 from pyraft.host.network import Network
 from pyraft.host.options import GroupOptions
 from pyraft.host.outbox import Outbox
+from pyraft.host.promises import Promises
 from pyraft.host.reads import Reads
 from pyraft.host.requests import Kind
 from pyraft.host.saving import Saving
@@ -107,6 +109,10 @@ class Driver(Duties):
         self.dropped_proposals = 0
         self.is_removed = self.is_resting = False
         """`is_resting`: no time passes for the group (`pyraft.host.rest`)."""
+        self.suspended = ""
+        """The reason why this node neither votes nor serves (`pyraft.host.doubts`); empty if it does."""
+        self.max_request_bytes = options.max_request_bytes
+        """The longest request that this node proposes and every member takes."""
         self._is_closed = False
         self._options = options
         self._network = network
@@ -123,12 +129,15 @@ class Driver(Duties):
         self._replay_to = hard_state.commit
         self.log = GroupLog(group, log, turns, hard_state)
         self.node = make_node(core_config(id, name, loaded, options, random))
+        self._promises = Promises(name, self.node, tick_seconds, options)
+        self._levels: Levels = {PROMISE: self._promises.own} if self._promises.own else {}
         if founders is not None:
             self.node.bootstrap([Peer(peer, context) for peer, context in founding_contexts(founders).items()])
         self._driven = turns.add(self.node, storage, self)
         self.saving = Saving(self.state, self._driven.pause_applying, self._resume)
         self.snapshots = Snapshots(group, self.saving, storage, log, snapshots, workers, options, self._needed_from)
         self.leadership.term = hard_state.term
+        network.announce(group, self._levels)
         self._follow(Members())
         self._note_replayed()
         self.wake()
@@ -164,6 +173,8 @@ class Driver(Duties):
         """Time passed: so many ticks, the last of which was `due` at that time of the loop. Of a long time at once only
         half an election timeout counts: it was this process that was held up and heard nobody.
         """
+        if self.suspended and not self.leadership.leader:  # it must not elect itself
+            return
         options = self._options
         self.outbox.give_up_late(count)
         missed, count = count, min(count, max(1, options.election_ticks // 2))
@@ -172,6 +183,8 @@ class Driver(Duties):
                 self.step(question)
         if self.leadership.leader != self.id:
             self.outbox.on_ticks(count, options.election_ticks)
+        else:
+            self._promises.on_ticks(count)
         self.reads.on_ticks(count, options.election_ticks)
         self.log.on_ticks(count)
         if self.is_removed or self.log.ticks_under_way >= options.election_ticks:
@@ -197,6 +210,7 @@ class Driver(Duties):
                 raise StepError(f"MsgSnap from {message.from_}: {error}") from error
         if self._lease_clock.holds(message):
             return
+        self._promises.before_step(message)
         try:
             self.node.step(message)
         except ForwardedProposalDroppedError:
@@ -242,6 +256,30 @@ class Driver(Duties):
             self.is_removed = True
             logger.warning("group %s: %s", self.name, REMOVED)
             self.fail_waiters(REMOVED)
+
+    def suspend(self, reason: str) -> None:
+        """Send nothing and serve nobody, for `reason`; go on if it is empty."""
+        self.suspended = reason
+        if reason:
+            self.fail_waiters(reason)
+        self.wake()
+
+    def announce(self, name: str, level: int) -> None:
+        """Announce a level of the application's. Raises TypeError, ValueError."""
+        self._levels = with_level(self._levels, name, level)
+        self._network.announce(self.group, self._levels)
+
+    def announced(self, id: int) -> Levels:
+        """Return what member `id` has announced."""
+        return self._network.announced(self.group, id)
+
+    def note_announcements(self) -> None:
+        """The members have changed, or what one of them announces."""
+        members = self.state.members
+        voters = sorted(members.voters - {self.id})
+        self._promises.note_promises({id: self.announced(id).get(PROMISE, 0) for id in voters})
+        own = self._options.max_request_bytes
+        self.max_request_bytes = min([own, *(self.announced(id).get(REQUEST_BYTES, own) for id in members.ids)])
 
     async def close(self, reason: str) -> None:
         """Serve nobody any more, and put the last of it on the disk."""
@@ -316,6 +354,8 @@ class Driver(Duties):
         return self._send
 
     def _send(self, messages: list[Message]) -> None:
+        if self.suspended:
+            return
         if self.log.changes_under_way:
             self._kept += messages
             return
@@ -438,6 +478,7 @@ class Driver(Duties):
             if id == self.id:
                 self.note_removal()
         if now != before:
+            self.note_announcements()
             self.members_changed.set()
             self.leadership.notify("members_changed", now)
 

@@ -21,7 +21,7 @@ from pyraft import Status
 from pyraft.host.driver import REMOVED, Driver
 from pyraft.host.errors import ChangeRefusedError, NotLeaderError, NotServedError, RemovedError
 from pyraft.host.identity import normalize_address
-from pyraft.host.membership import Goal, Members, Wish
+from pyraft.host.membership import ENDED_UNSEEN, Goal, Members, Wish
 from pyraft.host.options import GroupOptions
 from pyraft.host.outbox import Pending, W
 from pyraft.host.requests import ClientNumber, Kind, check_number
@@ -56,7 +56,7 @@ class GroupStatus:
     dropped_proposals: int
     foreign_entries: int
     why_waiting: str
-    """The reason why requests or reads wait, for people; empty if none do."""
+    """The reason why requests or reads wait, or why this node takes none, for people; otherwise empty."""
     core: Status
 
 
@@ -119,10 +119,36 @@ class Group:
         """
         return self.driver.is_removed
 
+    def announce(self, name: str, level: int = 1) -> None:
+        """Tell the members that this node supports the feature `name`, up to `level`; 0 withdraws it. This holds until
+        the group is closed here, so call it after each `open_group`.
+
+        Raises ValueError unless the name is short printable ASCII, and the level is in [0, 2^63); TypeError;
+        NotServedError if the group is closed.
+        """
+        self._check_open()
+        self.driver.announce(name, level)
+
+    def supported(self, name: str) -> int:
+        """Return the level of `name` that all members support: the lowest that one of them has announced.
+
+        Learners count, and so do nodes that are being added. The level is 0 for a member that has not announced the
+        name, runs a release without announcements, or has not connected since this node started. A member that is down
+        counts with what it announced last. The answer is this node's view: never use it in `apply`.
+        """
+        return min((levels.get(name, 0) for levels in self.announcements().values()), default=0)
+
+    def announcements(self) -> dict[int, dict[str, int]]:
+        """Return the levels that `supported` looks at, by member and name."""
+        members = self.members
+        coming = members.goal.voters | members.goal.learners if members.goal is not None else frozenset()
+        return {id: dict(self.driver.announced(id)) for id in sorted(members.ids | coming)}
+
     def status(self) -> GroupStatus:
         """Return the status. Never raises."""
         driver = self.driver
         outbox, reads = driver.outbox, driver.reads
+        why_waiting = outbox.why_waiting if len(outbox) else reads.why_waiting if len(reads) else ""
         return GroupStatus(
             name=self.name,
             leader=self.leader,
@@ -140,7 +166,7 @@ class Group:
             waiting_reads=len(reads),
             dropped_proposals=driver.dropped_proposals,
             foreign_entries=driver.state.foreign_entries,
-            why_waiting=outbox.why_waiting if len(outbox) else reads.why_waiting if len(reads) else "",
+            why_waiting=driver.suspended or why_waiting,
             core=driver.node.status(),
         )
 
@@ -322,7 +348,10 @@ class Group:
             if wish.is_in(members.goal):
                 number = members.goal_number  # perhaps that of a later change, which leads here as well
                 return False
-            if reason := members.end_of(number):
+            reason = members.end_of(number)
+            if reason == ENDED_UNSEEN:
+                raise NotServedError(f"the change may have been made: {reason}", may_still_happen=True)
+            if reason:
                 raise ChangeRefusedError(reason)
             return True  # it held, and something else has followed
 
@@ -479,8 +508,10 @@ class Group:
         """Refuse a request that could not be encoded later, when it would be the host's failure, or is not served."""
         if not isinstance(data, bytes):
             raise TypeError(f"expected a request of bytes, got {type(data).__name__}")
-        if len(data) > self.options.max_request_bytes:
-            raise ValueError(f"a request of {len(data)} bytes; the limit is {self.options.max_request_bytes}")
+        limit = self.driver.max_request_bytes
+        if len(data) > limit:
+            whose = "" if limit == self.options.max_request_bytes else ", by `Limits.message_bytes` of another member"
+            raise ValueError(f"a request of {len(data)} bytes; the limit is {limit}{whose}")
         self._check_serving(forward)
 
     @staticmethod
@@ -496,7 +527,11 @@ class Group:
             raise RemovedError(REMOVED)
         if self.closed:
             self._check_open()
+        if driver.suspended:
+            raise NotServedError(driver.suspended, may_still_happen=False)
         if not forward and driver.leadership.leader != driver.id:
+            if driver.is_resting:  # the leader that it names may have gone
+                driver.wake()
             where = self._addresses(self.leader)
             raise NotLeaderError(self.leader, where.address, where.client_address)
 

@@ -14,8 +14,10 @@ from random import Random
 from types import TracebackType
 
 from pyraft import Config, NodeProxy, RawNode
+from pyraft.host.announcements import NOTHING, REQUEST_BYTES, Announcements, Levels
 from pyraft.host.busy_groups import BusyGroups
 from pyraft.host.complaints import Complaints
+from pyraft.host.doubts import Doubts
 from pyraft.host.driver import Driver
 from pyraft.host.errors import GroupError
 from pyraft.host.figures import Figures
@@ -33,6 +35,7 @@ from pyraft.host.net.transport import PeerStatus, Transport
 from pyraft.host.nodes import MAX_NAME_BYTES, NodeTable
 from pyraft.host.options import GroupOptions, HostOptions
 from pyraft.host.peers import GroupPeers
+from pyraft.host.promises import promise_of, record_promise
 from pyraft.host.repair import Opening
 from pyraft.host.routing import Routing
 from pyraft.host.snapshots.store import SnapshotStore, snapshots_in
@@ -88,12 +91,16 @@ class Host:
             admit=lambda cluster: self._log.write(Admission(cluster)),
             address=options.own_address(),
             client=options.client_address,
-            waits=lambda: any(not group.members.ids for group in self._groups.values()),
+            may_return=self._may_return,
         )
         self._nodes.decode(store.nodes)
         self._is_saving = self._is_changed = False
         self._complaints = complaints = Complaints(options.tick_seconds, self.peers)
-        self._routing = routing = Routing(self.node, self._groups, self._log, self._send_note, self.fail, complaints)
+        self._doubts = Doubts(self._nodes, self._suspend)
+        self._announcements = announcements = Announcements(self.node, self._send_note_to_all, self._note_announcement)
+        self._routing = routing = Routing(
+            self.node, self._groups, self._log, self._send_note, self.fail, complaints, announcements
+        )
         self._transport = Transport(
             self._nodes,
             receive=routing.receive,
@@ -105,6 +112,9 @@ class Host:
             offered=routing.take_offer,
             asked=routing.take_ask,
             snapshot_damaged=routing.note_damaged_snapshot,
+            verdict=self._doubts.note_verdict,
+            met=announcements.note_process,
+            first_notes=announcements.first_notes,
             limits=options.limits,
             tls=options.tls,
             system=system,
@@ -262,7 +272,10 @@ class Host:
             cluster = self._nodes.identity.cluster_id
             group_founding = founding_number(cluster, name, founding) if founding else 0
             await self._log.write(GroupRecord(number, name, group_founding))
-        opening = Opening(number, name, machine, self._snapshots, self._log, self._workers, self._busy)
+        promise = promise_of(self.options.tick_seconds, options)
+        await record_promise(number, promise, self._nodes, self._log, self._check_running)
+        send = partial(self.send, number)
+        opening = Opening(number, name, machine, self._snapshots, self._log, self._workers, self._busy, send)
         loaded = await opening.load(storage, self._others, partial(self._fetch_snapshot, number))
         self._check_running()
         driver = Driver(
@@ -287,6 +300,7 @@ class Host:
             driver, options, self.options.tick_seconds, self.reachable, self.addresses_of, self.options.cluster
         )
         self._groups[number] = group
+        driver.suspend(self._doubts.reason)
         return group
 
     def add_node(self, id: int, address: str) -> None:
@@ -315,6 +329,7 @@ class Host:
         self._routing.rest.forget(number)
         group = self._groups.pop(number)
         self._complaints.forget(number)
+        self._announcements.announce(number, NOTHING)
         self._peers.forget_group(number)
         await group.close(f"group {group.name} is closed here")
 
@@ -422,12 +437,23 @@ class Host:
         """Let the time of a group that rests go on: something happens to it."""
         self._routing.rest.wake(group)
 
+    def announce(self, group: int, levels: Levels) -> None:
+        """Tell the other members what this one supports and promises, before any later message."""
+        self._announcements.announce(group, {**levels, REQUEST_BYTES: self.options.limits.request_bytes})
+
+    def announced(self, group: int, id: int) -> Levels:
+        """Return what member `id` has announced."""
+        return self._announcements.of(group, id)
+
     def send_digest(self, group: int, members: frozenset[int], index: int, digest: bytes) -> None:
         """Send the digest of this node's state to `members`, or lose it."""
         self._routing.send_digest(group, members, index, digest)
 
     def _send_note(self, id: int, kind: int, data: bytes) -> None:
         self._transport.send_note(id, kind, data)
+
+    def _send_note_to_all(self, kind: int, data: bytes) -> None:
+        self._transport.send_note_to_all(kind, data)
 
     def _others(self) -> list[int]:
         """Return the other nodes that are known. Raises GroupError if this one has stopped."""
@@ -457,6 +483,22 @@ class Host:
         return NodeAddresses(known.address, known.client) if known is not None else NodeAddresses("", "")
 
     # -- what the transport and the clock have to say
+
+    def _may_return(self, id: int) -> bool:
+        """Tell whether some group here is not known to have removed node `id`. It may have joined that group unseen."""
+        return any(
+            number not in self._groups or id not in self._groups[number].members.removed
+            for number, record in self._store.groups.items()
+            if not record.is_destroyed
+        )
+
+    def _suspend(self, reason: str) -> None:
+        for group in self._groups.values():
+            group.driver.suspend(reason)
+
+    def _note_announcement(self, group: int) -> None:
+        if group in self._groups and not self._stopped:
+            self._groups[group].driver.note_announcements()
 
     def _save_nodes(self) -> None:
         """Write down where the nodes are; losing the last of it does no harm."""

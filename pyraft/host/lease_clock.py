@@ -25,6 +25,12 @@ _EARLY: Final = 0.25
 last n - 1.25 at least, and 0.75 are left for clocks that differ."""
 
 
+def promise_seconds(tick_seconds: float, options: GroupOptions) -> float:
+    """Return how long a promise of a member with these options lasts at least; 0 if it gives none."""
+    promises = options.lease_reads or options.promise_lease
+    return max(0.0, options.election_ticks - 1 - _EARLY) * tick_seconds if promises else 0.0
+
+
 class LeaseClock:
     """The time since the last tick of one node was due."""
 

@@ -31,6 +31,9 @@ from raftpb import ConfState
 _ENDED_GOALS: Final = 8
 """Goals whose end is remembered, for those who wait for it."""
 
+ENDED_UNSEEN: Final = "it ended unseen, while this node was catching up"
+"""The end of a goal that is not remembered any more: it may have been reached or not."""
+
 
 @dataclass(frozen=True, slots=True)
 class Goal:
@@ -112,7 +115,7 @@ class Members:
         """Return why the goal of that number was not reached, empty if it was; None while the leader works on it."""
         if self.goal is not None and self.goal_number == goal:
             return None
-        return dict(self.ended).get(goal, "it ended unseen, while this node was catching up")
+        return dict(self.ended).get(goal, ENDED_UNSEEN)
 
     def check(self, goal: Goal) -> None:
         """Raise ChangeRefusedError if `goal` cannot follow these members. Every member comes to the same answer."""

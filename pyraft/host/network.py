@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from pyraft.host.announcements import Levels
 from raftpb import Message
 
 
@@ -24,6 +25,14 @@ class Network(Protocol):
 
     def wake_group(self, group: int) -> None:
         """Let the time of a group that rests go on: something happens to it."""
+        ...
+
+    def announce(self, group: int, levels: Levels) -> None:
+        """Tell the other members what this one supports and promises, before any later message."""
+        ...
+
+    def announced(self, group: int, id: int) -> Levels:
+        """Return what member `id` has announced. `Driver.note_announcements` is called when that changes."""
         ...
 
     def send_digest(self, group: int, members: frozenset[int], index: int, digest: bytes) -> None:

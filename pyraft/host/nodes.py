@@ -66,6 +66,10 @@ class PeerRefusedError(Exception):
         self.text = text
 
 
+class RefusedByPeerError(PeerRefusedError):
+    """It is the other node that has refused this one."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Node:
     """A node as it was last heard of. Numbers that are not known are 0."""
@@ -99,8 +103,8 @@ class NodeTable:
 
     `address` is where other nodes reach this one; empty until `advertise` is called. `nonce`: a random number in
     [1, 2^64), new for each process. `admit(cluster_id)` makes durable that a member has let this node in; it is awaited
-    before anything else is believed. `waits()` tells whether this node waits to be let into a group: then removed nodes
-    are heard as well, since one that has left this node's groups may be a member of that. Not thread-safe.
+    before anything else is believed. `may_return(id)` tells whether a removed node may be, or become, a member of a
+    group here that it has never left: then it is not refused. Not thread-safe.
     """
 
     def __init__(
@@ -111,7 +115,7 @@ class NodeTable:
         admit: Callable[[str], Awaitable[None]],
         address: str = "",
         client: str = "",
-        waits: Callable[[], bool] = lambda: False,
+        may_return: Callable[[int], bool] = lambda _: False,
     ) -> None:
         _check_identity(identity, nonce, client)
         self.identity = identity
@@ -124,10 +128,11 @@ class NodeTable:
             nonce=nonce,
         )
         self._admit = admit
-        self._waits = waits
+        self._may_return = may_return
         self._admission: asyncio.Future[None] | None = None
         self._nodes: dict[int, Node] = {}
         self._removed: set[int] = set()
+        self._promises: dict[int, int] = {}
         self._was_full = False
         self._watchers: list[Callable[[], None]] = []
         self._address_watchers: list[Callable[[int], None]] = []
@@ -148,6 +153,14 @@ class NodeTable:
     def is_removed(self, id: int) -> bool:
         """Tell whether `id` has been removed from the cluster."""
         return id in self._removed
+
+    def is_refused(self, id: int) -> bool:
+        """Tell whether `id` has been removed, and cannot be a member of any group here again."""
+        return id in self._removed and not self._may_return(id)
+
+    def promise(self, group: int) -> int:
+        """Return the length that `set_promise` was given last for `group`; 0 if none."""
+        return self._promises.get(group, 0)
 
     def __iter__(self) -> Iterator[Node]:
         """All other nodes of the cluster, without removed ones."""
@@ -204,11 +217,16 @@ class NodeTable:
             self._tell()
 
     def remove(self, id: int) -> None:
-        """Take note that `id` has been removed from the cluster: it is refused from now on."""
+        """Take note that `id` has left all groups that it had in common with this node."""
         if id != self._me.id and id not in self._removed:
             self._removed.add(id)
             self._nodes.setdefault(id, Node(id=id))
             self._tell()
+
+    def set_promise(self, group: int, length: int) -> None:
+        """Keep for the next start how long this node's promises in `group` last (`pyraft.host.promises`)."""
+        self._promises = {key: value for key, value in {**self._promises, group: length}.items() if value}
+        self._tell()
 
     def merge(self, nodes: Iterable[Node]) -> None:
         """Learn what another node knows. Newer incarnations win; what contradicts a known directory is left out."""
@@ -289,7 +307,7 @@ class NodeTable:
             wanted = f"for node {hello.to}" if hello.to else "for a member"
             text = f"node {other.id} looked {wanted} at {me.address}, where node {me.id} listens: correct its address"
             raise PeerRefusedError(Refusal.WRONG_NODE, text)
-        if other.id in self._removed and not self._waits():
+        if self.is_refused(other.id):
             raise removed(other.id)
         known = self._nodes.get(other.id)
         if known is None and not hello.cluster_id:
@@ -323,7 +341,8 @@ class NodeTable:
     def encode(self) -> str:
         """Return all that must survive a restart, as JSON text."""
         nodes = [[n.id, n.address, n.client, n.directory, n.incarnation, n.nonce] for n in self._nodes.values()]
-        return json.dumps({"format": _FORMAT, "nodes": nodes, "removed": sorted(self._removed)})
+        promises = {"promises": sorted(self._promises.items())} if self._promises else {}
+        return json.dumps({"format": _FORMAT, "nodes": nodes, "removed": sorted(self._removed), **promises})
 
     def decode(self, text: str) -> None:
         """Take back what `encode` returned; an empty text holds nothing. Raises ValueError if it is no such text."""
@@ -335,10 +354,12 @@ class NodeTable:
                 raise ValueError(f"expected format {_FORMAT}, got {kept['format']!a}: written by a later release")
             nodes = [_decoded(*row) for row in kept["nodes"]]
             removed = {_number(id, 1, MAX_ID) for id in kept["removed"]}
+            promises = {_number(key, 1, MAX_ID): _number(n, 1, _MAX_NUMBER) for key, n in kept.get("promises", ())}
         except (KeyError, TypeError, RecursionError) as error:
             raise ValueError(f"expected a table of nodes, got {text[:60]!a}") from error
         self._nodes = {node.id: node for node in nodes if node.id != self._me.id}
         self._removed = removed - {self._me.id}
+        self._promises = promises
 
     def _put(self, node: Node) -> bool:
         """Remember `node`; False if there is no space for it."""

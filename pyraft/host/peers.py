@@ -17,7 +17,7 @@ class Connections(Protocol):
         ...
 
     def forget_peer(self, id: int) -> None:
-        """Hang up, and refuse node `id` from now on."""
+        """Hang up, and do not call node `id` any more."""
         ...
 
 
@@ -38,7 +38,7 @@ class GroupPeers:
         self._connections.set_peer(id)
 
     def remove(self, group: int, id: int) -> None:
-        """Forget that node `id` was a member of `group`. When it is of none, it is not listened to, once it has had
+        """Forget that node `id` was a member of `group`. When it is of none, it is disconnected, once it has had
         the time to hear of it.
         """
         groups = self._groups.setdefault(id, set())

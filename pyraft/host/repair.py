@@ -2,6 +2,9 @@
 
 The log is whole, and with it all that this node has promised; only what it adds up to cannot be read. Until it has the
 state again the node takes no part in the group: others may not count on it meanwhile, and nothing is forgotten.
+
+It does say what it knows to be committed. The member that it asks may have the entries and not know that, and if the
+two are the only quorum, no leader will ever tell it.
 """
 
 from __future__ import annotations
@@ -23,7 +26,8 @@ from pyraft.host.snapshots.manifest import Reference
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotStore
 from pyraft.host.state import Machine, ReplicaState
 from pyraft.host.workers import Workers
-from raftpb import HardState, Snapshot
+from raftpb import HardState, Message, Snapshot
+from raftpb.enums import MSG_PRE_VOTE_RESP
 
 T = TypeVar("T")
 
@@ -49,6 +53,7 @@ class Opening:
         log: LogWriter,
         workers: Workers,
         busy: BusyGroups,
+        send: Callable[[Message], None] = lambda _: None,
     ) -> None:
         self._group = group
         self._name = name
@@ -57,6 +62,7 @@ class Opening:
         self._log = log
         self._workers = workers
         self._busy = busy
+        self._send = send
         if isinstance(machine, DurableStateMachine):
             snapshots.copied.add(group)
 
@@ -68,7 +74,12 @@ class Opening:
         try:
             return await self._run(lambda: load(self._group, storage, self._machine, self._snapshots))
         except SnapshotDamagedError as error:
-            logger.error("group %s: its state is lost here, and another member is asked for it: %s", self._name, error)
+            logger.error(
+                "group %s: its state is lost here, and another member is asked for it: %s; if no member that has it "
+                "comes back, restore the group from a backup",
+                self._name,
+                error,
+            )
             problem = str(error)
         answers: dict[int, str] = {}
         while asked := others():
@@ -90,7 +101,17 @@ class Opening:
             if answers.get(id) != str(refusal):
                 answers[id] = str(refusal)
                 logger.warning("group %s: no state from node %d: %s", self._name, id, refusal)
-            return None
+        self._tell_commit(id, storage)
+        return None
+
+    def _tell_commit(self, id: int, storage: WritableStorage) -> None:
+        """Tell node `id` the commit index, in the one message that carries it and promises nothing: the rejection of a
+        pre-vote (`Config.commit_in_votes`).
+        """
+        state, _ = storage.initial_state()
+        message = Message(MSG_PRE_VOTE_RESP, id, self._log.store.identity.node, state.term, reject=True)
+        message.commit, message.reject_hint = state.commit, storage.term(state.commit)
+        self._send(message)
 
     async def _take(self, storage: WritableStorage, snapshot: Snapshot) -> Loaded:
         """Go on from `snapshot`, which covers at least what the lost one did. Raises NoSnapshotError if that is

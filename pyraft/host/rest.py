@@ -8,6 +8,9 @@
 A group wakes up with the first request, read or message. A host wakes up the groups that it shares with another one if
 that one is silent for a few ticks; then they elect leaders as always. Who wakes up tells those with whom it rested.
 
+Any note may be lost. So a beat carries a checksum of the groups that rest with its receiver. If the two hosts disagree
+for a few beats, each lists its groups, and the other wakes those that do not rest there.
+
 Only time stands still for a group at rest, so nothing here can break more than its liveness. Leases are measured in
 time: groups that have them do not rest. Hosts of an earlier version do not answer, and their groups go on.
 
@@ -18,7 +21,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from pyraft import ProgressState
@@ -30,12 +33,17 @@ ASK: Final = 3
 RESTS: Final = 4
 WAKE: Final = 5
 BEAT: Final = 6
+LIST: Final = 8
 
 _ASK: Final = struct.Struct(">QQQ")
 _RESTS: Final = struct.Struct(">QQ")
 _WAKE: Final = struct.Struct(">Q")
+_BEAT: Final = struct.Struct(">Q")
 _SILENT_TICKS: Final = 3
 """Beats that may be missing, one after the other."""
+_DIFFERING_BEATS: Final = 3
+"""Beats that may have another checksum, one after the other: groups begin and end their rest at different moments."""
+_GROUPS_A_LIST: Final = 4096
 
 
 @dataclass(slots=True)
@@ -44,6 +52,19 @@ class _Question:
 
     last: int
     rests: dict[int, bool]
+
+
+@dataclass(slots=True)
+class _Shared:
+    """The groups that rest with another node."""
+
+    groups: dict[int, None] = field(default_factory=dict)
+    checksum: int = 0
+    """The exclusive or of their numbers, which are hashes."""
+    silence: int = 0
+    """Ticks since its last beat."""
+    differing: int = 0
+    """Its beats with another checksum, since the last equal one or the last list."""
 
 
 class Rest:
@@ -59,10 +80,8 @@ class Rest:
         self._asked: dict[int, _Question] = {}
         self._resting: dict[int, frozenset[int]] = {}
         """Groups at rest, and the nodes that they rest with: a leader with all members, the others with the leader."""
-        self._shared: dict[int, dict[int, None]] = {}
-        """By node, the groups that rest with it."""
-        self._silence: dict[int, int] = {}
-        """By node, the ticks since its last beat."""
+        self._shared: dict[int, _Shared] = {}
+        """By node."""
 
     # -- the clock
 
@@ -73,11 +92,11 @@ class Rest:
         for number, group in list(self._groups.items()):
             if number not in self._resting and not self._asks(number, group):
                 group.driver.tick(ticks, due)
-        for node in list(self._shared):
-            self._send_note(node, BEAT, b"")
-            self._silence[node] += 1
-        for node in [node for node, silence in self._silence.items() if silence > _SILENT_TICKS]:
-            for number in list(self._shared.get(node, ())):
+        for node, shared in self._shared.items():
+            self._send_note(node, BEAT, _BEAT.pack(shared.checksum))
+            shared.silence += 1
+        for shared in [shared for shared in self._shared.values() if shared.silence > _SILENT_TICKS]:
+            for number in list(shared.groups):
                 self._groups[number].driver.wake()
                 self._groups[number].driver.tick(_SILENT_TICKS, due)
 
@@ -115,8 +134,12 @@ class Rest:
     def take_note(self, sender: int, kind: int, data: bytes) -> None:
         """Take a note of another host; what makes no sense is ignored."""
         if kind == BEAT:
-            if sender in self._silence:
-                self._silence[sender] = 0
+            if sender in self._shared:
+                self._take_beat(sender, self._shared[sender], data)
+        elif kind == LIST and len(data) % _WAKE.size == 0:
+            for (number,) in _WAKE.iter_unpack(data):
+                if number not in self._asked and sender not in self._resting.get(number, ()):
+                    self._send_note(sender, WAKE, _WAKE.pack(number))
         elif kind == ASK and len(data) == _ASK.size:
             number, term, last = _ASK.unpack(data)
             group = self._groups.get(number)
@@ -141,10 +164,21 @@ class Rest:
         self._resting[number] = frozenset(others)
         self._groups[number].driver.is_resting = True
         for id in self._resting[number]:
-            self._shared.setdefault(id, {})[number] = None
-            self._silence.setdefault(id, 0)
+            shared = self._shared.setdefault(id, _Shared())
+            shared.groups[number] = None
+            shared.checksum ^= number
 
     # -- waking up
+
+    def _take_beat(self, sender: int, shared: _Shared, data: bytes) -> None:
+        """Take a beat; that of an earlier version has no checksum."""
+        shared.silence = 0
+        shared.differing = shared.differing + 1 if data not in (b"", _BEAT.pack(shared.checksum)) else 0
+        if shared.differing > _DIFFERING_BEATS:
+            shared.differing = 0
+            numbers = list(shared.groups)
+            for start in range(0, len(numbers), _GROUPS_A_LIST):
+                self._send_note(sender, LIST, b"".join(map(_WAKE.pack, numbers[start : start + _GROUPS_A_LIST])))
 
     def wake(self, number: int, tells: bool = True) -> None:
         """Let the time of a group go on, and tell the others unless it was they who said so."""
@@ -156,9 +190,11 @@ class Rest:
         for id in sorted(others):
             if tells:
                 self._send_note(id, WAKE, _WAKE.pack(number))
-            del self._shared[id][number]
-            if not self._shared[id]:
-                del self._shared[id], self._silence[id]
+            shared = self._shared[id]
+            del shared.groups[number]
+            shared.checksum ^= number
+            if not shared.groups:
+                del self._shared[id]
 
     def forget(self, number: int) -> None:
         """Forget a group that is about to be closed here: the others have to find another leader. They may rest already
@@ -177,7 +213,7 @@ def _is_idle(driver: Driver, last: int) -> bool:
     return (
         last == status.last_index == status.commit == driver.state.index
         and not (len(driver.outbox) or len(driver.reads) or status.pending_reads or status.lead_transferee)
-        and not driver.is_removed
+        and not (driver.is_removed or driver.suspended)
         and driver.state.members.goal is None
         and driver.log.is_settled
         and driver.saving.is_settled

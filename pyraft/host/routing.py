@@ -1,7 +1,7 @@
 """Routing: what comes from other nodes, to the group that it is for.
 
 messages, offers of snapshots      checked: is the group here, is it the same one, is the sender still a member?
-notes                              digests, removals that somebody has missed, and what `pyraft.host.rest` says
+notes                              digests, missed removals, `pyraft.host.announcements` and `pyraft.host.rest`
 reports                            what was lost, and what became of snapshots
 """
 
@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from pyraft import StepError
+from pyraft.host.announcements import ANNOUNCE, Announcements
 from pyraft.host.complaints import Complaints
 from pyraft.host.group import Group
 from pyraft.host.log.interface import GroupRecord
@@ -38,6 +39,7 @@ class Routing:
         send_note: Callable[[int, int, bytes], None],
         fail: Callable[[BaseException], None],
         complaints: Complaints,
+        announcements: Announcements,
     ) -> None:
         """Look for open groups in `groups`; give `fail` what ends the host."""
         self.is_stopped = False
@@ -48,6 +50,7 @@ class Routing:
         self._send_note = send_note
         self._fail = fail
         self._complaints = complaints
+        self._announcements = announcements
         self.rest = Rest(node, groups, send_note)
         self._joining: set[int] = set()
         """Groups whose founding number is being written."""
@@ -68,6 +71,8 @@ class Routing:
             # It was not there when its removal was committed, and nobody sends it the log any more.
             self._send_note(sender, _REMOVAL_NOTE, _GROUP.pack(group))
             return None
+        if here.driver.suspended:
+            raise GroupNotHereError(here.driver.suspended)
         own = self.founding_of(group)
         if founding and own and founding != own:
             raise GroupNotHereError(
@@ -146,6 +151,8 @@ class Routing:
             group = self._groups.get(_GROUP.unpack(data)[0])
             if group is not None and sender in group.members.ids:
                 group.driver.note_removal()
+        elif kind == ANNOUNCE:
+            self._announcements.take_note(sender, data)
         elif not self.is_stopped:  # a host that has failed answers nobody
             self.rest.take_note(sender, kind, data)
 

@@ -58,6 +58,7 @@ CALLS: dict[str, Callable[[RawNode], object]] = {
     "campaign": lambda node: node.campaign(),
     "transfer_leader": lambda node: node.transfer_leader(2),
     "forget_leader": lambda node: node.forget_leader(),
+    "end_lease": lambda node: node.end_lease(),
     "report_unreachable": lambda node: node.report_unreachable(9),
     "report_snapshot": lambda node: node.report_snapshot(9, SnapshotStatus.SnapshotFinish),
     "bootstrap": lambda node: node.bootstrap([Peer(1)]),
@@ -312,7 +313,7 @@ def check_dead(node: RawNode, cause: BaseException) -> None:
 
 def test_every_method_that_can_fail_is_among_them() -> None:
     """The others ask no collaborator."""
-    assert {name.split(":")[0] for name in FAILING} == CALLS.keys() - {"has_ready", "export_state"}
+    assert {name.split(":")[0] for name in FAILING} == CALLS.keys() - {"has_ready", "export_state", "end_lease"}
 
 
 def test_a_broken_law_stops_the_node() -> None:

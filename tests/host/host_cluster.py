@@ -165,6 +165,15 @@ class FakeNetwork:
     def wake_group(self, group: int) -> None:
         """No group rests here."""
 
+    def announce(self, group: int, levels: Mapping[str, int]) -> None:
+        self._cluster.levels[self._id] = levels
+        for id, node in self._cluster.nodes.items():
+            if id != self._id:
+                node.group.driver.note_announcements()
+
+    def announced(self, group: int, id: int) -> Mapping[str, int]:
+        return self._cluster.levels.get(id, {})
+
     def send_digest(self, group: int, members: frozenset[int], index: int, digest: bytes) -> None:
         for id in members:
             self._cluster.carry_digest(self._id, id, index, digest)
@@ -271,6 +280,8 @@ class Cluster:
         """
         self._carried = 0
         self.sent: list[Message] = []
+        self.levels: dict[int, Mapping[str, int]] = {}
+        """What each node has announced; all hear of it at once."""
         self.digests: dict[int, set[bytes]] = {}
         """All that members said about their states, by index."""
         self._free_at: dict[tuple[int, int, bool], float] = {}

@@ -18,7 +18,8 @@ PATIENCE = 50
 def without_leader(number: int) -> Any:
     """A group of three on node 1, as far as complaints look at it."""
     members = Members(ConfState(voters=(1, 2, 3)))
-    driver = SimpleNamespace(id=1, group=number, is_resting=False, log=SimpleNamespace(ticks_under_way=0))
+    log = SimpleNamespace(ticks_under_way=0)
+    driver = SimpleNamespace(id=1, group=number, is_resting=False, suspended="", log=log)
     return SimpleNamespace(name=f"g{number}", leader=0, is_removed=False, members=members, driver=driver)
 
 

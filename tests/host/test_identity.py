@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from real_hosts import TICK, Cluster, cluster, free_addresses, run, until
 
-from pyraft.host import DataDirectoryError, HostOptions, cluster_id, normalize_address
+from pyraft.host import DataDirectoryError, HostOptions, NotServedError, cluster_id, normalize_address
 from pyraft.host.log.offline import describe
 
 
@@ -235,10 +235,10 @@ def test_a_cluster_founded_again_beside_a_directory_of_the_first(
                 shutil.rmtree(tmp_path / str(id))
             for id in nodes.founders:
                 await nodes.start(id, "main")
-            assert await nodes.group(1).propose(b"second") == b"1"
-            await until(lambda: sum("new id" in record.message for record in caplog.records) >= 2)
+            await until(lambda: sum("neither votes nor serves" in record.message for record in caplog.records) >= 2)
+            with pytest.raises(NotServedError, match="node 3 knows it with another data directory"):
+                await nodes.group(1).propose(b"second")
             assert nodes.notebooks[3, "main"].lines == [b"first %d" % number for number in range(3)]
-            assert b"second" not in nodes.notebooks[3, "main"].lines
 
     run(scenario())
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from random import Random
 from typing import Protocol
@@ -50,3 +51,5 @@ class Collaborators:
     random: Random
     figures: Figures
     transfers: Transfers
+    verdict: Callable[[int, Refusal | None], None]
+    first_notes: Callable[[], Iterable[tuple[int, bytes]]]

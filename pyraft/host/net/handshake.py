@@ -27,7 +27,7 @@ from pyraft.host.net.frames import (
 from pyraft.host.net.limits import Limits
 from pyraft.host.net.resolver import Resolver, Target
 from pyraft.host.net.tls import TlsFiles, explain
-from pyraft.host.nodes import Hello, NodeTable, PeerRefusedError, Refusal
+from pyraft.host.nodes import Hello, NodeTable, PeerRefusedError, Refusal, RefusedByPeerError
 
 FAILURES: Final = (OSError, FrameError, PeerRefusedError)
 """Raised for a peer that is dead, elsewhere, confused or unwilling. TimeoutError is an OSError."""
@@ -111,7 +111,10 @@ class Dialer:
             connection.write(encode_hello(Kind.HELLO, lane, self._nodes.hello(to)))
             kind, body = await _read_first(connection)
             if kind == Kind.REFUSED:
-                raise PeerRefusedError(*decode_refusal(body))
+                code, text = decode_refusal(body)
+                if self._tls is not None and to and code in (Refusal.OTHER_DIRECTORY, Refusal.STALE):
+                    self._tls.check_names(connection.certificate_names, to)  # these stop this node: who says so?
+                raise RefusedByPeerError(code, text)
         except BaseException:
             connection.end(ConnectionResetError("no handshake"))
             raise

@@ -63,6 +63,11 @@ class Limits:
                     "least_snapshot_bytes_per_second"
                 )
 
+    @property
+    def request_bytes(self) -> int:
+        """The size of the longest request that fits into a message, with all that surrounds an entry."""
+        return self.message_bytes - 2**16
+
     def block_seconds(self, size: int) -> float:
         """Return how long `size` bytes of a snapshot may take to arrive."""
         return max(self.snapshot_grace_seconds + size / self.least_snapshot_bytes_per_second, 3 * self.ping_seconds)

@@ -26,12 +26,13 @@ from pyraft.host.net.frames import (
     decode_nodes,
     decode_refusal,
     encode_messages,
+    encode_note,
 )
 from pyraft.host.net.handshake import FAILURES
 from pyraft.host.net.limits import Limits
 from pyraft.host.net.problems import describe, report_crash
 from pyraft.host.net.snapshot_lane import SnapshotLane
-from pyraft.host.nodes import PeerRefusedError, Refusal
+from pyraft.host.nodes import PeerRefusedError, Refusal, RefusedByPeerError
 
 
 class MessageLane:
@@ -243,6 +244,8 @@ class Link:
             connection.longest = CONTROL_BYTES
             connection.deliver(lambda kind, body: self._take(connection, refusals, kind, body))
             connection.keep_alive(asks=True)
+            for note in self._shared.first_notes():
+                connection.write(encode_note(*note))
             self.messages.connect(connection)
             self.is_refused = False
             self._note(None)
@@ -259,7 +262,7 @@ class Link:
             elif kind == Kind.GROUP_REFUSED:
                 self._shared.reports.group_refused(self.peer, *decode_group_refusal(body))
             elif kind == Kind.REFUSED:
-                refusals.append(PeerRefusedError(*decode_refusal(body)))
+                refusals.append(RefusedByPeerError(*decode_refusal(body)))
                 connection.end(refusals[0])
         except FrameError as error:
             self._shared.log.warn(self.peer, f"node {self.peer} answered what makes no sense: {error}")
@@ -268,6 +271,8 @@ class Link:
     def _note(self, error: Exception | None) -> None:
         if isinstance(error, PeerRefusedError):
             self._shared.reports.refused(error.code)
+        if error is None or isinstance(error, RefusedByPeerError):
+            self._shared.verdict(self.peer, None if error is None else error.code)
         problem = describe(error) if error is not None else None
         if problem == self.problem:
             return  # a peer that stays away is not logged at every attempt

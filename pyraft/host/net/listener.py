@@ -28,7 +28,7 @@ from pyraft.host.net.limits import Limits
 from pyraft.host.net.problems import describe
 from pyraft.host.net.quiet_log import QuietLog
 from pyraft.host.net.tls import TlsFiles, explain
-from pyraft.host.nodes import Hello, Node, NodeTable, PeerRefusedError, Refusal, removed
+from pyraft.host.nodes import Hello, Node, NodeTable, PeerRefusedError, Refusal, RefusedByPeerError, removed
 
 _TO_HTTP: Final = (
     b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Type: text/plain\r\n\r\n"
@@ -39,7 +39,8 @@ _TO_HTTP: Final = (
 class Listener:
     """Every incoming connection, from its first byte to its end.
 
-    `met(id)` is called when node `id` has connected, `refused(code)` when one was refused, or has refused this node.
+    `met(id)` is called when node `id` has connected, `refused(code)` when one was refused, or has refused this node;
+    `verdict(id, code)` as well in the last case.
     """
 
     def __init__(
@@ -51,6 +52,7 @@ class Listener:
         log: QuietLog,
         met: Callable[[int], None],
         refused: Callable[[Refusal], None],
+        verdict: Callable[[int, Refusal], None],
         open_ones: dict[Connection, None],
         make_socket: Callable[[socket.AddressFamily], socket.socket],
     ) -> None:
@@ -60,6 +62,7 @@ class Listener:
         self._log = log
         self._met = met
         self._refused = refused
+        self._verdict = verdict
         self._tls: TlsFiles | None = None
         self._acceptor = Acceptor(self._serve, limits=limits, log=log, open_ones=open_ones, make_socket=make_socket)
         self._connections: dict[Connection, tuple[int, Lane]] = {}
@@ -78,11 +81,12 @@ class Listener:
         return (id, Lane.MESSAGES) in self._connections.values()
 
     def dismiss(self, id: int) -> None:
-        """Tell node `id` that it has been removed, and hang up."""
+        """Hang up on node `id`, which was removed. Tell it so, unless it may connect again."""
         refusal = removed(id)
+        last = encode_refusal(refusal.code, refusal.text) if self._nodes.is_refused(id) else b""
         for connection in [connection for connection, (other, _) in self._connections.items() if other == id]:
             del self._connections[connection]
-            connection.finish(encode_refusal(refusal.code, refusal.text))
+            connection.finish(last)
 
     # -- one connection
 
@@ -101,6 +105,8 @@ class Listener:
             await self._take(connection, lane, node.id)
         except PeerRefusedError as refusal:
             self._refused(refusal.code)
+            if isinstance(refusal, RefusedByPeerError):
+                self._verdict(known, refusal.code)
             self._log.warn(known, f"no connection with {place}: {refusal.text}")
             speaks_http = (name_stranger(connection.peek()) or "").startswith("HTTP")
             connection.finish(_TO_HTTP if speaks_http else encode_refusal(refusal.code, refusal.text))
@@ -156,7 +162,7 @@ class Listener:
             async with asyncio.timeout(self._limits.handshake_seconds):
                 kind, body = await connection.read()
             if kind == Kind.REFUSED:
-                raise PeerRefusedError(*decode_refusal(body))
+                raise RefusedByPeerError(*decode_refusal(body))
             if kind != Kind.NODES:
                 raise FrameError(f"expected NODES after the welcome, got a frame of kind {kind}")
             heard = decode_nodes(body)

@@ -74,7 +74,7 @@ def _take_all(sender: int, group: int, founding: int, message: Message) -> None:
     """Want every snapshot."""
 
 
-def _ignore(group: int) -> None:
+def _ignore(*_: object) -> None:
     """Do nothing."""
 
 
@@ -93,6 +93,9 @@ class Transport:
       need not come. Its files go to `snapshots`, and then its message to `receive`.
     - `asked(sender, ask)`: a node has lost its state; returns a snapshot for it, or raises as `receive`.
     - `snapshot_damaged(group)`: the snapshot that was to be sent cannot be read here.
+    - `verdict(peer, refusal)`: `peer` has refused this node; None: it has accepted it.
+    - `met(peer, nonce)`: that process of `peer` has connected, and has sent nothing yet.
+    - `first_notes()`: returns the notes, each with its kind, that a new connection carries before any message.
 
     Peers are reached where `nodes` says that they are, at every moment.
     """
@@ -110,6 +113,9 @@ class Transport:
         offered: Callable[[int, int, int, Message], None] = _take_all,
         asked: Callable[[int, Ask], Awaitable[Offered]] | None = None,
         snapshot_damaged: Callable[[int], None] = _ignore,
+        verdict: Callable[[int, Refusal | None], None] = _ignore,
+        met: Callable[[int, int], None] = _ignore,
+        first_notes: Callable[[], Iterable[tuple[int, bytes]]] = tuple,
         limits: Limits = Limits(),  # noqa: B008 (a frozen value)
         tls: TlsFiles | None = None,
         system: System | None = None,
@@ -118,6 +124,9 @@ class Transport:
         self._nodes = nodes
         self._limits = limits
         self._tls = tls
+        self._verdict = verdict
+        self._tell_met = met
+        self._first_notes = first_notes
         self._system = System() if system is None else system
         self._figures = Figures() if figures is None else figures
         self._log = QuietLog(logger)
@@ -135,6 +144,7 @@ class Transport:
             log=self._log,
             met=self._met,
             refused=self._reports.refused,
+            verdict=verdict,
             open_ones=self._open_ones,
             make_socket=self._system.make_socket,
         )
@@ -171,6 +181,8 @@ class Transport:
             self._system.random,
             self._figures,
             self._transfers,
+            self._verdict,
+            self._first_notes,
         )
         for id in self._peers:
             self._link(id)
@@ -209,7 +221,7 @@ class Transport:
             self._link(id)
 
     def forget_peer(self, id: int) -> None:
-        """Disconnect node `id`, which was removed from the cluster, and refuse it from now on."""
+        """Disconnect node `id`, which has left all groups that it had in common with this one."""
         self._nodes.remove(id)
         self._peers.discard(id)
         self._unlink(id)
@@ -295,6 +307,14 @@ class Transport:
             self._figures.sent_notes += 1
             connection.write(frame)
 
+    def send_note_to_all(self, kind: int, data: bytes) -> None:
+        """Send a note over every connection, ahead of all later messages. It is lost only with the connection."""
+        frame = encode_note(kind, data)
+        for link in self._links.values():
+            if link.messages.connection is not None:
+                self._figures.sent_notes += 1
+                link.messages.connection.write(frame)
+
     async def fetch_snapshot(self, id: int, ask: Ask) -> Snapshot:
         """Ask node `id` for a snapshot; return it once its files are here. Raises NoSnapshotError."""
         if self._shared is None:
@@ -332,6 +352,9 @@ class Transport:
         """
         link = self._links.get(id)
         node = self._nodes.get(id)
+        self._verdict(id, None)
+        if node is not None:
+            self._tell_met(id, node.nonce)
         if link is None or node is None or self._shared is None:
             return
         if not link.process:

@@ -1,0 +1,129 @@
+"""Announcements: what each member of a group supports and promises, as levels by name.
+
+    a group is opened, or announces something   ─> a note to every node that this one is connected to
+    a connection is made                        ─> notes for all open groups, before anything else
+
+So no message of a group arrives before the announcement that held when it was sent. What a node has announced is kept
+while it is away, and forgotten when another process of it connects. A name that was not announced has level 0, and a
+node of a release without announcements ignores the notes. Nothing of this is replicated, or on the disk.
+"""
+
+from __future__ import annotations
+
+import json
+import struct
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from types import MappingProxyType
+from typing import Final
+
+ANNOUNCE: Final = 7
+"""The kind of the notes."""
+
+OWN_PREFIX: Final = "pyraft."
+"""Names that begin so are the library's."""
+PROMISE: Final = "pyraft.promise_microseconds"
+"""The time for which the node gives no vote after a message of a leader (`pyraft.host.promises`)."""
+REQUEST_BYTES: Final = "pyraft.request_bytes"
+"""The longest request that fits into a message which the node takes."""
+
+Levels = Mapping[str, int]
+NOTHING: Final[Levels] = MappingProxyType({})
+
+_MOST_NAMES: Final = 64
+_NAME_LENGTH: Final = 100
+_GROUPS_A_NOTE: Final = 4096
+_LENGTH: Final = struct.Struct(">H")
+_GROUP: Final = struct.Struct(">Q")
+
+
+def with_level(levels: Levels, name: str, level: int) -> Levels:
+    """Return `levels` with one that an application announces. Raises TypeError, ValueError."""
+    if not isinstance(name, str) or not isinstance(level, int):
+        raise TypeError(f"expected a name and a whole number, got {type(name).__name__} and {type(level).__name__}")
+    if not (0 < len(name) <= _NAME_LENGTH and name.isascii() and name.isprintable()) or name.startswith(OWN_PREFIX):
+        raise ValueError(
+            f"expected a name of 1 to {_NAME_LENGTH} printable ASCII characters that does not begin with "
+            f"{OWN_PREFIX!r}, got {name[:_NAME_LENGTH]!a}"
+        )
+    if not 0 <= level < 2**63:
+        raise ValueError(f"expected a level in [0, 2^63), got {level}")
+    new = {key: value for key, value in {**levels, name: int(level)}.items() if value}
+    if sum(not key.startswith(OWN_PREFIX) for key in new) > _MOST_NAMES:
+        raise ValueError(f"expected at most {_MOST_NAMES} names for a group; level 0 withdraws one")
+    return new
+
+
+def encode(levels: Levels, groups: Sequence[int]) -> Iterator[bytes]:
+    """Yield the notes which say that `levels`, and nothing else, holds for each of `groups`."""
+    text = json.dumps(dict(levels), sort_keys=True, separators=(",", ":")).encode()
+    for start in range(0, len(groups), _GROUPS_A_NOTE):
+        yield _LENGTH.pack(len(text)) + text + b"".join(map(_GROUP.pack, groups[start : start + _GROUPS_A_NOTE]))
+
+
+def decode(data: bytes) -> tuple[Levels, list[int]]:
+    """Read a note. Values that are no levels are left out, for later versions. Raises ValueError."""
+    try:
+        end = _LENGTH.size + _LENGTH.unpack_from(data)[0]
+        levels = {name: level for name, level in json.loads(data[_LENGTH.size : end]).items() if type(level) is int}
+        groups = [group for (group,) in _GROUP.iter_unpack(data[end:])]
+    except (struct.error, AttributeError, RecursionError) as error:
+        raise ValueError("expected an announcement") from error
+    return MappingProxyType({name: level for name, level in levels.items() if level > 0}), groups
+
+
+class Announcements:
+    """The announcements of this node and of all others, by group."""
+
+    def __init__(self, node: int, send_all: Callable[[int, bytes], None], changed: Callable[[int], None]) -> None:
+        """`send_all(kind, data)` sends a note over every connection; `changed(group)` is called after each change."""
+        self._node = node
+        self._send_all = send_all
+        self._changed = changed
+        self._levels: dict[int, dict[int, Levels]] = {node: {}}
+        """By node and group."""
+        self._processes: dict[int, int] = {}
+        """By node, the nonce of the process that has announced them."""
+
+    def of(self, group: int, id: int) -> Levels:
+        """Return what node `id` has announced for `group`."""
+        return self._levels.get(id, {}).get(group, NOTHING)
+
+    def announce(self, group: int, levels: Levels) -> None:
+        """Replace what this node announces for `group`."""
+        for note in encode(levels, [group]):
+            self._send_all(ANNOUNCE, note)
+        self._put(self._node, group, levels)
+
+    def first_notes(self) -> Iterator[tuple[int, bytes]]:
+        """Yield the notes that a new connection begins with, each with its kind."""
+        alike: dict[tuple[tuple[str, int], ...], list[int]] = {}
+        for group, levels in self._levels[self._node].items():
+            alike.setdefault(tuple(sorted(levels.items())), []).append(group)
+        for items, groups in alike.items():
+            for note in encode(dict(items), groups):
+                yield ANNOUNCE, note
+
+    def note_process(self, id: int, nonce: int) -> None:
+        """Take note that the process `nonce` of node `id` has connected."""
+        if self._processes.get(id) != nonce:
+            self._processes[id] = nonce
+            for group in self._levels.pop(id, {}):
+                self._changed(group)
+
+    def take_note(self, sender: int, data: bytes) -> None:
+        """Take an announcement; what makes no sense is ignored."""
+        try:
+            levels, groups = decode(data)
+        except ValueError:
+            return
+        for group in groups:
+            self._put(sender, group, levels)
+
+    def _put(self, id: int, group: int, levels: Levels) -> None:
+        if levels == self.of(group, id):
+            return
+        if levels:
+            self._levels.setdefault(id, {})[group] = levels
+        else:
+            del self._levels[id][group]
+        self._changed(group)

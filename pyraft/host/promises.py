@@ -1,0 +1,97 @@
+"""Promises: a leader relies on its lease only as far as the other voters have promised, in seconds.
+
+The core counts leases and promises in ticks, and takes them for equal on all members (`pyraft.lease`). But members may
+differ in `tick_seconds`, `election_ticks` and `promise_lease`, as they do during every rolling change of these. So:
+
+    a member    announces how long its promises last (`pyraft.host.announcements`)
+    a leader    has a lease only while every voter promises as long as it does itself; otherwise its reads ask a quorum
+    a restart   with a shorter promise first waits until the longer one has ended; its length is on the disk
+
+Every voter, and not only a quorum: a lease outlasts membership changes, and with them the quorum that granted it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from pyraft import NodeProxy, RawNode
+from pyraft.host.lease_clock import promise_seconds
+from pyraft.host.log.interface import NodesRecord
+from pyraft.host.log.writer import LogWriter
+from pyraft.host.nodes import NodeTable
+from pyraft.host.options import GroupOptions
+from raftpb import Message
+from raftpb.enums import MSG_HEARTBEAT_RESP
+
+logger = logging.getLogger(__name__)
+
+_MICROSECONDS: Final = 1_000_000
+_COMPLAINT_SECONDS: Final = 10.0
+_LOOK_SECONDS: Final = 0.1
+
+
+def promise_of(tick_seconds: float, options: GroupOptions) -> int:
+    """Return the microseconds that a promise of a member with these options lasts at least; 0 if it gives none."""
+    return round(promise_seconds(tick_seconds, options) * _MICROSECONDS)
+
+
+async def record_promise(group: int, length: int, nodes: NodeTable, log: LogWriter, check: Callable[[], None]) -> None:
+    """Return once `group` may be opened with promises of `length` microseconds: a longer one of its last opening has
+    ended by the time that the first new one does, and the new length is durable. `check` raises to end the wait.
+    """
+    before = nodes.promise(group)
+    if length == before:
+        return
+    loop = asyncio.get_running_loop()
+    end = loop.time() + (before - length) / _MICROSECONDS
+    while loop.time() < end:
+        await asyncio.sleep(_LOOK_SECONDS)
+        check()
+    nodes.set_promise(group, length)
+    await log.write(NodesRecord(nodes.encode()), log.store.groups[group])  # the second record makes it a synced write
+
+
+class Promises:
+    """The promises of the voters of one group, as its leader needs them."""
+
+    def __init__(self, name: str, node: RawNode | NodeProxy, tick_seconds: float, options: GroupOptions) -> None:
+        self.own = promise_of(tick_seconds, options)
+        """The length of this node's promises, in microseconds."""
+        self._name = name
+        self._tick_seconds = tick_seconds
+        self._needed = self.own if options.lease_reads else 0
+        # A proxy that was written before there was such a call does not pass it on.
+        self._end_lease = (node if hasattr(node, "end_lease") else node.raw).end_lease
+        self._too_short: dict[int, int] = {}
+        """The voters that do not promise enough, with what they do."""
+        self._seconds_without = 0.0
+
+    def note_promises(self, promises: Mapping[int, int]) -> None:
+        """Take the promises of the other voters, by id."""
+        too_short = {id: length for id, length in promises.items() if length < self._needed}
+        if too_short != self._too_short:
+            self._too_short = too_short
+            self._seconds_without = 0.0
+            self._end_lease()
+
+    def before_step(self, message: Message) -> None:
+        """Keep `message` from renewing a lease that not all voters support."""
+        if self._too_short and message.type is MSG_HEARTBEAT_RESP:
+            self._end_lease()
+
+    def on_ticks(self, ticks: int) -> None:
+        """Time passed for a leader: say once why it has no lease, if that lasts."""
+        if not self._too_short or self._seconds_without >= _COMPLAINT_SECONDS:
+            return
+        self._seconds_without += ticks * self._tick_seconds
+        if self._seconds_without >= _COMPLAINT_SECONDS:
+            logger.warning(
+                "group %s: reads ask a quorum, because a lease needs promises of %g s, and %s; run all members with "
+                "this release, `promise_lease`, and the same `tick_seconds` and `election_ticks`",
+                self._name,
+                self._needed / _MICROSECONDS,
+                ", ".join(f"node {id} has announced {n / _MICROSECONDS:g} s" for id, n in self._too_short.items()),
+            )

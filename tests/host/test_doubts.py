@@ -1,0 +1,153 @@
+"""A node that is told that its directory is not the right one neither votes nor serves, and a healthy one goes on."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+
+import pytest
+from virtual_hosts import Hosts, address, play
+
+from pyraft.host import NotServedError
+
+
+async def with_a_write(hosts: Hosts) -> None:
+    await hosts.start_all("main")
+    await hosts.propose(1, b"kept")
+    for id in hosts.founders:
+        await hosts.read(id)
+
+
+async def start_empty(hosts: Hosts, *ids: int) -> None:
+    for id in ids:
+        if id in hosts.hosts:
+            hosts.kill(id)
+        del hosts.disks[id]
+    for id in ids:
+        await hosts.start(id, "main")
+
+
+async def assert_stopped(hosts: Hosts, id: int, accuser: int, name: str = "main") -> None:
+    group = hosts.group(id, name)
+    for call in (group.propose(b"x"), group.read(), group.read(max_age=math.inf)):
+        with pytest.raises(NotServedError, match=f"neither votes nor serves, because node {accuser} knows") as error:
+            await hosts.on(id, call)
+        assert not error.value.may_still_happen
+    assert f"stop node {accuser}, then restart this one" in group.status().why_waiting
+    assert not group.leader
+
+
+@pytest.mark.parametrize(("size", "emptied"), [(3, (1, 2)), (5, (1, 2, 3, 4))])
+def test_a_quorum_with_empty_directories_serves_nothing(
+    size: int, emptied: tuple[int, ...], caplog: pytest.LogCaptureFixture
+) -> None:
+    async def scenario(hosts: Hosts) -> None:
+        await with_a_write(hosts)
+        disks = dict(hosts.disks)
+        await start_empty(hosts, *emptied)
+        await asyncio.sleep(5)
+        await hosts.open_group(1, "alone", founders=[1])
+        hosts.cut_off(size)  # the only one that has the data falls silent
+        await asyncio.sleep(15)
+        for id in emptied:
+            await assert_stopped(hosts, id, size)
+        await assert_stopped(hosts, 1, size, "alone")
+        assert caplog.text.count("node 1 neither votes nor serves") == 1
+        hosts.network.open(set(hosts.network.cut))
+        for id in emptied[: size // 2]:  # some volumes are mounted; the nodes still without one object to these
+            hosts.kill(id)
+            hosts.disks[id] = disks[id]
+            await hosts.start(id, "main")
+        assert await hosts.serves(1)
+        assert await hosts.read(1) == [b"kept"]
+        assert not await hosts.serves(emptied[-1], seconds=3)
+
+    play(scenario, size)
+
+
+def test_they_stop_when_the_third_comes_back_and_go_on_when_it_is_emptied_too() -> None:
+    """Until it is back, they cannot tell that the cluster is not new."""
+
+    async def scenario(hosts: Hosts) -> None:
+        await with_a_write(hosts)
+        hosts.kill(3)
+        await start_empty(hosts, 1, 2)
+        assert await hosts.propose(1, b"anew") == b"1"
+        await hosts.start(3, "main")
+        await asyncio.sleep(5)
+        for id in (1, 2):
+            await assert_stopped(hosts, id, 3)
+        assert hosts.notebooks[3, "main"].lines in ([], [b"kept"])
+        await start_empty(hosts, 3)
+        assert await hosts.serves(3)
+        assert await hosts.read(3) == [b"anew"]
+
+    play(scenario)
+
+
+def test_the_way_out_when_the_accuser_is_wrong() -> None:
+    async def scenario(hosts: Hosts) -> None:
+        await with_a_write(hosts)
+        await start_empty(hosts, 1, 2)
+        await asyncio.sleep(3)
+        await assert_stopped(hosts, 1, 3)
+        for id in (3, 1, 2):
+            hosts.kill(id)
+        for id in (1, 2):
+            await hosts.start(id, "main")
+        assert await hosts.propose(1) == b"1"
+
+    play(scenario)
+
+
+def test_a_directory_of_an_earlier_cluster_does_not_stop_those_who_know_its_successor() -> None:
+    async def scenario(hosts: Hosts) -> None:
+        await with_a_write(hosts)
+        earlier = hosts.disks[3]
+        await start_empty(hosts, 1, 2, 3)
+        await hosts.propose(3, b"anew")
+        hosts.kill(3)
+        hosts.disks[3] = earlier
+        await hosts.start(3, "main")
+        await hosts.lead(1)
+        for _ in range(50):
+            assert await hosts.read(1) == [b"anew"]
+            await asyncio.sleep(0.2)
+
+    play(scenario)
+
+
+def test_a_member_that_joined_later_is_believed() -> None:
+    """The emptied founders have never heard of it."""
+
+    async def scenario(hosts: Hosts) -> None:
+        await with_a_write(hosts)
+        await hosts.start(4, "main")
+        await hosts.on(1, hosts.group(1).change(add={4: address(4)}, remove=[3]))
+        hosts.kill(3)
+        await start_empty(hosts, 1, 2)
+        await asyncio.sleep(6)
+        await assert_stopped(hosts, 1, 4)
+
+    play(scenario)
+
+
+def test_a_quorum_with_old_copies_serves_nothing() -> None:
+    async def scenario(hosts: Hosts) -> None:
+        await with_a_write(hosts)
+        copies = {id: hosts.disks[id].copy() for id in (1, 2)}
+        for id in (1, 2, 1, 2):
+            hosts.kill(id)
+            await hosts.start(id, "main")
+            await hosts.propose(id)
+            await asyncio.sleep(1)
+        for id in (1, 2):
+            hosts.kill(id)
+        hosts.disks.update(copies)
+        for id in (1, 2):
+            await hosts.start(id, "main")
+        await asyncio.sleep(5)
+        for id in (1, 2):
+            await assert_stopped(hosts, id, 3)
+
+    play(scenario)
