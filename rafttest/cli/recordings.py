@@ -18,7 +18,15 @@ from typing import Final
 
 from pyraft.describe import describe_entry, quote
 from rafttest.cli.progress_bar import ProgressBar
-from rafttest.record.format import SUFFIX, DamagedRecordingError, End, RecordingError, is_recording, read_segment
+from rafttest.record.format import (
+    FIRST_VERSION,
+    SUFFIX,
+    DamagedRecordingError,
+    End,
+    RecordingError,
+    is_recording,
+    read_segment,
+)
 from rafttest.record.player import Difference, Input, Player
 from rafttest.trace.comparison import visible
 
@@ -131,6 +139,10 @@ class _RecordingSession:
             _show_difference(str(file), player, difference)
         if difference is not None or lines:
             self.counts.differing += 1
+            if player.segment.version == FIRST_VERSION:
+                print(
+                    "Release ae89cbd recorded this segment; docs/upgrading.md lists what the core does otherwise now."
+                )
         else:
             self.counts.same += 1
             if player.is_at_end():

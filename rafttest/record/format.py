@@ -50,7 +50,8 @@ from pathlib import Path
 from typing import Final
 
 VERSION: Final = 3
-"""1 named knobs and fields as they were called before 0.1.0; 2 had all fields of the state side by side."""
+FIRST_VERSION: Final = 1
+"""That of release ae89cbd, which is still read (`first_format`). No release wrote 2."""
 MAGIC: Final = b"RAFTREC" + bytes((VERSION,))
 SUFFIX: Final = ".rec"
 SYNC: Final = b"\x8e\xd1\x07mark\xb5"
@@ -166,6 +167,7 @@ class Segment:
     header: bytes
     records: list[Record]
     torn: Torn | None
+    version: int = VERSION
 
 
 class Chain:
@@ -203,15 +205,15 @@ def parse_segment(path: str, data: bytes) -> Segment:
     """As `read_segment`, for bytes that are there already; `path` is for people."""
     if data[: len(MAGIC) - 1] != MAGIC[: min(len(data), len(MAGIC) - 1)] or not data:
         raise DamagedRecordingError(path, 0, "this is no recording")
-    if len(data) >= len(MAGIC) and data[len(MAGIC) - 1] != VERSION:
-        version = data[len(MAGIC) - 1]
+    version = data[len(MAGIC) - 1] if len(data) >= len(MAGIC) else VERSION
+    if version not in (FIRST_VERSION, VERSION):
         raise DamagedRecordingError(
             path, 0, f"format {version}; expected {VERSION}: replay it with the pyraft that wrote it"
         )
     records: list[Record] = []
     torn: Torn | None = None
     pos = len(MAGIC)
-    checksum = zlib.crc32(MAGIC)
+    checksum = zlib.crc32(data[:pos])
     while pos < len(data):
         found = _record_at(data, pos, checksum)
         if found is None:
@@ -225,7 +227,7 @@ def parse_segment(path: str, data: bytes) -> Segment:
         raise DamagedRecordingError(path, min(pos, len(data)), "it ends before its header does")
     if records[0].kind is not RecordKind.HEADER:
         raise DamagedRecordingError(path, len(MAGIC), "the first record is no header")
-    return Segment(path, records[0].body, records[1:], torn)
+    return Segment(path, records[0].body, records[1:], torn, version)
 
 
 def _record_at(data: bytes, pos: int, before: int) -> tuple[Record, int, int] | None:

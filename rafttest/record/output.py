@@ -77,6 +77,13 @@ def of_conf_state(state: ConfState) -> bytes:
     return bytes((Form.CONF_STATE,)) + framed(encode_conf_state(state))
 
 
+def with_snapshot_synced(output: bytes) -> bytes:
+    """An output of format 1 as it is today: a Ready with a snapshot has `must_sync`."""
+    if output[:1] == _READY and output[1] & _SNAPSHOT:
+        return _READY + bytes((output[1] | _SYNC,)) + output[2:]
+    return output
+
+
 def of_ready(ready: Ready) -> bytes:
     """A Ready in short."""
     has_answers = bool(ready.read_states or ready.aborted_reads or ready.refused_conf_changes)

@@ -12,11 +12,12 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from pyraft import Config, CoreState, RawNode, Ready
+from pyraft.deprecated import warn
 from raftpb.message import Entry, Message
-from rafttest.record import calls, output
+from rafttest.record import calls, first_format, output
 from rafttest.record.answers import RecordedAnswers, ReplayedLogger, ReplayedRandom, ReplayedStorage
 from rafttest.record.calls import CALLS, Call
-from rafttest.record.format import BadValueError, DamagedRecordingError, End, Record, RecordKind, Segment
+from rafttest.record.format import FIRST_VERSION, BadValueError, DamagedRecordingError, End, Record, RecordKind, Segment
 from rafttest.record.journal import answers_in
 from rafttest.record.state import Fields, Surroundings, decode_config, decode_state, encode_state
 from rafttest.record.values import Cursor
@@ -55,6 +56,11 @@ class Input:
     def __str__(self) -> str:
         return self.call.describe(self.arguments)
 
+    def run(self, node: RawNode) -> bytes:
+        """Deprecated: make the call on `node`, and return its output in the form of `output`."""
+        warn("Input.run", "Player.play, or Input.call and Input.arguments")
+        return self.call.encode_output(getattr(node, self.call.name)(*self.arguments))
+
 
 @dataclass(frozen=True, slots=True)
 class Difference:
@@ -80,7 +86,8 @@ class Player:
         self.end: End | None = None
         """The reason why the segment ends; None: it names none."""
         self.config: Config
-        self._script = RecordedAnswers()
+        self._is_first_format = segment.version == FIRST_VERSION
+        self._script = first_format.UnorderedAnswers(self.entries) if self._is_first_format else RecordedAnswers()
         self._storage = ReplayedStorage(self._script)
         self._numbered: dict[int, Message] = {}
         self._numbered_count = 0
@@ -106,11 +113,17 @@ class Player:
         replayed_logger = ReplayedLogger(self._script)
         around = Surroundings(self._storage, ReplayedRandom(self._script), replayed_logger, replayed_logger)
         config_fields = Fields(cursor)
+        if self._is_first_format:
+            first_format.update_config(config_fields)
         config = decode_config(config_fields, around)
         config_fields.finish()
         state_fields = Fields(cursor)
-        raw = state_fields.raw()
-        state = decode_state(state_fields)
+        if self._is_first_format:
+            state = first_format.decode_state(state_fields, self.segment)
+            raw = {name: value for name, value in encode_state(state).items() if name not in first_format.NOT_RECORDED}
+        else:
+            raw = state_fields.raw()
+            state = decode_state(state_fields)
         state_fields.finish()
         cursor.finish()
         return Opening(node, life, number, first_input, writer, config, state, raw)
@@ -173,7 +186,8 @@ class Player:
         output.take(cursor)
         cursor.finish()
         self.inputs += 1
-        return Input(self.inputs, record.offset, call, arguments, answers, cursor.data[start:], self.milliseconds)
+        recorded = output.with_snapshot_synced(cursor.data[start:]) if self._is_first_format else cursor.data[start:]
+        return Input(self.inputs, record.offset, call, arguments, answers, recorded, self.milliseconds)
 
     # -- to be overridden by a class that watches; they change nothing
 
@@ -208,14 +222,13 @@ class Player:
             mine = encode_state(self.node.export_state())
         except Exception as error:  # a node that has failed, and a recording that goes on
             return [f"{type(error).__name__}: {error}"]
-        names = sorted(mine.keys() | following.state_fields.keys())
-        return [name for name in names if mine.get(name) != following.state_fields.get(name)]
+        return [name for name, value in sorted(following.state_fields.items()) if mine.get(name) != value]
 
     # -- inputs
 
     def _call(self, kind: RecordKind, cursor: Cursor) -> tuple[Call, tuple[Any, ...]]:
         """The call that a record is of, and its arguments."""
-        call = CALLS[kind]
+        call = (first_format.CALLS if self._is_first_format else CALLS)[kind]
         arguments = call.decode(cursor)
         if call is not calls.STEP_STORAGE_BY_NUMBER:
             return call, arguments

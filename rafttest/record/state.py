@@ -43,6 +43,9 @@ MAX_ELECTION_TICK: Final = 1 << 20
 COLLABORATORS: Final = ("storage", "random", "logger", "trace_logger")
 """The fields of a Config that are no data."""
 
+ADDED_SWITCHES: Final = ("commit_in_votes",)
+"""Switches of Config that came after release 1069777. They are off where a recording does not name them."""
+
 
 class Fields:
     """Values by name, each to be taken once."""
@@ -50,10 +53,16 @@ class Fields:
     def __init__(self, cursor: Cursor) -> None:
         self._values: dict[str, Cursor] = {}
         for _ in range(cursor.count()):
-            name = cursor.text()
-            if name in self._values:
-                raise BadValueError(f"{name!r} comes twice")
-            self._values[name] = Cursor(cursor.blob())
+            self.add(cursor.text(), cursor.blob())
+
+    def __contains__(self, name: str) -> bool:
+        return name in self._values
+
+    def add(self, name: str, value: bytes) -> None:
+        """One more value."""
+        if name in self._values:
+            raise BadValueError(f"{name!r} comes twice")
+        self._values[name] = Cursor(value)
 
     def raw(self) -> dict[str, bytes]:
         """All that were not taken, as bytes."""
@@ -140,7 +149,9 @@ def decode_config(fields: Fields, around: Surroundings) -> Config:
         default: object = field.default
         if field.name in COLLABORATORS or field.name == "conf_state":
             continue
-        if isinstance(default, ReadOnlyOption):
+        if field.name in ADDED_SWITCHES and field.name not in fields:
+            values[field.name] = False
+        elif isinstance(default, ReadOnlyOption):
             values[field.name] = _option(fields.number(field.name))
         elif isinstance(default, bool):
             values[field.name] = fields.flag(field.name)

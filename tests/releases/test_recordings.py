@@ -1,0 +1,120 @@
+"""Recordings that the releases have written replay, and open in the viewer.
+
+The files in `recordings` come from the releases' own code: random histories and simulator seeds, with RecordingNode in
+place of RawNode. Together they have every kind of input, and each part of the state in a header.
+"""
+
+import subprocess
+from pathlib import Path
+from random import Random
+
+import pytest
+from released_code import FIRST, REPOSITORY, SECOND, run, source_of
+
+from pyraft import SnapshotStatus
+from rafttest.__main__ import main
+from rafttest.record import Player, RecordingError, Segment, read_segment
+from rafttest.record.format import RecordKind
+from rafttest.view.from_recording import timeline_of_recording
+from rafttest.view.timeline import Kind
+
+RECORDINGS = Path(__file__).with_name("recordings")
+FILES = [path for release in (FIRST, SECOND) for path in sorted((RECORDINGS / release).rglob("*.rec"))]
+
+
+@pytest.mark.parametrize(("release", "count"), [(FIRST, 9), (SECOND, 8)])
+def test_replay_finds_no_difference(release, count, capsys):
+    assert main(["replay", str(RECORDINGS / release)]) == 0
+    assert f"{count} of {count} segments replay the same" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("path", FILES, ids=lambda path: str(path.relative_to(RECORDINGS)))
+def test_the_viewer_shows_it_to_its_end(path):
+    kinds = {event.kind for event in timeline_of_recording(path).events}
+    assert Kind.READY in kinds
+    assert Kind.VIOLATION not in kinds
+
+
+def test_view_writes_a_page(tmp_path):
+    assert main(["view", str(FILES[0]), "-o", str(tmp_path / "page.html")]) == 0
+    assert FILES[0].name in (tmp_path / "page.html").read_text()
+
+
+def test_a_changed_behaviour_is_a_difference_with_a_hint(capsys):
+    """The leader has sent two rounds of heartbeats in one tick, with leases."""
+    assert main(["replay", str(RECORDINGS / f"{FIRST}-differs")]) == 1
+    said = capsys.readouterr().out
+    assert "MsgHeartbeat" in said
+    assert "docs/upgrading.md" in said
+
+
+def test_the_first_format_is_read_as_the_release_read_it():
+    code = """if True:
+        import pathlib, sys
+        from rafttest.record import Player, read_segment
+        for name in sys.argv[1:]:
+            player = Player(read_segment(pathlib.Path(name)))
+            for _ in range(2):
+                s = player.node.export_state()
+                print(s.term, s.committed, s.applied, s.applying_size, s.uncommitted_size, s.entries, s.reads_acked)
+                print(s.config, *s.progress, s.votes, s.msgs, s.told_commit, s.self_messages, s.lease_until)
+                player.play()
+    """
+    files = [path for path in FILES if FIRST in path.parts[-3]]
+    assert run("today", "-W", "ignore", "-c", code, *files) == run(FIRST, "-c", code, *files)
+
+
+def test_both_outcomes_of_a_snapshot_are_read():
+    seen = set()
+
+    class Watcher(Player):
+        def taking(self, one):
+            if one.call.kind is RecordKind.REPORT_SNAPSHOT:
+                seen.add(one.arguments[1])
+
+    for path in (RECORDINGS / FIRST).rglob("*.rec"):
+        Watcher(read_segment(path)).play()
+    assert seen == set(SnapshotStatus)
+
+
+def test_a_wrong_header_of_the_first_format_raises_nothing_but_recording_errors():
+    segment, random, refused = read_segment(FILES[0]), Random(1), 0
+    for _ in range(300):
+        header = bytearray(segment.header)
+        header[random.randrange(len(header))] = random.randrange(256)
+        try:
+            Player(Segment(segment.path, bytes(header), segment.records[:10], None, segment.version)).play()
+        except RecordingError:
+            refused += 1
+    assert refused > 100
+
+
+_RECORD = """if True:
+    import pathlib, sys
+    sys.path.append(sys.argv[1] + "/tests")
+    import random_cluster
+    from rafttest.record import RecordingNode
+
+    nodes = []
+    def record(config, state=None):
+        nodes.append(RecordingNode(config, folder, state=state, segment_bytes=4096))
+        return nodes[-1]
+
+    random_cluster.RawNode = record
+    for setting in sys.argv[2:] or random_cluster.SETTINGS:
+        for seed in range(1, 3) if sys.argv[2:] else [1]:
+            folder = pathlib.Path(sys.argv[1], "recordings", f"{setting}-{seed}")
+            random_cluster.RandomCluster(setting, seed).play(random_cluster.random_moves(seed, 250))
+            while nodes:
+                nodes.pop().close()
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("release", "settings"), [(FIRST, ["safe", "asynchronous", "reference"]), (SECOND, [])])
+def test_random_histories_that_the_release_records_now_replay(release, settings, tmp_path, capsys):
+    source_of(release)  # skips without history
+    archive = subprocess.check_output(["git", "archive", release, "tests/*.py"], cwd=REPOSITORY)
+    subprocess.run(["tar", "-x"], cwd=tmp_path, input=archive, check=True)
+    run(release, "-c", _RECORD, tmp_path, *settings)
+    assert main(["replay", str(tmp_path / "recordings")]) == 0, capsys.readouterr().out[-3000:]
