@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from pyraft.deprecated import renamed_attribute
+
 
 class Violation(Exception):  # noqa: N818
     """Broken law: `law` is its name (S1, L1, ...), `detail` says what happened."""
+
+    invariant = renamed_attribute("Violation.invariant", "law")
 
     def __init__(self, law: str, detail: str) -> None:
         super().__init__(f"{law}: {detail}")
