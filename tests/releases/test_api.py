@@ -1,0 +1,72 @@
+"""The check of the API notices breaks, and the page of the public import paths is true."""
+
+import importlib
+import pkgutil
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from released_code import FIRST, REPOSITORY, ROOT, SECOND, source_of
+
+PAGE = (ROOT / "docs/api/index.md").read_text()
+ROWS = [
+    (re.findall(r"`([\w.]+)`", paths), re.findall(r"`(\w+)`", text.replace("extra `", "")))
+    for paths, text in re.findall(r"^\| (\[?`.*?) \| (.*) \|$", PAGE, re.MULTILINE)
+]
+LISTED = {path for paths, _ in ROWS for path in paths}
+LIBRARY = ("pyraft", "raftpb", "rafttest")
+
+
+@pytest.mark.parametrize(("paths", "names"), ROWS, ids=[paths[0] for paths, _ in ROWS])
+def test_a_public_module_has_what_the_page_says(paths, names):
+    modules = [importlib.import_module(path) for path in paths]
+    public = {name for module in modules for name in getattr(module, "__all__", vars(module))}
+    assert set(names) <= public
+
+
+def test_every_package_that_exports_is_listed():
+    packages = set(LIBRARY)
+    for top in LIBRARY:
+        found = pkgutil.walk_packages(importlib.import_module(top).__path__, f"{top}.")
+        packages |= {one.name for one in found if one.ispkg and not one.name.startswith("pyraft.examples")}
+    assert {name for name in packages if hasattr(importlib.import_module(name), "__all__")} <= LISTED
+
+
+def test_the_manual_imports_and_documents_public_paths_alone():
+    text = "\n".join(path.read_text() for path in [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])
+    used = set(re.findall(rf"^\s*(?:from|import|:::) ((?:{'|'.join(LIBRARY)})\b[\w.]*)", text, re.MULTILINE))
+    assert {path for path in used if not path.startswith("pyraft.examples")} <= LISTED
+
+
+PLANTED = [
+    ("pyraft/__init__.py", "_deprecated.install()", "", f"{FIRST}: pyraft.Config(hold_vote_requests): parameter"),
+    ("pyraft/rawnode.py", "def forget_leader(", "def forget(", f"{SECOND}: pyraft.RawNode.forget_leader: public"),
+    ("pyraft/rawnode.py", "def tick(self, count: int = 1", "def tick(self, count: int", "pyraft.RawNode.tick(count)"),
+    ("pyraft/config.py", "election_tick: int = 10", "election_tick: int = 20", "pyraft.Config(election_tick)"),
+    ("pyraft/host/__init__.py", '"ClientServer",', "", f"{SECOND}: pyraft.host.ClientServer: not in __all__"),
+    ("rafttest/sim/script.py", '"Script":', '"Play":', f"{FIRST}: rafttest.sim.script.Script: removed"),
+    ("rafttest/cli/replay.py", '"--until"', '"--stop"', f"{SECOND}: rafttest replay --until: flag removed"),
+    ("docs/upgrading.md", "`pyraft.Config(max_inflight_bytes)`", "", f"{FIRST}: pyraft.Config(max_inflight_bytes)"),
+]
+
+
+@pytest.mark.long
+def test_the_check_names_each_planted_break(tmp_path):
+    """CI runs the check on the checkout itself, as a step of its own."""
+    source_of(FIRST)  # skips without history
+    if REPOSITORY != ROOT:
+        pytest.skip("needs the source")
+    for folder in (*LIBRARY, "examples", "docs"):
+        shutil.copytree(ROOT / folder, tmp_path / folder, ignore=shutil.ignore_patterns("*.so", "*.png"))
+    for name, old, new, _ in PLANTED:
+        text = (tmp_path / name).read_text()
+        assert old in text, name
+        (tmp_path / name).write_text(text.replace(old, new))
+    command = [sys.executable, Path(__file__).with_name("api.py"), "--tree", tmp_path]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.returncode == 1
+    assert [said for *_, said in PLANTED if said not in done.stdout] == [], done.stdout + done.stderr
+    assert "rafttest.record" not in done.stdout
