@@ -32,6 +32,7 @@ validation:
     anchors: warn
 nav:
   - Start: index.md
+  - Installing: install.md
   - Guides:
       - Your first service: guide/first-service.md
       - The host: host.md
@@ -52,6 +53,7 @@ nav:
       - Operating the store: operating-the-store.md
       - shardkv: shardkv.md
       - Recordings of real nodes: recording.md
+      - Upgrading: upgrading.md
   - How it is made:
       - Design: design.md
       - What differs from etcd: differences.md
@@ -66,6 +68,7 @@ nav:
       - Glossary: glossary.md
       - Decisions: decisions/index.md
   - API:
+      - Public import paths: api/index.md
       - pyraft: api/pyraft.md
       - pyraft.aio: api/aio.md
       - pyraft.host: api/host.md

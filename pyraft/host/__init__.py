@@ -5,8 +5,7 @@
     value = await group.propose(b"+1")
 
 A host is one process of a cluster: one port, one log store, any number of Raft groups. It drives a `pyraft.RawNode` for
-each, and needs nothing but the standard library. The core knows nothing of it. All of this is provisional until
-release 1.0; what is on disks and on the wire has a version from the beginning.
+each, and needs nothing but the standard library. The core knows nothing of it.
 
 Read in this order: `machine` (what an application brings), `large`, `durable` and `durable_rocksdb` (help with that),
 `group` (what it may ask), `host`, `options`, `errors`; then how it works: `turns` (the loop around the cores), `driver`
