@@ -25,6 +25,7 @@ from typing import Final
 
 from pyraft.host.errors import NotServedError, SessionExpiredError
 from pyraft.host.net.client_frames import (
+    APPLIED_BUT,
     FRAME_REQUESTS,
     LONGEST_ANSWERS,
     Ask,
@@ -139,7 +140,7 @@ class Client:
 
         The future raises NotServedError if there was no answer in time; `may_still_happen` tells whether the request
         may have been applied. SessionExpiredError: the group has deleted the client's session, and the request may have
-        been applied or not. ValueError: the request is invalid, for example too long.
+        been applied or not. ValueError: the request is invalid, for example too long, and no attempt has had an effect.
         """
         return self._ask(Ask.PROPOSE, data)
 
@@ -267,7 +268,7 @@ class Client:
         """Fail a request that cannot be sent; return True if it was one."""
         if len(request.data) > self._window.request_bytes:
             text = f"a request of {len(request.data)} bytes; the limit is {self._window.request_bytes}"
-            self._fail(request, ValueError(text))
+            self._fail_invalid(request, text)
         elif request.is_doubtful and request.session != self._session:
             self._fail(request, SessionExpiredError("the group has forgotten this client; it may have been applied"))
         else:
@@ -348,13 +349,23 @@ class Client:
                 self._try_later()
         elif request.kind is Ask.REGISTER:
             self._leave(f"it gives no session: {text}")
+        elif code != Code.SESSION_EXPIRED and request.kind is Ask.PROPOSE and data.startswith(APPLIED_BUT):
+            self._fail(request, NotServedError(text, may_still_happen=True))
         elif code != Code.SESSION_EXPIRED:
-            self._fail(request, ValueError(text))
+            self._fail_invalid(request, text)
         elif request.is_doubtful:
             self._fail(request, SessionExpiredError(text))
         else:  # it was not applied, and is sent again in a new session
             self._session = 0 if request.session == self._session else self._session
             self._try_later()
+
+    def _fail_invalid(self, request: _Request, reason: str) -> None:
+        """Fail a request that this node refuses. Another node, or this one at another time, may have taken it."""
+        if request.is_doubtful:
+            text = f"an earlier attempt may have been applied; this one was refused: {reason}"
+            self._fail(request, NotServedError(text, may_still_happen=True))
+        else:
+            self._fail(request, ValueError(reason))
 
     def _fail(self, request: _Request, error: Exception) -> None:
         self._waiting.pop(request.number, None)

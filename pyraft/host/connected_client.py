@@ -20,6 +20,7 @@ from mypy_extensions import mypyc_attr
 from pyraft.host.errors import HostError, NotLeaderError, NotServedError, RemovedError, SessionExpiredError
 from pyraft.host.group import Group
 from pyraft.host.net.client_frames import (
+    APPLIED_BUT,
     FRAME_REQUESTS,
     MAX_ANSWER_BYTES,
     REQUEST_OVERHEAD,
@@ -254,7 +255,7 @@ class ConnectedClient:
                 code, request.data = self._look_up(request.data)
             if len(request.data) > MAX_ANSWER_BYTES:
                 code = Code.REFUSED  # another attempt would get the same answer
-                done = b"it was applied, but " if request.pending is not None else b""
+                done = APPLIED_BUT if request.pending is not None else b""
                 length = len(request.data)
                 request.data = done + b"its answer has %d bytes; the limit is %d" % (length, MAX_ANSWER_BYTES)
             taken.append(Numbered(request.number, code, request.data))

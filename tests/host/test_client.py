@@ -252,6 +252,50 @@ def test_a_client_that_gives_up_says_what_is_known(code: Code | None, may_still_
     run_in_virtual_time(scenario(), real_seconds=0.01)  # it has to be asked before the client gives up
 
 
+@pytest.mark.parametrize("first", [None, Code.UNKNOWN], ids=["lost", "unknown"])
+@pytest.mark.parametrize("longest", [2**20, 1], ids=["refused by check", "too long for the next node"])
+def test_a_refused_retry_is_called_invalid_only_if_no_attempt_had_an_effect(first: Code | None, longest: int) -> None:
+    def fail(connection: int, request: Numbered) -> Numbered | None:
+        if request.kind == Ask.REGISTER:
+            return done(connection, request)
+        asyncio.get_running_loop().call_soon(lenient.stop)
+        return Numbered(request.number, first, b"no quorum") if first is not None else None
+
+    def refuse(_: int, request: Numbered) -> Numbered:
+        return Numbered(request.number, Code.REFUSED, b"over the limit")
+
+    async def scenario() -> None:
+        nonlocal lenient
+        async with (
+            node(fail) as lenient,
+            node(refuse, Welcome(2, 10, 100, longest)) as strict,
+            Client([lenient.address, strict.address]) as client,
+        ):
+            with pytest.raises(NotServedError, match=r"may have been applied.*the limit") as error:
+                await client.propose(b"xx")
+            assert error.value.may_still_happen
+            with pytest.raises(ValueError, match="the limit"):
+                await client.propose(b"a first attempt")
+
+    lenient = Node(fail, ROOMY)
+    run(scenario())
+
+
+def test_a_request_whose_reply_is_too_long_is_not_called_invalid() -> None:
+    def answer(connection: int, request: Numbered) -> Numbered:
+        if request.kind == Ask.REGISTER:
+            return done(connection, request)
+        return Numbered(request.number, Code.REFUSED, b"it was applied, but its answer has 16777217 bytes")
+
+    async def scenario() -> None:
+        async with node(answer) as terse, Client([terse.address]) as client:
+            with pytest.raises(NotServedError, match="it was applied") as error:
+                await client.propose(b"x")
+            assert error.value.may_still_happen
+
+    run(scenario())
+
+
 def test_a_closed_client_leaves_nobody_waiting() -> None:
     async def scenario() -> None:
         client = Client([f"127.0.0.1:{free_ports(1)[0]}"])

@@ -21,6 +21,8 @@ PROTOCOL: Final = 1
 
 FRAME_REQUESTS: Final = 1024
 """The most requests, or answers, in a frame."""
+APPLIED_BUT: Final = b"it was applied, but "
+"""The beginning of a REFUSED answer to a proposal whose reply is too long to be sent."""
 MAX_ANSWER_BYTES: Final = 16 * 2**20
 """The longest answer to one request."""
 MAX_GROUP_BYTES: Final = 1000
