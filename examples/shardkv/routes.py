@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Sequence
 from types import TracebackType
 
-from pyraft.host import Client, NotServedError, TlsFiles
+from pyraft.host import Client, NotServedError, SessionExpiredError, TlsFiles
 from pyraft.host.workers import outlive
 
 from .meta.cluster_map import ClusterMap
@@ -94,7 +94,10 @@ class Routes:
         """Have the meta group carry out `command` (`meta.machine`), if the map still has `version`; 0 stands for any.
         Return the version that follows. Raises RefusedError, NotServedError.
         """
-        return decode_reply(await self._meta.propose(f"{version} {command}".encode()))
+        try:
+            return decode_reply(await self._meta.propose(f"{version} {command}".encode()))
+        except SessionExpiredError as error:
+            raise NotServedError(str(error), may_still_happen=True) from error
 
     def propose(self, group: int, command: bytes) -> Awaitable[bytes]:
         """Have `command` applied by a group; return the reply. Raises NotServedError, SessionExpiredError."""

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import grpc
@@ -12,10 +14,12 @@ import pytest
 import trustme
 from test_store_on_hosts import KEYS, rest, run, store
 
+from examples.shardkv.client import ShardClient
 from examples.shardkv.routes import Routes
 from examples.shardkv.rpc import eraftkv_pb2 as pb
-from examples.shardkv.rpc.service import NAME, read_credentials, serve
+from examples.shardkv.rpc.service import NAME, NOTHING_DONE, read_credentials, serve
 from examples.shardkv.slots import slot_of
+from pyraft.host import NotServedError, SessionExpiredError
 
 
 class Stub:
@@ -99,6 +103,78 @@ def test_the_status_says_what_is_known(tmp_path: Path) -> None:
                     pb.ClusterShardGroupChangeReq(change_type=pb.REMOVE_SHARDGROUP, shardgroup_id=1), timeout=30.0
                 )
             assert raised.value.code() is grpc.StatusCode.FAILED_PRECONDITION
+
+    run(scenario())
+
+
+async def failure_of(call):
+    """Return the status code of a call that fails, and whether it says that nothing was done."""
+    with pytest.raises(grpc.aio.AioRpcError) as raised:
+        await call
+    return raised.value.code().name, NOTHING_DONE in tuple(raised.value.trailing_metadata() or ())
+
+
+def test_nothing_done_is_only_said_when_it_is_known(tmp_path, monkeypatch):
+    put = pb.KvOpPair(op_type=pb.PUT, key=KEYS[0], value=b"text")
+    add = pb.KvOpPair(op_type=pb.ADD, key=KEYS[0], value=b"1")
+
+    async def scenario():
+        async with served(tmp_path) as (stub, routes):
+            await routes.change("join 1")
+            assert await failure_of(stub.operate(pb.ClientOperationReq(kvs=[put, add]))) == ("INVALID_ARGUMENT", False)
+            assert await failure_of(stub.operate(pb.ClientOperationReq(kvs=[add]))) == ("INVALID_ARGUMENT", True)
+            for error, expected in [
+                (NotServedError("no leader", may_still_happen=False), ("UNAVAILABLE", True)),
+                (NotServedError("no answer", may_still_happen=True), ("UNKNOWN", False)),
+                (SessionExpiredError("forgotten"), ("UNKNOWN", False)),
+            ]:
+
+                async def propose(_, error=error):
+                    raise error
+
+                with monkeypatch.context() as patch:
+                    patch.setattr(routes, "_meta", SimpleNamespace(propose=propose))
+                    change = pb.ClusterShardGroupChangeReq(change_type=pb.ADD_SHARDGROUP, servers=[1])
+                    assert await failure_of(stub.change(change)) == expected
+                    with pytest.raises(NotServedError):
+                        await routes.change("join 1")
+
+    run(scenario())
+
+
+def test_a_connection_that_breaks_after_a_write_does_not_say_nothing_done(tmp_path):
+    async def scenario():
+        async with store(tmp_path, 1) as (_, routes):
+            await routes.change("join 1")
+            server, port = await serve(routes, "127.0.0.1:0")
+
+            async def forward(reader, writer, until=None):
+                with closing(writer):
+                    while (data := await reader.read(1 << 16)) and not (until and until in data):
+                        writer.write(data)
+
+            async def relay(reader, writer):
+                answers, onward = await asyncio.open_connection("127.0.0.1", port)
+                await asyncio.gather(forward(reader, onward), forward(answers, writer, KEYS[0]), return_exceptions=True)
+
+            async with (
+                await asyncio.start_server(relay, "127.0.0.1", 0) as between,
+                grpc.aio.insecure_channel(f"127.0.0.1:{between.sockets[0].getsockname()[1]}") as channel,
+            ):
+                assert await failure_of(Stub(channel).one(pb.ADD, KEYS[0], b"1")) == ("UNAVAILABLE", False)
+            assert await ShardClient(routes).get(KEYS[0]) == b"1"
+            await server.stop(None)
+
+    run(scenario())
+
+
+def test_a_port_is_not_shared():
+    async def scenario():
+        async with Routes(["127.0.0.1:1"]) as routes:
+            server, port = await serve(routes, "127.0.0.1:0")
+            with pytest.raises(RuntimeError):
+                await serve(routes, f"127.0.0.1:{port}")
+            await server.stop(None)
 
     run(scenario())
 

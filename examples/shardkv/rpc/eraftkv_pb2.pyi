@@ -3,8 +3,9 @@
 isort:skip_file
 The store over gRPC, with the names that eraft gives to its service and messages. `make proto` generates eraftkv_pb2.
 
-Status codes: UNAVAILABLE: nothing was done, and never will be; UNKNOWN: a write may have been done, or may be yet;
-INVALID_ARGUMENT, FAILED_PRECONDITION: it was refused, with the reason.
+A call that fails has changed nothing, and never will, only if its trailing metadata has `shardkv-outcome: nothing-done`.
+The status code does not show that: gRPC makes UNAVAILABLE itself when a connection breaks, also after a write was done.
+UNAVAILABLE, UNKNOWN: it was not served; INVALID_ARGUMENT, FAILED_PRECONDITION: an operation was refused, with the reason.
 """
 
 from collections import abc as _abc
@@ -73,7 +74,7 @@ Global___ClusterChangeType: _TypeAlias = ClusterChangeType  # noqa: Y015
 
 @_typing.final
 class ClientToken(_message.Message):
-    """Names a write, so that it counts once however often it is sent. Without one, a write that ended as UNKNOWN and is sent
+    """Names a write, so that it counts once however often it is sent. Without one, a write that has failed and is sent
     again may count twice.
     """
 

@@ -1,6 +1,7 @@
 """Service: serves `eraftkv.proto` on a node. It is a client of the store, so every node serves every key.
 
-A call with a deadline ends a little earlier, so that its status can say whether a write may have been applied.
+A call with a deadline ends a little earlier, so that its status can say whether a write may have been applied. Only
+NOTHING_DONE in the trailing metadata says that none was: gRPC and proxies make status codes themselves.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from ..shard.commands import Kind, Operation
 from . import eraftkv_pb2 as pb
 
 NAME: Final = "eraftkv.EraftKv"
+NOTHING_DONE: Final = ("shardkv-outcome", "nothing-done")
 
 _MOST_SECONDS: Final = 30.0
 _BEFORE_DEADLINE: Final = 0.8
@@ -67,11 +69,13 @@ class Service:
         except TimeoutError:
             await _abort(context, NotServedError(_place(request, answers) + "no answer in time", may_still_happen=True))
         except NotServedError as error:
-            is_doubtful = error.may_still_happen or any(pair.op_type != pb.GET for pair in request.kvs[: len(answers)])
+            is_doubtful = error.may_still_happen or _has_written(request, answers)
             text = _place(request, answers) + error.reason
             await _abort(context, NotServedError(text, may_still_happen=is_doubtful))
         except (KeyValueError, ValueError) as error:
-            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, _place(request, answers) + str(error))
+            is_known = isinstance(error, KeyValueError) and not _has_written(request, answers)
+            text = _place(request, answers) + str(error)
+            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, text, (NOTHING_DONE,) if is_known else ())
         return pb.ClientOperationResp(kvs=answers)
 
     async def scan(self, request: pb.ScanReq, context: Any) -> AsyncIterator[pb.ScanPage]:
@@ -109,12 +113,17 @@ class Service:
             text = "done, but the map was not read in time" if is_changed else "no answer in time"
             await _abort(context, NotServedError(text, may_still_happen=request.change_type in commands))
         except RefusedError as error:
-            await context.abort(grpc.StatusCode.FAILED_PRECONDITION, str(error))
+            await context.abort(grpc.StatusCode.FAILED_PRECONDITION, str(error), (NOTHING_DONE,))
         except NotServedError as error:
             if is_changed:
                 error = NotServedError(f"done, but the map cannot be read: {error.reason}", may_still_happen=True)
             await _abort(context, error)
         raise AssertionError("abort has raised")
+
+
+def _has_written(request: pb.ClientOperationReq, answers: list[pb.KvOpPair]) -> bool:
+    """Return whether a write is among the operations that were done."""
+    return any(pair.op_type != pb.GET for pair in request.kvs[: len(answers)])
 
 
 def _place(request: pb.ClientOperationReq, answers: list[pb.KvOpPair]) -> str:
@@ -160,8 +169,9 @@ def _seconds(context: Any) -> float:
 
 async def _abort(context: Any, error: NotServedError) -> None:
     """End the call with what is known of it."""
-    code = grpc.StatusCode.UNKNOWN if error.may_still_happen else grpc.StatusCode.UNAVAILABLE
-    await context.abort(code, str(error))
+    if error.may_still_happen:
+        await context.abort(grpc.StatusCode.UNKNOWN, str(error))
+    await context.abort(grpc.StatusCode.UNAVAILABLE, str(error), (NOTHING_DONE,))
 
 
 def read_credentials(certificate: Path | None, key: Path | None, authority: Path | None = None) -> Any:
@@ -200,7 +210,7 @@ async def serve(routes: Routes, listen: str, credentials: Any = None) -> tuple[A
             service.scan, pb.ScanReq.FromString, pb.ScanPage.SerializeToString
         ),
     }
-    server = grpc.aio.server()
+    server = grpc.aio.server(options=[("grpc.so_reuseport", 0)])  # or a second server would share the port
     server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(NAME, methods),))
     port = server.add_secure_port(listen, credentials) if credentials else server.add_insecure_port(listen)
     await server.start()
