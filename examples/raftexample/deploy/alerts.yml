@@ -52,10 +52,11 @@ groups:
           summary: "{{ $labels.instance }} takes {{ $value | humanizeDuration }} to write to its disk"
           action: "Every write waits for a majority of the disks: give the node a faster one"
 
+      # Without probes and scrapes: they would page for one node that is not ready, and hide the failures of few clients.
       - alert: RaftexampleRequestsFail
         expr: >-
-          sum by (job) (rate(raftexample_http_requests_total{code=~"5.."}[5m]))
-          / sum by (job) (rate(raftexample_http_requests_total[5m])) > 0.01
+          sum by (job) (rate(raftexample_http_requests_total{code=~"5..", path!~"/-/(ready|health|metrics)"}[5m]))
+          / sum by (job) (rate(raftexample_http_requests_total{path!~"/-/(ready|health|metrics)"}[5m])) > 0.01
         for: 5m
         labels: {severity: page}
         annotations:
@@ -76,4 +77,4 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "The certificate of {{ $labels.instance }} for {{ $labels.use }} ends in {{ $value | humanizeDuration }}"
-          action: "Replace the files, and restart the nodes one after the other"
+          action: "Replace the files, and restart the nodes one after the other; after each, wait until `raftexample ctl status` succeeds"

@@ -1,7 +1,7 @@
 # Three nodes on one machine, with certificates and tokens, for a first try. From this folder:
 #
 #   docker compose up --build --detach
-#   docker compose exec node1 python -m examples.raftexample ctl status
+#   docker compose exec node1 raftexample ctl status
 #
 # The dashboard is at https://localhost:9121/-/dashboard; this prints a token for it:
 #
@@ -9,7 +9,8 @@
 name: raftexample
 
 x-image: &image
-  image: raftexample
+  image: raftexample:local
+  pull_policy: build
   build:
     context: ../../..
     dockerfile: examples/raftexample/deploy/Dockerfile
@@ -53,7 +54,7 @@ services:
     command:
       - >-
         test -e /certs/tokens ||
-        python -m examples.raftexample ctl certs /certs --nodes 3 --hosts node1,node2,node3
+        raftexample ctl certs /certs --nodes 3 --hosts node1,node2,node3
     volumes: ["certs:/certs"]
 
   node1:

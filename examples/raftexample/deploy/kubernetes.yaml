@@ -1,16 +1,21 @@
 # Three nodes in Kubernetes 1.28 or later, where the ordinals of a StatefulSet may begin with 1 and pods know theirs.
 #
-# First the certificates. Keep ca.key: whoever has it can pose as any node.
+# Build the image in the root of the checkout. Load it into the cluster (`kind load docker-image`, `minikube image load`), or
+# push it to your registry and change `image` below:
+#
+#   docker build --tag raftexample:local --file examples/raftexample/deploy/Dockerfile .
+#
+# Then the certificates. Keep ca.key: whoever has it can pose as any node.
 #
 #   NAMES=raftexample,raftexample-1.raftexample,raftexample-2.raftexample,raftexample-3.raftexample,raftexample-clients
-#   python -m examples.raftexample ctl certs certs --nodes 3 --hosts $NAMES
+#   raftexample ctl certs certs --nodes 3 --hosts $NAMES
 #   mv certs/ca.key somewhere-safe
 #   kubectl create secret generic raftexample-certs --from-file=certs
 #   kubectl apply -f kubernetes.yaml
 #
 # Then ask the cluster from inside, or open https://localhost:9121/-/dashboard with the token in certs/operator.token:
 #
-#   kubectl exec -i raftexample-1 -- python -m examples.raftexample ctl status --token-file /dev/stdin < certs/operator.token
+#   kubectl exec -i raftexample-1 -- raftexample ctl status --token-file /dev/stdin < certs/operator.token
 #   kubectl port-forward service/raftexample-clients 9121
 #
 # These three found the cluster. More `replicas` do not join by themselves: docs/operating-the-store.md tells how nodes do.
@@ -83,7 +88,8 @@ spec:
             matchLabels: {app: raftexample}
       containers:
         - name: node
-          image: raftexample
+          image: raftexample:local
+          imagePullPolicy: IfNotPresent
           env:
             - name: RAFTEXAMPLE_ID
               valueFrom:

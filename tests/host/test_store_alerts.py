@@ -1,0 +1,47 @@
+"""The alerts of the store, as Prometheus evaluates them; and its images, as Kubernetes and Compose find them."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+import yaml
+
+DEPLOY = Path(__file__).parents[2] / "examples" / "raftexample" / "deploy"
+if not DEPLOY.exists():
+    pytest.skip("needs the checkout", allow_module_level=True)
+
+
+@pytest.mark.skipif(shutil.which("promtool") is None, reason="there is no promtool")
+@pytest.mark.parametrize(
+    ("each_minute", "share"),
+    [
+        ({("/KEY", 200): 600, ("/-/ready", 503): 12}, None),
+        ({("/KEY", 200): 1, ("/KEY", 503): 1, ("/-/health", 200): 600, ("/-/metrics", 200): 600}, "50%"),
+    ],
+    ids=["probes page nobody", "probes hide no failure"],
+)
+def test_only_requests_of_clients_count_as_failed(tmp_path, each_minute, share):
+    series = [
+        {"series": f'raftexample_http_requests_total{{job="j",path="{path}",code="{code}"}}', "values": f"0+{count}x15"}
+        for (path, code), count in each_minute.items()
+    ]
+    said = {"summary": f"{share} of the requests fail", "action": "Open the dashboard, /-/dashboard at any node"}
+    alerts = [{"exp_labels": {"job": "j", "severity": "page"}, "exp_annotations": said}] if share else []
+    check = {"eval_time": "15m", "alertname": "RaftexampleRequestsFail", "exp_alerts": alerts}
+    test = {"interval": "1m", "input_series": series, "alert_rule_test": [check]}
+    (tmp_path / "test.yml").write_text(json.dumps({"rule_files": [str(DEPLOY / "alerts.yml")], "tests": [test]}))
+    command = ["promtool", "test", "rules", "test.yml"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_the_image_that_was_built_is_not_pulled():
+    resources = {one["kind"]: one for one in yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())}
+    (container,) = resources["StatefulSet"]["spec"]["template"]["spec"]["containers"]
+    assert (container["image"], container["imagePullPolicy"]) == ("raftexample:local", "IfNotPresent")
+    services = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"].values()
+    assert {(one["image"], one["pull_policy"]) for one in services} == {("raftexample:local", "build")}
