@@ -38,6 +38,7 @@ class Access:
         """Take requests under any name if `is_public`: the port is open to a network on purpose."""
         self._tokens = tokens
         self._names = {"localhost", (urlsplit(client_url).hostname or "localhost").lower()}
+        self._site = urlsplit(client_url).netloc.lower()
         self._checks_names = tokens is None and not is_public
 
     def check(self, headers: Mapping[str, str], needed: Role) -> Caller:
@@ -45,7 +46,7 @@ class Access:
         `needed`.
         """
         if self._tokens is None:
-            _check_origin(headers)
+            _check_origin(headers, self._site)
             if self._checks_names:
                 self._check_name(headers)
             return ANYBODY
@@ -70,17 +71,22 @@ class Access:
             raise AccessRefusedError(HTTPStatus.MISDIRECTED_REQUEST, reason)
 
 
-def _check_origin(headers: Mapping[str, str]) -> None:
-    """Refuse pages of other sites: a browser says where a page is from that changes something."""
+def _check_origin(headers: Mapping[str, str], own: str) -> None:
+    """Refuse pages of other sites: a browser says where a page is from that changes something.
+
+    A proxy may replace `Host`. Then `own`, the site of the URL for clients, counts, or the browser's `Sec-Fetch-Site`,
+    which no page can set.
+    """
     origin = headers.get("Origin")
-    if origin is None:
+    if origin is None or headers.get("Sec-Fetch-Site") == "same-origin":
         return
     try:
         site = urlsplit(origin).netloc.lower()
     except ValueError:
         site = ""
-    if not site or site != headers.get("Host", "").lower():
-        raise AccessRefusedError(HTTPStatus.FORBIDDEN, "a page of another site has asked for this")
+    if not site or site not in (own, headers.get("Host", "").lower()):
+        reason = "a page of another site has asked for this; behind a proxy, give the node its URL by --client-url"
+        raise AccessRefusedError(HTTPStatus.FORBIDDEN, reason)
 
 
 @lru_cache(maxsize=256)
