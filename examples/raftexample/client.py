@@ -71,7 +71,7 @@ class ForbiddenError(RefusedError):
 
 
 class ProtocolError(Exception):
-    """An answer that a node must not give."""
+    """An answer that a node must not give. It does not say whether a write has happened."""
 
 
 class BadRequestError(ProtocolError):
@@ -334,6 +334,10 @@ class Client:
         """Lift the store to format `to`, for ever. Each member has to know it: `newest_format` in `describe`."""
         await self._ask("POST", node, f"/-/format?to={to}")
 
+    async def advance_revision(self, node: int, to: int) -> int:
+        """Set the revision of the store to `to`, unless it is higher; return it. This ends all watches."""
+        return int((await self._ask("POST", node, f"/-/revision?to={to}")).json["revision"])
+
     async def _ask(
         self,
         method: str,
@@ -423,13 +427,21 @@ class _Answer(NamedTuple):
 
     @property
     def json(self) -> dict[str, Any]:
-        said: dict[str, Any] = json.loads(self.body)
+        try:
+            said = json.loads(self.body)
+        except (ValueError, RecursionError):
+            said = None
+        if not isinstance(said, dict):
+            raise ProtocolError(f"expected the answer of a node, got {self.body[:60]!a}")
         return said
 
     @property
     def revision(self) -> int:
         """The revision in the ETag."""
-        return int(self.tag.strip('"'))
+        try:
+            return int(self.tag.removeprefix("W/").strip('"'))  # a proxy that compresses makes tags weak
+        except ValueError:
+            raise ProtocolError(f"expected a revision as ETag, got {self.tag[:60]!a}") from None
 
 
 class _CutOffError(Exception):
@@ -495,4 +507,6 @@ def _error(request: str, status: int, body: bytes) -> Exception:
     text = f"{request} was answered with {status}: {body[:200].decode(errors='backslashreplace').strip()}"
     if status > HTTPStatus.INTERNAL_SERVER_ERROR:  # whoever stands between may have passed the request on
         return UnknownOutcomeError(text)
+    if HTTPStatus.BAD_REQUEST <= status < HTTPStatus.INTERNAL_SERVER_ERROR:
+        return BadRequestError(text)
     return ProtocolError(text)

@@ -40,6 +40,7 @@ from .connections import Connection
 from .operation.endpoints import Operation
 from .operation.events import Events
 from .operation.traffic import Traffic
+from .removal import wait_until_removed
 from .security.access import Access
 from .security.credentials import Credentials, read_credentials
 from .settings import Settings, parse
@@ -282,6 +283,9 @@ async def run(options: Settings) -> int:
         complain(str(error) if _is_of_disk(error) else f"cannot listen: {error}")
         return EXIT_DISK if _is_of_disk(error) else EXIT_REFUSED
     node.host.failure.add_done_callback(lambda _: stop.set())
+    if options.go_compat:
+        removal = asyncio.create_task(wait_until_removed(node.host, node.group))
+        removal.add_done_callback(lambda _: stop.set())
     await stop.wait()
     if not node.host.failure.done():
         logger.info("stopping")

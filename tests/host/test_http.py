@@ -171,7 +171,12 @@ def test_bare_numbers_are_members_if_so_asked(tmp_path: Path) -> None:
             assert (await ask("DELETE", "/4"))[0] == 204  # the member
             assert (await ask("GET", "/4"))[:2] == (200, b"value")
             assert (await ask("DELETE", "/four"))[0] == 204
-            assert (await ask("POST", "/four", b"x"))[0] == 405
+            assert (await ask("POST", "/four", b"x"))[0] == 400
+            assert (await ask("POST", "/0x1f", b"http://127.0.0.1:8"))[0] == 204
+            assert (await ask("DELETE", "/31"))[0] == 204
+            assert (await ask("PUT", "/4?a=b", b"other"))[0] == 204
+            assert (await ask("GET", "/4?a=b"))[:2] == (200, b"other")
+            assert (await ask("GET", "/4?consistency=stale"))[:2] == (200, b"value")
 
     run(scenario())
 

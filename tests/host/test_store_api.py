@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import socket
-from contextlib import ExitStack, aclosing, suppress
+from contextlib import ExitStack, aclosing, nullcontext, suppress
 from pathlib import Path
 from typing import Any
 
@@ -30,7 +30,7 @@ from examples.raftexample.client import (
     write_all,
 )
 from examples.raftexample.json_bytes import JsonBytesError
-from examples.raftexample.store import Store, history
+from examples.raftexample.store import Store, command, history, put
 from pyraft.host import Request
 
 
@@ -47,7 +47,7 @@ def test_conditions_of_http(tmp_path: Path) -> None:
         ("PUT", 'If-Match: "2"', 204, '"3"'),
         ("PUT", "If-Match: *", 204, '"4"'),
         ("PUT", "If-Match: new", 400, ""),
-        ("PUT", 'If-None-Match: "4"', 400, ""),
+        ("PUT", 'If-None-Match: "4"', 412, ""),
         ("GET", 'If-None-Match: "4"', 304, '"4"'),
         ("GET", 'If-None-Match: "3"', 200, '"4"'),
         ("GET", 'If-None-Match: "3", W/"4"', 304, '"4"'),
@@ -290,5 +290,83 @@ def test_reads_by_lease(tmp_path: Path) -> None:
                 await client.put(1, "key", b"%d" % number)
                 assert await client.get(1, "key") == b"%d" % number
             assert ask.node.group.options.lease_reads
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("path", ["/key", "/key?forward=true"], ids=["usual", "with a query"])
+def test_writes_compare_tags_as_http_does(tmp_path, path):
+    """Each row: the headers, in which N stands for the present revision, and the status."""
+    rows = [
+        ([("If-Match", '"1", "N"')], 204),
+        ([("If-Match", '"1"'), ("if-match", '"N"')], 204),
+        ([("If-Match", 'W/"1",, "a,b" ,"N"')], 204),
+        ([("If-Match", "N")], 204),
+        ([("If-Match", '"1", "0"')], 412),
+        ([("If-Match", 'W/"N"')], 412),
+        ([("If-Match", '"other"')], 412),
+        ([("If-Match", f'"{"9" * 5000}"')], 412),
+        ([("If-Match", '"N')], 400),
+        ([("If-Match", "")], 400),
+        ([("If-Match", ",".join(f'"{one}"' for one in range(65)))], 400),
+        ([("If-None-Match", '"1", W/"N"')], 412),
+        ([("If-None-Match", '"1", "other"')], 204),
+        ([("If-Match", '"N"'), ("If-None-Match", '"N"')], 412),
+        ([("Content-Range", "bytes 8-9/10")], 400),
+    ]
+
+    async def scenario():
+        async with serving(tmp_path) as ask:
+            for row, status in rows:
+                revision = (await ask("PUT", "/key", b"old"))[2]["Etag"].strip('"')
+                headers = [(name, value.replace("N", revision)) for name, value in row]
+                assert (await ask("PUT", path, b"new", headers))[0] == status, row
+                assert (await ask("GET", "/key"))[1] == (b"new" if status == 204 else b"old"), row
+
+    run(scenario())
+
+
+def test_a_write_with_several_tags_counts_once(tmp_path):
+    async def scenario():
+        async with serving(tmp_path) as ask, client_of(ask) as client:
+            await client.put(1, "key", b"old")
+            tags = {"If-Match": '"1", "2"'}
+            answers = await asyncio.gather(*(ask("PUT", "/key", b"rival", tags) for _ in range(5)))
+            assert sorted(answer[0] for answer in answers) == [204, 412, 412, 412, 412]
+            headers = {"If-Match": '"2", "3"', "Idempotency-Key": f"{await client.register(1)}-1"}
+            for _ in range(2):
+                status, _, answered = await ask("PUT", "/key", b"new", headers)
+                assert (status, answered["Etag"]) == (204, '"4"')
+            assert (await ask("PUT", "/key", b"other", headers))[0] == 422
+
+    run(scenario())
+
+
+@pytest.mark.parametrize(("own", "is_ended"), [(0, False), (4, False), (40, True)])
+def test_only_its_own_keys_can_overrun_a_watch(tmp_path, monkeypatch, own, is_ended):
+    """All writes are applied at once, so the watch has no turn before the history drops them."""
+    monkeypatch.setattr(history, "MAX_EVENTS", 10)
+    monkeypatch.setattr(watches, "MAX_EVENTS", 10)
+    keys = [key for number in range(40) for key in [b"other", b"quiet/%d" % number][: 1 + (number < own)]]
+
+    async def scenario():
+        async with serving(tmp_path) as ask, client_of(ask) as client:
+            async with aclosing(client.watch(1, "quiet/", until=1 + len(keys))) as watch:
+                await anext(watch)
+                ask.node.store.apply([Request(1, 1, command(put(key, b""))) for key in keys])
+                seen = []
+                with pytest.raises(HistoryLostError) if is_ended else nullcontext():
+                    async for line in watch:
+                        seen += [(line.revision, key) for key in line.changes]
+            expected = [(revision, key) for revision, key in enumerate(keys, 2) if key != b"other"]
+            assert seen == (expected[: len(seen)] if is_ended else expected)
+
+    run(scenario())
+
+
+def test_a_watch_tells_proxies_not_to_buffer_it(tmp_path):
+    async def scenario():
+        async with serving(tmp_path) as ask:
+            assert (await ask("GET", "/-/watch?to=1"))[2]["X-Accel-Buffering"] == "no"
 
     run(scenario())

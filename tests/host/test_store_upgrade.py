@@ -16,7 +16,16 @@ from examples.raftexample.client import Client, RefusedError, UnavailableError, 
 from examples.raftexample.cluster_processes import ClusterProcesses
 from examples.raftexample.load import Load
 from examples.raftexample.node import EXIT_REFUSED
-from examples.raftexample.store import NEWEST_FORMAT, Store, command, formats, put, raise_format
+from examples.raftexample.store import (
+    NEWEST_FORMAT,
+    Store,
+    advance_revision,
+    command,
+    delete,
+    formats,
+    put,
+    raise_format,
+)
 from examples.raftexample.store.commands import Outcome, Reply
 from pyraft.host import Request
 
@@ -57,6 +66,29 @@ class TestFormat:
         copy = Store()
         copy.install(store.capture()())
         assert (copy.format, copy.digest(), copy.max_bytes) == (4, store.digest(), LIMITS[4])
+
+    @pytest.mark.parametrize(("format", "outcome"), [(3, Outcome.FULL), (4, Outcome.FULL), (5, Outcome.DONE)])
+    def test_deletions_make_room_from_format_5_on(self, format, outcome):
+        store = Store(max_bytes=2500)
+        reply(store, raise_format(format))
+        reply(store, command(put(b"a", bytes(1000)), put(b"b", bytes(1000))))
+        assert reply(store, command(delete(b"absent"), put(b"m", b"1"))).outcome == Outcome.FULL
+        assert reply(store, command(delete(b"a"), put(b"m", bytes(1019)))).outcome == Outcome.FULL
+        assert reply(store, command(put(b"m", bytes(1018)), delete(b"a"))).outcome == outcome
+        assert store.size == (2500 if outcome == Outcome.DONE else 2482)
+
+    def test_the_revision_advances_from_format_5_on(self):
+        store, copy = Store(), Store()
+        reply(store, raise_format(4))
+        reply(store, command(put(b"a", b"")))
+        assert store.apply([Request(1, 1, advance_revision(100))]) == [b"expected a command of a key-value store"]
+        assert store.revision == 2
+        reply(store, raise_format(5))
+        assert [reply(store, advance_revision(to)).revision for to in (100, 50)] == [100, 100]
+        assert reply(store, advance_revision(1 << 63)).outcome == Outcome.NONSENSE
+        copy.install(store.capture()())
+        assert (copy.digest(), copy.oldest_change) == (store.digest(), 101)
+        assert reply(copy, command(put(b"b", b""))).revision == 101
 
     def test_it_never_goes_back(self) -> None:
         store = Store()

@@ -4,9 +4,11 @@ Its modules:
 
     http_api      HttpApi: which request is whose, and how errors are answered
     keys          one key, pages of keys, sessions of clients
+    conditions    If-Match and If-None-Match
     transactions  several writes under conditions, in JSON
     watches       streams of changes
     members       members, leadership
+    go_routes     the paths of etcd's raftexample
     changes       membership changes in JSON
     status        all that a node knows of itself
     asked         what a request says: path, query, body

@@ -82,6 +82,10 @@ class Asked:
                 expected = f"expected {', '.join(names)}" if names else "this request has none"
                 raise bad_request(f"there is no parameter {name[:60]!a}: {expected}")
 
+    def join_query_to_path(self) -> None:
+        """Take all of the target for the path, with no parameters."""
+        self.path, self._query = self.target, {}
+
     def text(self, name: str, default: str) -> str:
         """Return a value of the query."""
         values = self._query.get(name)

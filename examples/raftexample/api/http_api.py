@@ -17,7 +17,8 @@ from pyraft.host import Group, Host, NotLeaderError, NotServedError
 from ..security.access import Access
 from ..security.roles import needed_role
 from ..store import Store
-from .answers import ProblemError, answer_json, answer_problem, not_allowed, problem_of
+from . import go_routes
+from .answers import ProblemError, answer_json, answer_problem, bad_request, not_allowed, problem_of
 from .asked import Asked, Uploads
 from .keys import Answer, KeysApi
 from .members import MembersApi
@@ -35,6 +36,7 @@ _PARAMETERS: Final[Mapping[str, tuple[str, ...]]] = {
     "transfer": ("to",),
     "snapshot": (),
     "format": ("to", "forward"),
+    "revision": ("to", "forward"),
     "status": (),
 }
 """The parameters of each path below `/-/`. Paths that are not named here take any."""
@@ -77,6 +79,7 @@ class HttpApi:
             "transfer": {"POST": self._members.transfer},
             "snapshot": {"POST": self._snapshot},
             "format": {"POST": self._keys.raise_format},
+            "revision": {"POST": self._keys.advance_revision},
             "status": {"GET": self._status},
             **more,
         }
@@ -101,7 +104,7 @@ class HttpApi:
         try:
             asked = Asked(request, self._uploads)
             target = asked.target
-            is_member = self._go_compat and _is_id(asked.path[1:]) and asked.method in ("POST", "DELETE")
+            is_member = self._go_compat and go_routes.member_in(asked) is not None
             asked.caller = self._access.check(request.headers, needed_role(asked.method, asked.path, is_member)).name
             if self._is_closing and asked.path.removeprefix(_ADMIN) not in self._more:
                 raise NotServedError("this node is shutting down", may_still_happen=False)
@@ -131,12 +134,15 @@ class HttpApi:
             raise ProblemError(HTTPStatus.BAD_REQUEST, "a path begins with a slash")
         if asked.path.startswith(_ADMIN):
             return await self._administer(asked, asked.path.removeprefix(_ADMIN))
-        number = asked.path[1:]
-        if self._go_compat and _is_id(number):
-            if asked.method == "POST":
-                return await self._members.go_join(asked, int(number))
-            if asked.method == "DELETE":
-                return await self._members.remove(asked, int(number))
+        return await (self._dispatch_as_go(asked) if self._go_compat else self._keys.one(asked))
+
+    async def _dispatch_as_go(self, asked: Asked) -> web.Response:
+        id = go_routes.member_in(asked)
+        if id is not None:
+            return await (self._members.go_join if asked.method == "POST" else self._members.remove)(asked, id)
+        if asked.method == "POST":
+            raise bad_request("expected POST /ID, with the URL of the new member as the body")
+        go_routes.take_query_into_key(asked)
         return await self._keys.one(asked)
 
     async def _administer(self, asked: Asked, what: str) -> web.StreamResponse:

@@ -17,11 +17,12 @@ from urllib.parse import unquote_to_bytes
 
 from aiohttp import web
 
-from pyraft.host import ClientNumber, Group
+from pyraft.host import ClientNumber, Group, NotServedError
 
 from .. import store as kv
 from ..json_bytes import from_bytes
-from ..store.commands import decode_command
+from ..store.commands import MAX_ADVANCED, decode_command
+from ..store.formats import ADVANCES_REVISIONS, COUNTS_DELETIONS
 from .answers import (
     FAILED_INSIDE,
     TEXT_HEADERS,
@@ -34,16 +35,21 @@ from .answers import (
     too_large,
 )
 from .asked import MAX_VALUE_BYTES, Asked, read_number
+from .conditions import Conditions, at_revision, conditions_in, never
 from .transactions import check_key, transaction_in
 
 logger = logging.getLogger(__name__)
 
+PARAMETERS: Final = ("consistency", "max_age", "forward")
+"""Those of a single key."""
 MAX_PAGE_KEYS: Final = 1000
 MAX_PAGE_BYTES: Final = 1 << 20
 """A page ends with the key that reaches it."""
 KEPT_REPLIES: Final = 64
 """The latest requests of a client whose replies are kept: that many may be under way at a time."""
 
+_ATTEMPTS: Final = 20
+"""Of a write whose conditions are checked here, while others write the same key."""
 _SHOWN_BYTES: Final = 60
 """Of a key, in an error."""
 
@@ -61,22 +67,55 @@ class KeysApi:
         """Answer a request for a single key: the path."""
         key = _key_in(asked.path)
         headers = asked.request.headers
-        asked.check_parameters("consistency", "max_age", "forward")
+        asked.check_parameters(*PARAMETERS)
         if asked.method == "GET":
             await self._group.read(max_age=asked.max_age, forward=asked.flag("forward", True))
             return self._found(key, headers)
         if asked.method == "PUT":
+            _check_whole(headers)
             change = kv.put(key, await asked.body(MAX_VALUE_BYTES))
         elif asked.method == "DELETE":
             change = kv.delete(key)
         else:
             raise not_allowed("GET, HEAD, PUT, DELETE")
-        return _written(await self._write(asked, kv.command(*_conditions(headers, key), change)))
+        conditions = conditions_in(headers, is_write=True)
+        if (items := conditions.items(key)) is not None:
+            return _written(await self._write(asked, kv.command(*items, change)))
+        await self._group.read(forward=asked.flag("forward", True))
+        write = self._compare_and_write if _client_number(headers) is None else self._compare_and_write_once
+        return _written(await write(asked, key, conditions, change))
+
+    async def _compare_and_write(self, asked: Asked, key: bytes, conditions: Conditions, change: bytes) -> int:
+        """Check the conditions here, and write if the key is still the same then; otherwise check again."""
+        for _ in range(_ATTEMPTS):
+            revision = self._revision_of(key)
+            if not conditions.hold(revision):
+                raise _condition_failed(0, key, revision)
+            try:
+                return await self._write(asked, kv.command(at_revision(key, revision), change))
+            except ProblemError as problem:
+                if problem.status != HTTPStatus.PRECONDITION_FAILED:
+                    raise
+        raise NotServedError("the key changes more quickly than its tags can be compared", may_still_happen=False)
+
+    async def _compare_and_write_once(self, asked: Asked, key: bytes, conditions: Conditions, change: bytes) -> int:
+        """Write with an Idempotency-Key. Its first attempt may have chosen another of the tags: the reply says so."""
+        if conditions.wanted is None or conditions.wanted.is_any:
+            raise bad_request("with an Idempotency-Key, If-None-Match takes only *: name the revision in If-Match")
+        items = {one: at_revision(key, one) for one in conditions.wanted.revisions if conditions.hold(one)}
+        chosen = items.get(self._revision_of(key), never(key))
+        data = await self._propose(asked, kv.command(chosen, change))
+        commands = (kv.command(item, change) for item in (chosen, never(key), *items.values()))
+        return _revision(data, next((one for one in commands if kv.is_reply_to(data, one)), kv.command(chosen, change)))
+
+    def _revision_of(self, key: bytes) -> int:
+        found = self._store.get(key)
+        return found.revision if found is not None else 0
 
     def begin(self, method: str, path: str, headers: Mapping[str, str], body: bytes, answer: Answer) -> None:
         """Begin a GET or a PUT of a single key, without a task; `answer` is called with the response, once and later.
 
-        Raises as `one` if it is refused: then nothing was done, and nothing is answered.
+        Raises if it is refused, or is one for `one`: then nothing was done, and nothing is answered.
         """
         key = _key_in(path)
         if method == "GET":
@@ -85,7 +124,11 @@ class KeysApi:
         else:
             if len(body) > MAX_VALUE_BYTES:
                 raise too_large()
-            command = kv.command(*_conditions(headers, key), kv.put(key, body))
+            _check_whole(headers)
+            items = conditions_in(headers, is_write=True).items(key)
+            if items is None:
+                raise NotServedError("these conditions need a read first", may_still_happen=False)
+            command = kv.command(*items, kv.put(key, body))
             self._group.begin_request(_Write(command, answer), command, _client_number(headers))
 
     def _read(self, reader: asyncio.Future[None], key: bytes, headers: Mapping[str, str]) -> web.Response:
@@ -97,20 +140,21 @@ class KeysApi:
         found = self._store.get(key)
         if found is None:
             raise ProblemError(HTTPStatus.NOT_FOUND, "there is no such key")
-        tag = f'"{found.revision}"'
-        headers = {**TEXT_HEADERS, "ETag": tag}
-        wanted, known = map(asked.get, ("If-Match", "If-None-Match"))
-        if wanted is not None and not _names(wanted, tag):
+        headers = {**TEXT_HEADERS, "ETag": f'"{found.revision}"'}
+        wanted, known = conditions_in(asked, is_write=False)
+        if wanted is not None and not wanted.match(found.revision):
             raise _condition_failed(0, key, found.revision)
-        if known is not None and _names(known.replace("W/", ""), tag):  # a proxy that compresses makes tags weak
+        if known is not None and known.match(found.revision):
             return web.Response(status=HTTPStatus.NOT_MODIFIED, headers=headers)
         return web.Response(body=found.value, content_type="application/octet-stream", headers=headers)
 
     async def _write(self, asked: Asked, command: bytes) -> int:
         """Have a command applied; return the revision of the store. Raises ProblemError if it has changed nothing."""
+        return _revision(await self._propose(asked, command), command)
+
+    async def _propose(self, asked: Asked, command: bytes) -> bytes:
         forward = asked.flag("forward", True)
-        data = await self._group.propose(command, client=_client_number(asked.request.headers), forward=forward)
-        return _revision(data, command)
+        return await self._group.propose(command, client=_client_number(asked.request.headers), forward=forward)
 
     # -- several keys
 
@@ -134,8 +178,14 @@ class KeysApi:
         """Carry out several writes, or none."""
         if any(name in asked.request.headers for name in ("If-Match", "If-None-Match")):
             raise bad_request("the conditions of a transaction stand in its body")
+        _check_whole(asked.request.headers)
         command = transaction_in(await asked.body(MAX_VALUE_BYTES))
-        return answer_json({"revision": await self._write(asked, command)})
+        try:
+            return answer_json({"revision": await self._write(asked, command)})
+        except ProblemError as problem:
+            if problem.status == HTTPStatus.INSUFFICIENT_STORAGE and self._store.format < COUNTS_DELETIONS:
+                problem.answer["error"] = f"{problem}; what a transaction deletes makes room only after `ctl upgrade`"
+            raise
 
     async def raise_format(self, asked: Asked) -> web.Response:
         """Lift the store to a newer format, for ever; whoever asks has to know that all members can read it."""
@@ -144,6 +194,17 @@ class KeysApi:
             raise bad_request(f"expected to=N, a format from {self._store.format} to {kv.NEWEST_FORMAT}")
         await self._write(asked, kv.raise_format(to))
         return answer_json({"format": to})
+
+    async def advance_revision(self, asked: Asked) -> web.Response:
+        """Skip revisions that clients may know from another store, or from lost writes."""
+        to = asked.number("to")
+        if to is None or to > MAX_ADVANCED:
+            raise bad_request(f"expected to=N, a revision up to {MAX_ADVANCED}")
+        await self._group.read(forward=asked.flag("forward", True))
+        if self._store.format < ADVANCES_REVISIONS:
+            reason = f"this needs format {ADVANCES_REVISIONS}, and the store is at {self._store.format}"
+            raise ProblemError(HTTPStatus.CONFLICT, f"{reason}: run `ctl upgrade` first", "change_refused")
+        return answer_json({"revision": await self._write(asked, kv.advance_revision(to))})
 
     async def register(self, _: Asked) -> web.Response:
         """Begin a session of a client."""
@@ -239,21 +300,7 @@ def _condition_failed(place: int, key: bytes, revision: int) -> ProblemError:
     return ProblemError(HTTPStatus.PRECONDITION_FAILED, reason, "condition_failed", failed=place, revision=revision)
 
 
-def _names(tags: str, tag: str) -> bool:
-    """Return whether `tags`, those of a condition, are any or have `tag` among them."""
-    return tags == "*" or tag in (one.strip() for one in tags.split(","))
-
-
-def _conditions(headers: Mapping[str, str], key: bytes) -> list[bytes]:
-    """Return what `If-Match` and `If-None-Match` demand of `key`."""
-    conditions = []
-    if (tag := headers.get("If-Match")) == "*":
-        conditions.append(kv.if_present(key))
-    elif tag is not None:
-        revision = read_number(tag.removeprefix('"').removesuffix('"'), "If-Match")
-        conditions.append(kv.if_revision(key, revision) if revision else kv.if_absent(key))  # which has revision 0
-    if (tag := headers.get("If-None-Match")) is not None:
-        if tag != "*":
-            raise bad_request("a write takes If-None-Match: *, which demands that the key is absent")
-        conditions.append(kv.if_absent(key))
-    return conditions
+def _check_whole(headers: Mapping[str, str]) -> None:
+    """Refuse a part of a body, which would be taken for all of it (RFC 9110, section 14.5). Raises ProblemError."""
+    if "Content-Range" in headers:
+        raise bad_request("a value is written as a whole: send all of it, without Content-Range")

@@ -5,8 +5,9 @@
 A line is complete, and tells all that the revision has changed below the prefix. So whoever has read a line goes on
 from the revision after it, on any node. A line without changes comes now and then: nothing was missed up to there.
 
-No watch has a queue: each reads the history of the store at its own pace. One that falls behind the history, whose
-client does not read, or whose node has lost the cluster, is ended.
+Each watch reads the history of the store at its own pace. If the history drops changes that a watch has not read, the
+watch keeps those below its prefix, so writes to other keys do not end it. One that falls too far behind with its own
+keys, whose client does not read, or whose node has lost the cluster, is ended.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import asyncio
 import contextlib
 import json
 import sys
+from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 from http import HTTPStatus
@@ -28,6 +30,7 @@ from pyraft.host import Group, HostError, NotServedError
 
 from ..json_bytes import from_bytes
 from ..store import Event, HistoryLostError, Store
+from ..store.history import MAX_BYTES, MAX_EVENTS
 from .answers import TEXT_HEADERS, ProblemError, bad_request, problem_of
 from .asked import Asked
 
@@ -36,6 +39,9 @@ MAX_CHANGES: Final = 500
 
 MAX_CHANGE_BYTES: Final = 256 << 10
 """Bytes of keys and values that are sent at once, and more only to complete a revision."""
+
+_UNBUFFERED: Final = {"X-Accel-Buffering": "no"}
+"""Without it, nginx holds the lines back until its buffer is full."""
 
 _QUIET_SECONDS: Final = 5.0
 """After so long without a line the cluster is asked whether there is anything new, and a line without changes sent."""
@@ -53,11 +59,13 @@ class Watches:
         self._group = group
         self._store = store
         self._count = 0
+        self._streaming: set[_Watch] = set()
         self._changed = asyncio.Event()
         self._is_closed = False
         self.note_answer: Callable[[int], None] = lambda _: None
         """Called with the number of bytes that a watch is about to send."""
         store.on_change = self.wake
+        store.on_forget = self._keep
 
     def __len__(self) -> int:
         return self._count
@@ -67,6 +75,10 @@ class Watches:
         if self._count:
             self._changed.set()
             self._changed = asyncio.Event()
+
+    def _keep(self, forgotten: Sequence[Event]) -> None:
+        for watch in self._streaming:
+            watch.keep(forgotten)
 
     def close(self) -> None:
         """End all watches."""
@@ -87,10 +99,11 @@ class Watches:
             if since > revision + 1:
                 raise bad_request(f"revision {since} is in the future: the store is at {revision}")
             self._store.changes(since, 1)
-            response = web.StreamResponse(headers=TEXT_HEADERS)
+            response = web.StreamResponse(headers=TEXT_HEADERS | _UNBUFFERED)
             response.content_type = "application/x-ndjson"
-            await response.prepare(asked.request)
-            if asked.request.method != "HEAD":
+            if asked.request.method == "HEAD":
+                await response.prepare(asked.request)
+            else:
                 await self._stream(asked.request, _Watch(response, prefix, since, until, self.note_answer))
             return response
         finally:
@@ -98,8 +111,10 @@ class Watches:
 
     async def _stream(self, request: web.Request, watch: _Watch) -> None:
         """Send lines until the client is gone, or cannot be served any more; the last line says why."""
+        self._streaming.add(watch)
         try:
             try:
+                await watch.response.prepare(request)
                 await watch.send_position()
                 await self._follow(watch)
                 await watch.send_position()
@@ -108,6 +123,8 @@ class Watches:
         except (OSError, TimeoutError):  # it left, or does not read
             if request.transport is not None:
                 request.transport.abort()
+        finally:
+            self._streaming.remove(watch)
 
     async def _follow(self, watch: _Watch) -> None:
         """Send what there is, until the watch has all that it wants.
@@ -119,14 +136,13 @@ class Watches:
             if self._is_closed:
                 raise NotServedError("this node is shutting down", may_still_happen=False)
             changed = self._changed
-            events = _first(self._store.changes(watch.since, MAX_CHANGES), watch.until)
-            if events:
-                await watch.show(events)
+            has_moved = await watch.show_next(self._store)
+            if has_moved:
                 await asyncio.sleep(_PAUSE_SECONDS)
             if loop.time() - watch.sent_at > _QUIET_SECONDS:
                 await self._group.read()
                 await watch.send_position()
-            elif not events:
+            elif not has_moved:
                 await _wait(changed)
 
 
@@ -164,16 +180,41 @@ class _Watch:
         self.until = until if until is not None else sys.maxsize
         """The last one that is wanted."""
         self.sent_at = 0.0
-        self._response = response
+        self.response = response
+        self._kept: list[Event] = []
+        """Changes below the prefix that the history has dropped: all from `since` to before `_unread`."""
+        self._unread = since
+        """The next revision to be read from the history."""
         self._prefix = prefix
         self._note_answer = note_answer
 
-    async def show(self, events: Sequence[Event]) -> None:
-        """Send what of `events` lies below the prefix."""
-        shown = [event for event in events if event[1].startswith(self._prefix)]
-        self.since = events[-1][0] + 1
-        if shown:
+    def keep(self, forgotten: Sequence[Event]) -> None:
+        """Keep the unread changes below the prefix, of those that the history drops; as many as the history keeps."""
+        if not forgotten[0][0] <= self._unread <= forgotten[-1][0]:
+            return
+        unread = forgotten[bisect_left(forgotten, (self._unread,)) :]
+        kept = self._kept + [event for event in unread if event[0] <= self.until and event[1].startswith(self._prefix)]
+        if len(kept) <= MAX_EVENTS and sum(len(key) + len(value or b"") for _, key, value in kept) <= MAX_BYTES:
+            self._kept, self._unread = kept, min(forgotten[-1][0], self.until) + 1
+
+    async def show_next(self, store: Store) -> bool:
+        """Send the next changes below the prefix; return False if there is no new revision. Raises as `send`, and
+        HistoryLostError.
+        """
+        if self._kept:
+            events = _first(self._kept, self.until)
+            self._kept = self._kept[len(events) :]
+        elif self._unread == self.since:
+            events = _first(store.changes(self.since, MAX_CHANGES), self.until)
+            if not events:
+                return False
+            self._unread = events[-1][0] + 1
+        else:
+            events = []
+        self.since = self._kept[0][0] if self._kept else self._unread
+        if shown := [event for event in events if event[1].startswith(self._prefix)]:
             await self._write([_encode_revision(tuple(some)) for _, some in groupby(shown, key=itemgetter(0))])
+        return True
 
     async def send_position(self) -> None:
         """Say that all is shown up to here."""
@@ -186,7 +227,7 @@ class _Watch:
     async def _write(self, lines: list[bytes]) -> None:
         self._note_answer(sum(map(len, lines)))
         async with asyncio.timeout(_WRITE_SECONDS):
-            await self._response.write(b"".join(lines))
+            await self.response.write(b"".join(lines))
         self.sent_at = asyncio.get_running_loop().time()
 
 

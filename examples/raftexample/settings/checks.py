@@ -3,12 +3,32 @@
 from __future__ import annotations
 
 import ipaddress
+import logging
 from pathlib import Path
 
 from .table import DEFAULT_CLUSTER, Settings
-from .values import founders
+from .values import EXPECTED_MEMBER, founders
 
 _SECURED = "or --insecure, if the network is your own: without them, whoever reaches the port may do everything"
+
+
+def join_by_cluster(settings: Settings) -> Settings:
+    """Turn `--cluster LIST --join` into this node's address and those of the others. Raises ValueError."""
+    cluster = settings.cluster or {}
+    settings.join = [address for id, address in cluster.items() if id != settings.id]
+    if not settings.join:
+        raise ValueError(f"--join: {EXPECTED_MEMBER}")
+    if settings.id not in cluster:
+        raise ValueError(f"--id {settings.id} is not in --cluster: before a bare --join it names this node, too")
+    settings.advertise = settings.advertise or cluster[settings.id]
+    settings.cluster = {}
+    if not settings.go_compat:
+        logging.getLogger("raftexample").warning(
+            "--cluster LIST --join is deprecated without --go-compat: use --join %s --advertise %s",
+            ",".join(settings.join),
+            settings.advertise,
+        )
+    return settings
 
 
 def complete(settings: Settings) -> Settings:

@@ -11,6 +11,7 @@ import argparse
 import difflib
 import os
 import platform
+import sys
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import Field, fields
 from pathlib import Path
@@ -19,7 +20,7 @@ from typing import Any, Final, NoReturn
 import pyraft
 from pyraft.user_input import InputError, parse_toml, printable, read_text, typed_path, typed_text
 
-from .checks import complete
+from .checks import complete, join_by_cluster
 from .table import Settings
 from .values import flag
 
@@ -44,7 +45,7 @@ Given = dict[str, tuple[str, str]]
 def parse(arguments: Sequence[str] | None = None, environment: Mapping[str, str] | None = None) -> Settings:
     """Return the settings; exit with status 2 if they make no sense."""
     parser = _parser()
-    options, unknown = parser.parse_known_args(arguments)
+    options, unknown = parser.parse_known_args(_with_two_dashes(sys.argv[1:] if arguments is None else arguments))
     environment = os.environ if environment is None else environment
     if unknown:
         parser.error(
@@ -54,10 +55,27 @@ def parse(arguments: Sequence[str] | None = None, environment: Mapping[str, str]
     try:
         in_file = _from_file(typed_path(file)) if typed_text(file) else {}
         given = {**in_file, **_from_environment(environment), **_from_flags(options)}
+        joins_cluster = _take_join_flag(given)
         values: dict[str, Any] = {_FIELDS[name].name: _read(name, *one) for name, one in given.items()}
-        return complete(Settings(**values))
+        settings = Settings(**values)
+        return complete(join_by_cluster(settings) if joins_cluster else settings)
     except ValueError as error:
         parser.error(printable(str(error)))
+
+
+def _with_two_dashes(arguments: Sequence[str]) -> list[str]:
+    """Return the arguments with `--id` for `-id`, and so for the other flags of etcd's raftexample: Go takes both."""
+    return [f"-{one}" if one.partition("=")[0] in ("-id", "-cluster", "-port", "-join") else one for one in arguments]
+
+
+def _take_join_flag(given: Given) -> bool:
+    """Remove `join` from `given` if it is true or false, and not a list of addresses; return whether it was true."""
+    try:
+        is_set = flag(given["join"][1])
+    except (KeyError, ValueError):
+        return False
+    del given["join"]
+    return is_set
 
 
 def _from_flags(options: argparse.Namespace) -> Given:
@@ -136,6 +154,6 @@ def _parser() -> argparse.ArgumentParser:
         tail = f" (default: {default})" if type(default) in (int, str) and default != "" else ""
         text = about["help"] if "(default:" in about["help"] else about["help"] + tail
         is_flag = about["read"] is flag
-        more: dict[str, Any] = {"nargs": "?", "const": "true" if is_flag else ""} if is_flag or name == "join" else {}
+        more: dict[str, Any] = {"nargs": "?", "const": "true"} if is_flag or name == "join" else {}
         section.add_argument(f"--{name}", metavar=about["metavar"] or "BOOL", help=text.replace("%", "%%"), **more)
     return parser

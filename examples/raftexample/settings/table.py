@@ -56,7 +56,8 @@ class Settings:
         metadata=_about(
             addresses,
             "ADDRESS,...",
-            "join a running cluster: the addresses of some of its members",
+            "join a running cluster: the addresses of some of its members. Without addresses, as in etcd's "
+            "raftexample: those in --cluster, which then names this node, too",
         ),
     )
     cluster_name: str = field(
@@ -157,7 +158,13 @@ class Settings:
         ),
     )
     go_compat: bool = field(
-        default=False, metadata=_about(flag, "", "POST /N and DELETE /N act on members, as in etcd's raftexample")
+        default=False,
+        metadata=_about(
+            flag,
+            "",
+            "as in etcd's raftexample: POST /N and DELETE /N act on members, a query is a part of the key, and a "
+            "removed node ends",
+        ),
     )
     record: Path | None = field(
         default=None, metadata=_about(typed_path, "DIR", "record all inputs of the core, in up to 64 MiB")

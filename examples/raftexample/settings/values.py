@@ -5,9 +5,15 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Callable
+from typing import Final
 
 from pyraft.host import normalize_address
 from pyraft.user_input import printable, quoted, typed_choice, typed_list, typed_text
+
+EXPECTED_MEMBER: Final = (
+    "expected the address of any member of the running cluster, for instance http://127.0.0.1:9021; this node's own is "
+    "--listen, and --cluster is for the nodes that found a cluster"
+)
 
 
 def number(least: int, most: int) -> Callable[[str], int]:
@@ -65,10 +71,7 @@ def listening_address(text: str) -> str:
 def addresses(text: str) -> list[str]:
     """Return addresses that stand with commas between them."""
     if not typed_list(text):
-        raise ValueError(
-            "expected the address of any member of the running cluster, for instance http://127.0.0.1:9021; this "
-            "node's own is --listen, and --cluster is for the nodes that found a cluster"
-        )
+        raise ValueError(EXPECTED_MEMBER)
     return [normalize_address(one) for one in typed_list(text)]
 
 

@@ -25,6 +25,11 @@ FORMAT: Final = 3
 MAX_ITEMS: Final = 128
 """The most conditions and writes of a command, together."""
 
+ADVANCE: Final = b"\x05"
+"""The first byte of `advance_revision`."""
+MAX_ADVANCED: Final = 1 << 62
+"""The highest revision to advance to: it leaves room for the writes that follow."""
+
 _FORMAT: Final = bytes((FORMAT,))
 _ITEM: Final = struct.Struct(">BII")
 _ONE_ITEM: Final = struct.Struct(">BBII")
@@ -124,6 +129,17 @@ def if_revision(key: bytes, revision: int) -> bytes:
 def if_value(key: bytes, value: bytes) -> bytes:
     """Return the condition that the value of `key` is `value`."""
     return _ITEM.pack(IF_VALUE, len(key), len(value)) + key + value
+
+
+def advance_revision(to: int) -> bytes:
+    """Return the command that sets the revision of the store to `to`, unless it is higher. It is no item."""
+    return ADVANCE + _REVISION.pack(to)
+
+
+def advanced(data: bytes) -> int | None:
+    """Return the revision that a command of `advance_revision` asks for; None if it is no valid one."""
+    to = int.from_bytes(data[1:])
+    return to if len(data) == 1 + _REVISION.size and to <= MAX_ADVANCED else None
 
 
 def decode_put(data: bytes) -> tuple[bytes, bytes] | None:

@@ -53,6 +53,11 @@ class Contents:
         before = self.pairs.get(key)
         return PAIR_BYTES + len(key) + len(value) if before is None else len(value) - len(before[0])
 
+    def size_of(self, key: bytes) -> int:
+        """Return how much smaller the store is without `key`."""
+        pair = self.pairs.get(key)
+        return PAIR_BYTES + len(key) + len(pair[0]) if pair is not None else 0
+
     def put(self, key: bytes, value: bytes, revision: int) -> None:
         """Write a value."""
         if self._set(key, value, revision):
@@ -74,10 +79,16 @@ class Contents:
             self._set(key, value, revision)
         self.keys = SortedList(self.pairs)
 
-    def note(self, events: list[Event]) -> None:
-        """Take the next revision, which consists of `events`."""
+    def note(self, events: list[Event]) -> list[Event] | None:
+        """Take the next revision, which consists of `events`. Return what the history forgets for it, if anything."""
         self.revision += 1
-        self.history.add(events)
+        return self.history.add(events)
+
+    def advance(self, to: int) -> None:
+        """Skip the revisions up to `to`. The history begins after them: another store may have used them."""
+        if to > self.revision:
+            self.revision = to
+            self.history = History(to + 1)
 
     def digest(self) -> bytes:
         """Return the same bytes for equal contents, whatever their history. Takes no time."""

@@ -2,13 +2,15 @@
 
     3    revisions, conditions, history; a store of up to 48 MiB
     4    a store of up to 256 MiB; snapshots say which format the store is at
+    5    what a transaction deletes makes room for what it writes; the revision can be advanced
 
 A store is at one format, which is part of the replicated state. Every log begins at 3, so that an old one that is
 applied again leads to the same state. `raise_format`, once applied, lifts it on every node at the same entry. It is
 proposed when all members can read the new one: by the first leader of a new store, to FOUNDING, and by `ctl upgrade`,
 which asks them. A node that cannot read it logs an error, differs from then on, and cannot take a snapshot.
 
-Commands begin with the byte FORMAT (`examples.raftexample.store.commands`) at either format, `raise_format` with RAISE.
+Commands begin with the byte FORMAT (`examples.raftexample.store.commands`) at every format, `raise_format` with RAISE,
+`advance_revision` with ADVANCE.
 """
 
 from __future__ import annotations
@@ -16,13 +18,17 @@ from __future__ import annotations
 from typing import Final
 
 OLDEST: Final = 3
-NEWEST: Final = 4
+NEWEST: Final = 5
 """The newest format that this version can read."""
 FOUNDING: Final = 4
 """The format of a new store: the newest that the release before can read too, since founders may be of both."""
 
-MAX_BYTES: Final = {3: 48 << 20, 4: 256 << 20}
+MAX_BYTES: Final = {3: 48 << 20, 4: 256 << 20, 5: 256 << 20}
 """The most that a store may hold at each format: keys, values, and PAIR_BYTES for each pair."""
+
+COUNTS_DELETIONS: Final = 5
+ADVANCES_REVISIONS: Final = 5
+"""The first format with each feature."""
 
 RAISE: Final = b"\x04"
 

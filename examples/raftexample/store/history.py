@@ -35,13 +35,14 @@ class History:
         self.events = events if events is not None else []
         self._size = sum(map(_size, self.events))
 
-    def add(self, events: list[Event]) -> None:
-        """Take the changes of one revision."""
+    def add(self, events: list[Event]) -> list[Event] | None:
+        """Take the changes of one revision. Return the events that are forgotten for them, if any."""
         self.events += events
         for _, key, value in events:
             self._size += len(key) + (len(value) if value else 0)
         if len(self.events) > MAX_EVENTS or self._size > MAX_BYTES:
-            self._forget_half()
+            return self._forget_half()
+        return None
 
     def since(self, revision: int, count: int) -> list[Event]:
         """Return the events from `revision` on: `count`, and more only to complete the last revision.
@@ -57,8 +58,8 @@ class History:
             end = bisect_left(events, (events[end - 1][0] + 1,), end - 1)
         return events[begin:end]
 
-    def _forget_half(self) -> None:
-        """Forget the older revisions, until half of what may be kept is left, or one revision."""
+    def _forget_half(self) -> list[Event]:
+        """Forget the older revisions, until half of what may be kept is left, or one revision. Return their events."""
         events = self.events
         size, count = self._size, 0
         while count < len(events) and (len(events) - count > MAX_EVENTS // 2 or size > MAX_BYTES // 2):
@@ -68,7 +69,9 @@ class History:
         whole = min(bisect_left(events, (events[count - 1][0] + 1,)), bisect_left(events, (last,)))
         self._size = size - sum(map(_size, events[count:whole])) + sum(map(_size, events[whole:count]))
         self.oldest = events[whole][0]
+        forgotten = events[:whole]
         del events[:whole]
+        return forgotten
 
 
 def _size(event: Event) -> int:

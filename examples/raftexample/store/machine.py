@@ -10,6 +10,7 @@ from pyraft.host import Request
 
 from . import first_format, formats, snapshot
 from .commands import (
+    ADVANCE,
     FORMAT,
     IF_ABSENT,
     IF_PRESENT,
@@ -18,6 +19,7 @@ from .commands import (
     Item,
     Outcome,
     Reply,
+    advanced,
     decode_command,
     decode_put,
     done,
@@ -54,6 +56,8 @@ class Store:
         """Have a limit of `max_bytes`, whatever the format, in a test."""
         self.on_change: Callable[[], None] = lambda: None
         """Called after the revision has grown."""
+        self.on_forget: Callable[[Sequence[Event]], None] = lambda _: None
+        """Called with the changes of whole revisions when the history drops them, also in the middle of `apply`."""
         self._max_bytes = max_bytes
         self._contents = Contents()
         self._has_complained = False
@@ -66,7 +70,7 @@ class Store:
 
     @property
     def revision(self) -> int:
-        """The revision of the store: the number of changes so far, and 1."""
+        """The revision of the store: it begins at 1, and grows with each change."""
         return self._contents.revision
 
     @property
@@ -144,6 +148,8 @@ class Store:
         if data[:1] != _FORMAT:
             if data[:1] == formats.RAISE:
                 return self._raise_format(data)
+            if data[:1] == ADVANCE and self.format >= formats.ADVANCES_REVISIONS:
+                return self._advance(data)
             return first_format.apply(self._contents, data, self.max_bytes)
         try:
             conditions, writes = decode_command(data)
@@ -157,6 +163,8 @@ class Store:
         for kind, key, value in writes:
             if kind == PUT:
                 growth += contents.growth(key, value)
+            elif contents.format >= formats.COUNTS_DELETIONS:
+                growth -= contents.size_of(key)
         if growth > 0 and contents.size + growth > self.max_bytes:
             return Reply(Outcome.FULL, contents.revision).encode(data)
         revision = contents.revision + 1
@@ -167,8 +175,8 @@ class Store:
                 events.append((revision, key, value))
             elif contents.delete(key):
                 events.append((revision, key, None))
-        if events:
-            contents.note(events)
+        if events and (forgotten := contents.note(events)):
+            self.on_forget(forgotten)
         return done(contents.revision, data)
 
     def _put(self, data: bytes, key: bytes, value: bytes) -> bytes:
@@ -179,8 +187,16 @@ class Store:
             return Reply(Outcome.FULL, contents.revision).encode(data)
         revision = contents.revision + 1
         contents.put(key, value, revision)
-        contents.note([(revision, key, value)])
+        if forgotten := contents.note([(revision, key, value)]):
+            self.on_forget(forgotten)
         return done(revision, data)
+
+    def _advance(self, data: bytes) -> bytes:
+        to = advanced(data)
+        if to is None:
+            return Reply(Outcome.NONSENSE).encode(data)
+        self._contents.advance(to)
+        return done(self._contents.revision, data)
 
     def _raise_format(self, data: bytes) -> bytes:
         to = formats.raised(data)

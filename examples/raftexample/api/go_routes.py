@@ -1,0 +1,25 @@
+"""The paths of etcd's raftexample, for `--go-compat`: `/ID` is a member, and a query is a part of the key."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from .asked import Asked
+from .keys import PARAMETERS
+
+_ID: Final = re.compile(r"/(?:([0-9]{1,19})|(0x[0-9a-f]{1,16}|0o[0-7]{1,22}|0b[01]{1,64}))", re.IGNORECASE)
+
+
+def member_in(asked: Asked) -> int | None:
+    """Return the id of the member that a request adds or removes; None if it does not."""
+    found = _ID.fullmatch(asked.path) if asked.method in ("POST", "DELETE") else None
+    if found is None:
+        return None
+    return int(found[1]) if found[1] else int(found[2], 0)
+
+
+def take_query_into_key(asked: Asked) -> None:
+    """Let the query be a part of the key, unless it has a parameter of this store."""
+    if not any(asked.raw(name) is not None for name in PARAMETERS):
+        asked.join_query_to_path()

@@ -1,0 +1,42 @@
+"""Removal: when a node that was removed may end. Until the other voters know of it, they may need its vote."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import Final
+
+from pyraft.host import Group, Host
+
+from .client import Client, ProtocolError, RefusedError, UnknownOutcomeError
+
+logger = logging.getLogger("raftexample")
+
+_PAUSE_SECONDS: Final = 0.5
+_ANSWER_SECONDS: Final = 2.0
+
+
+async def wait_until_removed(host: Host, group: Group) -> None:
+    """Return once this node was removed, and most of the other voters know it."""
+    while True:
+        await asyncio.sleep(_PAUSE_SECONDS)
+        if group.is_removed:
+            others = group.members.voters - {host.node}
+            if 2 * sum(await asyncio.gather(*(_knows(host, id) for id in others))) > len(others):
+                logger.info("this node was removed from the cluster, and ends")
+                return
+
+
+async def _knows(host: Host, id: int) -> bool:
+    """Return whether node `id` has applied the removal. Its status says so at once, if it can be read without a token;
+    after half a minute it also refuses this node.
+    """
+    peer = host.peers().get(id)
+    if peer is not None and "has been removed" in (peer.problem or ""):
+        return True
+    try:
+        async with Client({id: host.addresses_of(id).client_address}, seconds=_ANSWER_SECONDS) as client:
+            status = await client.status(id)
+    except (RefusedError, UnknownOutcomeError, ProtocolError, KeyError):
+        return False
+    return status.id == id and id in status.members and host.node not in status.members
