@@ -140,8 +140,9 @@ def test_a_backup_can_be_restored(ctl: Shell, tmp_path: Path) -> None:
     assert ctl("restore", str(tmp_path / "nothing"))[0] == 3
     before = stored()
     file.write_text(file.read_text().replace('"v"', '"other"') + "{")
-    expected = f"ctl: expected a backup, got something else in line {len(before)}\n"
-    assert ctl("restore", str(file)) == (3, expected)
+    expected = f"ctl: {file}, line {len(before)}: not JSON"
+    code, said = ctl("restore", str(file))
+    assert (code, said[: len(expected)]) == (3, expected)
     assert stored() == before, "not even the lines before it were written"
 
 

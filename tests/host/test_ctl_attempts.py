@@ -8,17 +8,21 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
+from store_cluster import StoreCluster
 
 from examples.raftexample.client import (
+    BadRequestError,
     Changes,
     ConditionFailedError,
     HistoryLostError,
     Once,
+    ProtocolError,
     RefusedError,
     UnauthorizedError,
     UnavailableError,
     UnknownOutcomeError,
 )
+from examples.raftexample.ctl import backup_file, main
 from examples.raftexample.ctl.backups import backup
 from examples.raftexample.ctl.cluster import Cluster, Effect
 from examples.raftexample.ctl.commands import status, watch
@@ -38,6 +42,10 @@ ENDS: dict[str, tuple[Effect, list[Exception], type[Exception]]] = {
         ConditionFailedError,
     ),
     "a write that another node did not let in": (Effect.ONCE, [LOST, UnauthorizedError("")], UnknownOutcomeError),
+    "a write that failed inside the node": (Effect.ONCE, [ProtocolError("500")], UnknownOutcomeError),
+    "a read that failed inside the node": (Effect.NONE, [ProtocolError("500")], ProtocolError),
+    "a write that is not understood": (Effect.ONCE, [AWAY, BadRequestError("")], BadRequestError),
+    "a write that another node did not understand": (Effect.ONCE, [LOST, BadRequestError("")], UnknownOutcomeError),
     "a change that was refused": (Effect.REPEATED, [AWAY, REFUSED], RefusedError),
     "a change that was refused after it may have begun": (Effect.REPEATED, [LOST, REFUSED], UnknownOutcomeError),
     "a change that must not be asked for twice": (Effect.UNSAFE, [LOST, REFUSED], UnknownOutcomeError),
@@ -56,6 +64,16 @@ def test_no_more_is_said_than_is_known(effect: Effect, answers: list[Exception],
             assert type(raised.value) is expected
 
     asyncio.run(scenario())
+
+
+def test_a_write_whose_answer_cannot_be_printed_is_not_called_refused(tmp_path, monkeypatch, capsys):
+    def fail(*_):
+        raise OSError(28, "No space left on device")
+
+    monkeypatch.setattr(Output, "show", fail)
+    with StoreCluster(tmp_path, 1) as cluster:
+        assert main(["--endpoints", cluster.url(1), "--timeout", "60", "put", "a", "1"]) == 4
+    assert "the store was changed" in capsys.readouterr().err
 
 
 def test_each_write_has_a_number_of_its_own() -> None:
@@ -89,7 +107,7 @@ def test_a_backup_that_the_store_has_outrun_begins_again(tmp_path: Path) -> None
             assert await backup(cluster, Namespace(file=tmp_path / "file"), Output(is_json=False))
 
     asyncio.run(scenario())
-    assert (tmp_path / "file").read_text() == '{"key": "a", "value": "1"}\n'
+    assert backup_file.read(tmp_path / "file") == ([(b"a", b"1")], 12)
 
 
 def test_a_watch_without_changes_survives_its_node(capsys: pytest.CaptureFixture[str]) -> None:

@@ -5,7 +5,10 @@ Its modules:
     arguments        the command line
     commands         what each command does with the cluster
     local_commands   those that need no cluster
+    status           the state of each member, and whether one may be stopped
+    formats          raising the format, and skipping revisions
     backups          all keys in a file, and back
+    backup_file      that file
     cluster          Cluster: any node that serves, and writes that count once
     output           tables and JSON
 """
@@ -17,7 +20,7 @@ import sys
 from contextlib import suppress
 from typing import Final
 
-from pyraft.user_input import printable
+from pyraft.user_input import InputError, printable
 
 from ..client import (
     ConditionFailedError,
@@ -47,18 +50,23 @@ def main(arguments: list[str]) -> int:
         return LOCAL_COMMANDS[options.command](options)
     output = Output(is_json=options.json)
 
-    async def run() -> bool:
+    async def run() -> int:
         token, authority = options.token_file, options.ca_file
         async with Cluster(options.endpoints, options.timeout, token=token, authority=authority) as cluster:
-            return await COMMANDS[options.command](cluster, options, output)
+            try:
+                return 0 if await COMMANDS[options.command](cluster, options, output) else EXIT_NO
+            except (RefusedError, ProtocolError, OSError) as error:
+                if not cluster.has_changed or isinstance(error, BrokenPipeError):
+                    raise
+                return _complain(f"the store was changed, but the command did not finish: {error}", EXIT_UNKNOWN)
 
     try:
-        return 0 if asyncio.run(run()) else EXIT_NO
+        return asyncio.run(run())
     except ConditionFailedError as error:
         return _complain(error, EXIT_NO)
     except UnauthorizedError as error:
         return _complain(f"{error}; give it with --token-file, or in $RAFTEXAMPLE_TOKEN_FILE", EXIT_REFUSED)
-    except (RefusedError, ProtocolError) as error:
+    except (RefusedError, ProtocolError, InputError) as error:
         return _complain(error, EXIT_REFUSED)
     except UnknownOutcomeError as error:
         return _complain(f"the outcome is unknown: {error}", EXIT_UNKNOWN)

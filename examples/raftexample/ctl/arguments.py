@@ -118,8 +118,14 @@ def _add_keys(command: AddCommand) -> None:
         "--from", dest="since", type=int, metavar="REVISION", help="the first revision (default: the next one)"
     )
     watch.add_argument("--count", type=_positive, metavar="N", help="stop after so many revisions")
-    for name, text in (("backup", "write all keys to a file"), ("restore", "write the keys of such a file")):
-        command(name, text).add_argument("file", type=argument(typed_path))
+    command("backup", "write all keys to a file").add_argument("file", type=argument(typed_path))
+    restore = command("restore", "check such a file, and write its keys")
+    restore.add_argument("file", type=argument(typed_path))
+    restore.add_argument(
+        "--reuse-revisions",
+        action="store_true",
+        help="do not advance the store beyond the revisions of the backup; only if no client has kept one of them",
+    )
     txn = command("txn", "do several writes in one transaction")
     txn.add_argument("transaction", help='{"if": [{"key": "a", "revision": 7}], "do": [{"put": "a", "value": "1"}]}')
 
@@ -145,6 +151,7 @@ def _add_members(command: AddCommand) -> None:
         "id", type=int, nargs="?", default=0, help="the new leader (default: the one with the longest log)"
     )
     command("upgrade", "use the new features of this version, after all members run it; you cannot go back")
+    command("advance-revision", "skip the revisions that lost writes may have had, after `recover`")
     command("snapshot", "write a snapshot on each member now")
 
 

@@ -1,16 +1,15 @@
-"""Backups: all keys in a file, and back.
-
-Each line is a key with its value, `{"key": "a", "value": "1"}`, in order of the keys.
-"""
+"""Backups: all keys in a file, and back."""
 
 from __future__ import annotations
 
 import json
-import os
+import sys
 from argparse import Namespace
 from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Final
+
+from pyraft.user_input import printable
 
 from ..client import (
     HistoryLostError,
@@ -21,13 +20,14 @@ from ..client import (
     UnknownOutcomeError,
     write_all,
 )
-from ..json_bytes import from_bytes, to_bytes
+from . import backup_file
 from .cluster import Cluster
-from .output import Output
+from .formats import present_revision, skip_revisions
+from .output import Output, readable
 
 _BATCH_KEYS: Final = 100
 _BATCH_CHARACTERS: Final = 1 << 18
-"""Of lines that are written in one transaction; a longer line is written by itself."""
+"""Of the JSON of one transaction; a longer pair is written by itself."""
 
 
 async def backup(cluster: Cluster, options: Namespace, output: Output) -> bool:
@@ -40,21 +40,19 @@ async def backup(cluster: Cluster, options: Namespace, output: Output) -> bool:
             raise UnavailableError("the store changes more quickly than it can be read") from error
 
     revision, values = await cluster.ask(read)
-    part = options.file.with_name(f"{options.file.name}.part")
-    with part.open("w", encoding="utf-8") as file:
-        for key in sorted(values):
-            file.write(json.dumps({"key": from_bytes(key), "value": from_bytes(values[key])}) + "\n")
-        file.flush()
-        os.fsync(file.fileno())
-    part.replace(options.file)
+    backup_file.write(options.file, revision, values)
     output.show({"revision": revision, "keys": len(values)}, f"{len(values)} keys, as of revision {revision}")
     return True
 
 
 async def restore(cluster: Cluster, options: Namespace, output: Output) -> bool:
-    """Write the keys of a backup; other keys stay. It can be repeated if it was cut short."""
-    with options.file.open(encoding="utf-8") as file:  # it may be a pipe, which can be read once
-        batches = list(_batches(file))  # all of it is a backup
+    """Check a backup, then write its keys; other keys stay. It can be repeated if it was cut short."""
+    saved = backup_file.read(options.file)
+    batches = list(_batches(saved.pairs))
+    if saved.revision is None:
+        _warn(f"{options.file} has no count and checksum, so it cannot be checked: it may be incomplete or damaged")
+    if not options.reuse_revisions:
+        await _leave_revisions_behind(cluster, saved)
     count = 0
     for pairs in batches:
         try:
@@ -76,20 +74,43 @@ async def _write(cluster: Cluster, pairs: dict[bytes, bytes], node: int, once: O
         await cluster.client.put(node, key, value, once=once)
 
 
-def _batches(lines: Iterable[str]) -> Iterator[dict[bytes, bytes]]:
-    """Return the pairs in `lines`, as many at a time as go into a transaction. Raises RefusedError."""
-    pairs: dict[bytes, bytes] = {}
-    size = 0
-    for number, line in enumerate(lines, 1):
+async def _leave_revisions_behind(cluster: Cluster, saved: backup_file.Backup) -> None:
+    """Advance a store that would otherwise use revisions again that clients know from the store of the backup."""
+    now = await present_revision(cluster)
+    if saved.revision is not None and now < saved.revision:
         try:
-            said = json.loads(line)
-            key, value = to_bytes(said["key"]), to_bytes(said["value"])
-        except (ValueError, KeyError, TypeError):
-            raise RefusedError(f"expected a backup, got something else in line {number}") from None
-        if pairs and (len(pairs) == _BATCH_KEYS or size + len(line) > _BATCH_CHARACTERS):
-            yield pairs
-            pairs, size = {}, 0
-        pairs[key] = value
-        size += len(line)
-    if pairs:
-        yield pairs
+            await skip_revisions(cluster, saved.revision)
+        except RefusedError as error:
+            raise RefusedError(
+                f"no key was written: the store cannot be advanced beyond revision {saved.revision} of the backup: "
+                f"{error}. If no client has kept a revision of the old store, use --reuse-revisions"
+            ) from error
+    elif saved.revision is None and saved.pairs and now == 1:  # nothing was ever written
+        try:
+            await skip_revisions(cluster, now)
+        except RefusedError as error:
+            _warn(f"revisions begin at 1 again, so clients have to forget those of the old store: {error}")
+
+
+def _warn(text: str) -> None:
+    print(f"ctl: warning: {printable(text)}", file=sys.stderr)
+
+
+def _batches(pairs: Iterable[backup_file.Pair]) -> Iterator[dict[bytes, bytes]]:
+    """Return as many pairs at a time as go into a transaction. Raises RefusedError for one that no store takes."""
+    from ..api import MAX_KEY_BYTES, MAX_VALUE_BYTES  # it takes a while to load, and no other command needs it
+
+    batch: dict[bytes, bytes] = {}
+    size = 0
+    for key, value in pairs:
+        if not 0 < len(key) <= MAX_KEY_BYTES or len(value) > MAX_VALUE_BYTES:
+            limits = f"keys have 1 to {MAX_KEY_BYTES} bytes, and values up to {MAX_VALUE_BYTES}"
+            raise RefusedError(f"the key '{readable(key)}' cannot be restored: {limits}")
+        characters = len(json.dumps(write_all({key: value})))
+        if batch and (len(batch) == _BATCH_KEYS or size + characters > _BATCH_CHARACTERS):
+            yield batch
+            batch, size = {}, 0
+        batch[key] = value
+        size += characters
+    if batch:
+        yield batch

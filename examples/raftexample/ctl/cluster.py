@@ -10,9 +10,11 @@ from types import TracebackType
 from typing import Final, TypeVar
 
 from ..client import (
+    BadRequestError,
     Client,
     ForbiddenError,
     Once,
+    ProtocolError,
     RefusedError,
     SessionExpiredError,
     UnauthorizedError,
@@ -25,6 +27,8 @@ T = TypeVar("T")
 _ATTEMPT_SECONDS: Final = 7.0
 """A node gives up after 5, and says why."""
 _PAUSE_SECONDS: Final = 0.2
+_OF_THE_NODE: Final = (UnauthorizedError, ForbiddenError, BadRequestError)
+"""Refusals that do not come from the log, and so say nothing about an earlier attempt."""
 
 
 class Effect(Enum):
@@ -48,6 +52,8 @@ class Cluster:
     ) -> None:
         self.urls = dict(enumerate(endpoints))
         self.client = Client(self.urls, seconds=_ATTEMPT_SECONDS, token=token, authority=authority)
+        self.has_changed = False
+        """A request with an effect was done: a later failure does not mean that nothing was changed."""
         self._seconds = seconds
         self._last = 0
         """The node that has answered last."""
@@ -82,13 +88,18 @@ class Cluster:
                 reasons[node] = str(error)
             except UnavailableError as error:
                 reasons[node] = str(error)
-            except RefusedError as error:
-                is_of_the_node = isinstance(error, (UnauthorizedError, ForbiddenError))  # the log knows better
+            except (RefusedError, BadRequestError) as error:
+                is_of_the_node = isinstance(error, _OF_THE_NODE)
                 if unknown is not None and (effect is Effect.REPEATED or is_of_the_node):
                     raise UnknownOutcomeError(f"{unknown}; asked again: {error}") from error
                 raise
+            except ProtocolError as error:
+                if effect is Effect.NONE:
+                    raise
+                raise UnknownOutcomeError(str(error)) from error
             else:
                 self._last = node
+                self.has_changed |= effect is not Effect.NONE
                 return answer
         raise unknown or UnavailableError(self._why_nobody_serves(reasons))
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 import sys
 from argparse import Namespace
-from collections.abc import Awaitable, Callable, Iterable, Mapping
-from contextlib import aclosing, suppress
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import aclosing
 from typing import Any, Final
 
 from ..client import (
@@ -19,12 +19,11 @@ from ..client import (
 from ..json_bytes import from_bytes
 from .backups import backup, restore
 from .cluster import Cluster, Effect
+from .formats import advance_revision, upgrade
 from .output import Output, readable, table
 from .status import status
 
 _PAGE_KEYS: Final = 1000
-_FIRST_FORMAT: Final = 3
-"""That of versions whose status does not name one."""
 
 Command = Callable[[Cluster, Namespace, Output], Awaitable[bool]]
 
@@ -185,32 +184,6 @@ async def snapshot(cluster: Cluster, _: Namespace, output: Output) -> bool:
     return all(isinstance(index, int) for index in indexes.values())
 
 
-async def upgrade(cluster: Cluster, _: Namespace, output: Output) -> bool:
-    """Lift the store to the newest format that all members can read. Raises RefusedError if one does not answer."""
-    states = await cluster.ask_all(cluster.client.describe)
-    known = {id: state for id, state in states.items() if isinstance(state, dict)}
-    if silent := states.keys() - known.keys():
-        raise RefusedError(
-            f"members {_names(silent)} do not answer: each has to say what it can read, or to be removed"
-        )
-    now = max(state.get("format", _FIRST_FORMAT) for state in known.values())
-    newest = {id: state.get("newest_format", _FIRST_FORMAT) for id, state in known.items()}
-    to = min(newest.values())
-    if to < max(newest.values()):
-        old = [id for id, format in newest.items() if format == to]
-        raise RefusedError(f"members {_names(old)} run a version before: start the new one there first")
-    if to > now:
-        await cluster.ask(lambda node: cluster.client.raise_format(node, to), Effect.REPEATED)
-        with suppress(UnavailableError):
-            await cluster.ask_all(cluster.client.snapshot)  # a version before refuses to start with it
-    output.show({"format": to, "before": now}, f"format {to}" if to > now else f"at format {now} already")
-    return True
-
-
-def _names(ids: Iterable[int]) -> str:
-    return ", ".join(map(str, sorted(ids)))
-
-
 def _shown(answer: object) -> object:
     return "no answer" if answer is None else answer
 
@@ -238,4 +211,5 @@ COMMANDS: Final[Mapping[str, Command]] = {
     "transfer": transfer,
     "snapshot": snapshot,
     "upgrade": upgrade,
+    "advance-revision": advance_revision,
 }

@@ -1,0 +1,119 @@
+"""The file of a backup: one line of JSON for each key, in order of the keys.
+
+    {"key": "a", "value": "1", "place": 1, "backup": {"version": 2, "revision": 18, "keys": 2, "sha256": "..."}}
+    {"key": "b", "value": "2", "place": 2}
+
+The backup of an empty store is one line with `backup` alone. The checksum is of the revision, the keys and the values,
+so it also holds if the file was saved with other line ends or in another encoding. `place` shows that a line belongs to
+a checked backup even if the first one is lost. Version 1 has neither field, and its readers ignore both.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Iterator, Mapping, Sequence
+from hashlib import sha256
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from pyraft.user_input import InputError, parse_json, read_lines
+
+from ..json_bytes import from_bytes, to_bytes
+
+VERSION: Final = 2
+
+Pair = tuple[bytes, bytes]
+
+
+class Backup(NamedTuple):
+    """Keys with their values, and the revision of their store; None if the file has version 1 and was not checked."""
+
+    pairs: Sequence[Pair]
+    revision: int | None
+
+
+def write(path: Path, revision: int, values: Mapping[bytes, bytes]) -> None:
+    """Replace the file at `path` in one step, and sync it. Raises OSError, which names `path`; InputError."""
+    if path.exists() and not path.is_file():
+        raise InputError("expected the name of a regular file", str(path))
+    target = path.resolve()
+    part = target.with_name(f"{target.name}.{os.getpid()}.part")
+    try:
+        with part.open("w", encoding="utf-8") as file:
+            file.writelines(json.dumps(line) + "\n" for line in _lines(revision, sorted(values.items())))
+            file.flush()
+            os.fsync(file.fileno())
+        part.replace(target)
+        _sync_directory(target.parent)
+    except OSError as error:
+        raise OSError(error.errno, error.strerror, str(path)) from error
+    finally:
+        if part.exists():
+            part.unlink()
+
+
+def _sync_directory(path: Path) -> None:
+    if os.name == "posix":
+        descriptor = os.open(path, os.O_RDONLY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
+
+
+def _lines(revision: int, pairs: Sequence[Pair]) -> Iterator[dict[str, object]]:
+    about = {"version": VERSION, "revision": revision, "keys": len(pairs), "sha256": _checksum(revision, pairs)}
+    if not pairs:
+        yield {"backup": about}
+    for place, (key, value) in enumerate(pairs, 1):
+        line: dict[str, object] = {"key": from_bytes(key), "value": from_bytes(value), "place": place}
+        yield line | {"backup": about} if place == 1 else line
+
+
+def _checksum(revision: int, pairs: Sequence[Pair]) -> str:
+    hash = sha256(b"%d\n" % revision)
+    for key, value in pairs:
+        hash.update(b"%d %d\n%b%b" % (len(key), len(value), key, value))
+    return hash.hexdigest()
+
+
+def read(path: Path) -> Backup:
+    """Read and check all of a file, which may be a pipe. Raises InputError."""
+    pairs: list[Pair] = []
+    abouts: list[object] = []
+    has_places = False
+    for number, line in enumerate(read_lines(path), 1):
+        if not line.strip():
+            continue
+        said = parse_json(line, str(path), number)
+        try:
+            if said.keys() != {"backup"}:
+                pairs.append((to_bytes(said["key"]), to_bytes(said["value"])))
+        except (ValueError, KeyError, AttributeError):
+            raise InputError('expected a backup, {"key": "a", "value": "1"}', str(path), number) from None
+        has_places |= "place" in said
+        if "backup" in said:
+            abouts.append(said["backup"])
+    if not abouts and not has_places:
+        return Backup(pairs, None)
+    return Backup(pairs, _checked_revision(abouts, pairs, str(path)))
+
+
+def _checked_revision(abouts: Sequence[Any], pairs: Sequence[Pair], place: str) -> int:
+    """Return the revision of a backup that is whole. Raises InputError."""
+    match abouts:
+        case [{"version": int(version)}] if version > VERSION:
+            raise InputError(f"a backup of version {version}: use a newer raftexample", place)
+        case [{"version": 2, "revision": int(revision), "keys": int(count), "sha256": str(checksum)}]:
+            if count != len(pairs):
+                problem = f"it has {len(pairs)} keys, and was written with {count}"
+            elif checksum != _checksum(revision, pairs):
+                problem = "its checksum does not match"
+            else:
+                return revision
+        case [_, _, *_]:
+            raise InputError("several backups in one file: restore one after the other", place)
+        case _:
+            problem = "its count and checksum are missing"
+    raise InputError(f"the backup is damaged: {problem}; nothing was changed, use another copy", place)

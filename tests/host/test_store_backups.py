@@ -1,0 +1,148 @@
+"""`ctl backup` and `ctl restore`: a file is whole or refused, and no revision is used twice."""
+
+from __future__ import annotations
+
+import json
+import random
+import urllib.request
+from urllib.error import HTTPError
+
+import pytest
+from store_cluster import StoreCluster
+
+from examples.raftexample.ctl import backup_file, main
+from pyraft.user_input import InputError
+
+VALUES = {b"a": b"pay 1000", b"b": "grün\u2028".encode(), b"\xff": b"\x00\x80", b"d": b""}
+
+
+@pytest.fixture
+def file(tmp_path):
+    backup_file.write(tmp_path / "backup", 18, VALUES)
+    return tmp_path / "backup"
+
+
+@pytest.fixture
+def ctl(capsys):
+    def run(cluster, *arguments):
+        code = main(["--endpoints", ",".join(cluster.urls().values()), "--timeout", "60", *map(str, arguments)])
+        return code, "".join(capsys.readouterr())
+
+    return run
+
+
+def ask(cluster, method, path, headers=None):
+    request = urllib.request.Request(cluster.url(1) + path, None, headers or {}, method=method)
+    try:
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=30) as answer:
+            return answer.status
+    except HTTPError as error:
+        with error:
+            return error.code
+
+
+def test_a_damaged_file_is_refused_or_says_the_same(file):
+    whole, rng = file.read_bytes(), random.Random(1)
+    lines = whole.splitlines(keepends=True)
+    damaged = [whole[:end] for end in range(1, len(whole), 3)]
+    damaged += [b"".join(lines[:at] + lines[at + 1 :]) for at in range(len(lines))]
+    damaged += [whole + lines[1], whole + whole, whole + b'{"key": "e", "value": ""}']
+    damaged += [whole[:at] + bytes([whole[at] ^ 1 << rng.randrange(8)]) + whole[at + 1 :] for at in range(len(whole))]
+    refused = 0
+    for data in damaged:
+        file.write_bytes(data)
+        try:
+            assert backup_file.read(file) == (sorted(VALUES.items()), 18), data
+        except InputError:
+            refused += 1
+    assert refused > 0.8 * len(damaged)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_file_that_an_editor_has_saved_is_still_checked(file, encoding):
+    lines = [json.dumps(json.loads(line), ensure_ascii=False) for line in file.read_text().splitlines()]
+    file.write_bytes("\r\n".join([*lines, "", " "]).encode(encoding))
+    assert backup_file.read(file) == (sorted(VALUES.items()), 18)
+
+
+def test_each_line_is_a_key_as_in_the_first_version(file):
+    lines = map(json.loads, file.read_text().splitlines())
+    assert [(line["key"], line["value"]) for line in lines][::2] == [("a", "pay 1000"), ("d", "")]
+
+
+def test_an_empty_store_has_a_backup_that_is_checked(file):
+    backup_file.write(file, 7, {})
+    assert backup_file.read(file) == ([], 7)
+
+
+def test_a_failed_backup_leaves_the_one_before(file, monkeypatch):
+    def fail(_):
+        raise OSError(28, "No space left on device")
+
+    monkeypatch.setattr("os.fsync", fail)
+    with pytest.raises(OSError, match=r"No space left.*backup'"):
+        backup_file.write(file, 19, {})
+    assert list(file.parent.iterdir()) == [file]
+    assert backup_file.read(file).revision == 18
+
+
+def test_a_file_that_is_refused_changes_nothing(tmp_path, file, ctl):
+    good = b'{"key": "a", "value": "1"}\n' * 200
+    files = {
+        "its checksum does not match": file.read_bytes().replace(b"pay 1", b"pay 9"),
+        "it has 1 keys, and was written with 4": file.read_bytes().splitlines()[0],
+        "use a newer raftexample": file.read_bytes().replace(b'"version": 2', b'"version": 3'),
+        "line 201: expected a backup": good + b"[]",
+        "line 201: not UTF-8": good + '{"key": "ü", "value": ""}'.encode("cp1252"),
+        "nested more than": b"[" * 100_000,
+        "keys have 1 to 4096 bytes": good + b'{"key": "", "value": ""}',
+    }
+    with StoreCluster(tmp_path, 1) as cluster:
+        for words, data in files.items():
+            file.write_bytes(data)
+            code, said = ctl(cluster, "restore", file)
+            assert (code, words in said, said.count("\n")) == (3, True, 1), said
+        assert cluster.nodes[1].store.is_new
+
+
+@pytest.mark.parametrize("is_first_version", [False, True])
+def test_revisions_of_the_old_store_mean_nothing_in_the_new_one(tmp_path, ctl, is_first_version):
+    """Neither those in the backup, nor those that followed it, nor those of a store that was restored before."""
+    file = tmp_path / "backup"
+    with StoreCluster(tmp_path / "old", 1) as old:
+        assert ctl(old, "put", "balance", "1")[0] == 0
+        assert ctl(old, "backup", file) == (0, "1 keys, as of revision 2\n")
+        assert ctl(old, "restore", file) == (0, "1 keys\n")
+        assert old.nodes[1].store.revision == 3, "its own store goes on as it is"
+    if is_first_version:
+        file.write_text('{"key": "balance", "value": "1"}\n')
+    known = 3
+    for name in ("new", "newer"):
+        with StoreCluster(tmp_path / name, 1) as new:
+            code, said = ctl(new, "restore", file)
+            assert (code, "cannot be checked" in said) == (0, is_first_version)
+            assert ctl(new, "get", "balance") == (0, "1\n")
+            assert ask(new, "PUT", "/balance", {"If-Match": f'"{known}"'}) == 412
+            assert ask(new, "GET", f"/-/watch?from={known + 1}") == 410
+            assert known < new.nodes[1].store.revision < 1 << 53
+            known = new.nodes[1].store.revision
+
+
+def test_a_store_that_cannot_skip_revisions_says_so_and_names_the_way_out(tmp_path, file, ctl):
+    with StoreCluster(tmp_path, 3) as cluster:
+        cluster.stop(3)
+        code, said = ctl(cluster, "restore", file)
+        assert (code, "members 3 do not answer" in said, "--reuse-revisions" in said) == (3, True, True)
+        assert ask(cluster, "POST", "/-/revision?to=99") in (409, 503)
+        assert cluster.nodes[1].store.is_new
+        assert ctl(cluster, "restore", file, "--reuse-revisions") == (0, "4 keys\n")
+
+
+def test_revisions_can_be_skipped_after_a_recovery(tmp_path, ctl):
+    with StoreCluster(tmp_path, 1) as cluster:
+        assert ctl(cluster, "put", "a", "1") == (0, "revision 2\n")
+        assert ctl(cluster, "advance-revision")[0] == 0
+        assert ask(cluster, "GET", "/-/watch?from=3") == 410
+        assert ask(cluster, "POST", f"/-/revision?to={(1 << 62) + 1}") == 400
+        assert ask(cluster, "PUT", "/a", {"If-Match": '"2"'}) == 204
+        assert cluster.nodes[1].store.revision > 10**9
