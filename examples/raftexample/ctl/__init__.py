@@ -81,5 +81,5 @@ def main(arguments: list[str]) -> int:
 
 
 def _complain(problem: object, code: int) -> int:
-    print(printable(f"ctl: {problem}"), file=sys.stderr)
+    print(*map(printable, f"ctl: {problem}".split("\n  ")), sep="\n  ", file=sys.stderr)  # a line for each node
     return code
