@@ -67,8 +67,7 @@ class Host:
         self.options = options
         self.node = options.node
         self.system = system
-        self.failure: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
-        """Done after an unrecoverable error, with this error as its result."""
+        self._failure: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
         self._make_node = make_node
         self._nonce = self.system.random.getrandbits(63) or 1
         self._groups: dict[int, Group] = {}
@@ -185,6 +184,13 @@ class Host:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         await self.close()
+
+    @property
+    def failure(self) -> asyncio.Future[BaseException]:
+        """Done after an unrecoverable error, with this error as its result."""
+        if self._failure.cancelled():  # with a task that awaited it; the host has not failed
+            self._failure = self._failure.get_loop().create_future()
+        return self._failure
 
     @property
     def address(self) -> str:
