@@ -51,6 +51,7 @@ nav:
       - raftexample: raftexample.md
       - Running the store: running-the-store.md
       - Operating the store: operating-the-store.md
+      - Converting old directories: converting.md
       - shardkv: shardkv.md
       - Recordings of real nodes: recording.md
       - Upgrading: upgrading.md

@@ -37,6 +37,7 @@ from . import logs
 from .api import MAX_LINE_BYTES, MAX_VALUE_BYTES, HttpApi, check_command
 from .clients import ClientListener, is_of_client, with_any_url
 from .connections import Connection
+from .convert.record import data_directory
 from .operation.endpoints import Operation
 from .operation.events import Events
 from .operation.traffic import Traffic
@@ -102,7 +103,7 @@ class Node:
         host_options = HostOptions(
             cluster=options.cluster_name,
             node=options.id,
-            data_dir=options.data_dir,
+            data_dir=data_directory(options.data_dir),
             log=options.log,
             founders=options.cluster,
             join=options.join,
