@@ -39,6 +39,7 @@ FILES: Final = (
     "sampled.toml",
     "shards.toml",
     "store.toml",
+    "stored.toml",
 )
 
 

@@ -2,9 +2,10 @@
 
 import asyncio
 import inspect
+import re
 import time
 
-from released_code import start
+from released_code import TODAY, start
 
 from examples.raftexample.client import RefusedError, UnknownOutcomeError
 from examples.raftexample.cluster_processes import ClusterProcesses
@@ -61,9 +62,13 @@ class Nodes(ClusterProcesses):
             await asyncio.sleep(0.02)
 
     def errors(self):
-        """Return the lines of all logs that report a bug, or states that differ."""
-        lines = [line for node in self.nodes.values() for line in node.log.read_text().splitlines()]
-        return [line for line in lines if " ERROR " in line or "Traceback" in line]
+        """Return the lines that today's code has logged about a bug, and any version about states that differ."""
+        found = []
+        for node in self.nodes.values():
+            for life in re.split(r"^--- ", node.log.read_text(), flags=re.MULTILINE):
+                wrong = r" ERROR |Traceback|differs from" if life.startswith(TODAY) else "differs from"
+                found += [f"node {node.id}: {line}" for line in life.splitlines() if re.search(wrong, line)]
+        return found
 
 
 class ShardNodes(Nodes):

@@ -1,0 +1,9 @@
+"""Runs on 1069777: `raftexample serve`, whose new store stays at level 3."""
+
+import sys
+
+from examples.raftexample.node import serve
+from examples.raftexample.store import formats
+
+formats.FOUNDING = 3
+sys.exit(serve(sys.argv[1:]))

@@ -1,0 +1,220 @@
+"""What real processes of 1069777 have stored opens today, whole, whether they were stopped or killed.
+
+The data of ae89cbd is in test_convert.py.
+"""
+
+import asyncio
+import importlib.util
+import json
+import subprocess
+from collections import Counter
+from functools import partial
+from pathlib import Path
+
+import pytest
+from mixed_cluster import SECONDS, Nodes, ShardNodes
+from released_code import SECOND, TODAY, run, start
+
+from examples.raftexample.client import Client, Once, write_all
+from examples.shardkv.client import ShardClient
+from examples.shardkv.processes import found_groups
+from examples.shardkv.routes import Routes
+from examples.shardkv.slots import slot_of
+from pyraft.host.__main__ import main as pyraft
+from pyraft.host.log.offline import describe
+
+pytestmark = pytest.mark.long
+
+PROGRAMS = Path(__file__).parent / "programs"
+HAS_ROCKSDB = importlib.util.find_spec("rocksdict") is not None
+ROCKSDB = pytest.param("rocksdb", marks=pytest.mark.skipif(not HAS_ROCKSDB, reason="needs rocksdict"))
+GROUPS = ["memory", "sqlite", *(["rocksdb"] if HAS_ROCKSDB else [])]
+
+
+# -- the host: logs, snapshots, durable state machines, backups of groups
+
+
+def state_after(count, *more):
+    """The groups of programs/host_data.py after its first requests. None of the requests may count twice."""
+    requests = [*(f"bank user-{number % 7} {number}" for number in range(count)), *more]
+    words, accounts = Counter(), Counter()
+    for request in requests:
+        source, target, amount = request.split()
+        words.update([source, target, amount])
+        accounts.update({source: -int(amount), target: int(amount)})
+    return {name: dict(accounts if name == "sqlite" else words) for name in GROUPS}
+
+
+def write_host_data(folder, log, how):
+    command = [PROGRAMS / "host_data.py", "write", folder, log]
+    with start(SECOND, command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        try:
+            assert json.loads(process.stdout.readline()) == state_after(30)
+            if how == "stop":
+                process.stdin.close()
+                assert process.wait(SECONDS) == 0
+        finally:
+            process.kill()
+
+
+def read_host_data(folder, log, *groups):
+    lines = run(TODAY, PROGRAMS / "host_data.py", "read", folder, log, *groups).splitlines()
+    (state,) = [line for line in lines if line.startswith("{")]
+    return json.loads(state)
+
+
+@pytest.mark.parametrize("how", ["stop", "kill"])
+@pytest.mark.parametrize("log", ["sqlite", "segments", ROCKSDB])
+def test_a_host(tmp_path, log, how):
+    write_host_data(tmp_path, log, how)
+    groups = {group.record.name: group for group in describe(tmp_path / "data").groups}
+    assert groups.keys() == {*GROUPS, "destroyed"}
+    assert 0 < groups["memory"].snapshot < groups["memory"].last, "a snapshot, and entries after it"
+    assert read_host_data(tmp_path, log) == state_after(30, "bank reader 1")
+    if how == "kill":  # and what today's code has added to it
+        assert read_host_data(tmp_path, log) == state_after(30, "bank reader 1", "bank reader 1")
+
+
+def test_backups_of_groups(tmp_path):
+    write_host_data(tmp_path, "sqlite", "kill")
+    for group in GROUPS:
+        backup, folder = str(tmp_path / f"{group}.tar"), tmp_path / f"restored-{group}"
+        assert pyraft(["verify", backup]) == 0
+        assert pyraft(["restore", backup, str(folder / "data"), "--name", "bank", "--node", "1", "1=127.0.0.1:1"]) == 0
+        assert read_host_data(folder, "sqlite", group) == {group: state_after(20, "bank reader 1")[group]}
+
+
+# -- raftexample
+
+
+class NodesAtLevel3(Nodes):
+    is_founded = False
+
+    def arguments(self, id):
+        arguments = super().arguments(id)
+        return arguments if self.is_founded else [PROGRAMS / "store_at_level_3.py", *arguments[2:]]
+
+
+def ctl(version, nodes, *arguments):
+    common = ("-m", "examples.raftexample", "ctl", "--endpoints", nodes.urls[1], "--timeout", SECONDS)
+    return run(version, *common, *arguments)
+
+
+async def fill_store(nodes):
+    """Write in every way, before and after a snapshot. Return a retry of each of two writes, and its first reply."""
+    retries = []
+    async with Client(nodes.urls) as client:
+        session = await nodes.until("a session", partial(client.register, 1))
+        numbers = (Once(session, number) for number in range(1, 64))
+
+        async def write(method, *arguments, **more):
+            more["once"] = next(numbers)
+            revision = await nodes.until("a write", partial(method, client, 1, *arguments, **more))
+            return lambda other: method(other, 1, *arguments, **more), revision
+
+        for part in (b"early", b"late"):
+            await write(Client.put, part + b"\xff\0\n", bytes(range(256)))
+            await write(Client.put, part + " größe".encode(), b"")
+            _, revision = await write(Client.put, part, b"first")
+            retries.append(await write(Client.put, part, b"second", revision=revision))
+            await write(Client.transact, write_all({part + b"-a": b"1", part + b"-b": b"2", part: b"third"}))
+            await write(Client.delete, part + b"-a")
+            if part == b"early":
+                await nodes.until("a snapshot", partial(client.snapshot, 1))
+    return retries
+
+
+async def look(nodes, id):
+    """Return all that a client can see of the store."""
+    async with Client(nodes.urls) as client:
+        page = await nodes.until("the keys", partial(client.page, id))
+        history = [one async for one in client.watch(id, since=2, until=page.revision) if one.changes]
+        return page, history, (await client.describe(id))["format"]
+
+
+async def retry(nodes, retries):
+    async with Client(nodes.urls) as client:
+        for again, revision in retries:
+            assert await nodes.until("a retry", partial(again, client)) == revision
+
+
+@pytest.mark.parametrize(("level", "how"), [(3, "stop"), (3, "kill"), (4, "stop"), (4, "kill")])
+def test_raftexample(tmp_path, level, how):
+    """Node 1 has a snapshot and later entries; node 2 applies its whole log again."""
+    with (NodesAtLevel3 if level == 3 else Nodes)(tmp_path, 2, ["--tick-ms", "50"]) as nodes:
+        nodes.run(SECOND, 1, 2)
+        retries = asyncio.run(fill_store(nodes))
+        before = asyncio.run(look(nodes, 1))
+        assert (len(before[0].found), len(before[1]), before[2]) == (8, 12, level)
+        asyncio.run(nodes.end(how, 1, 2))
+        nodes.is_founded = True
+        nodes.run(TODAY, 1, 2)
+        asyncio.run(retry(nodes, retries))
+        assert [asyncio.run(look(nodes, id)) for id in (1, 2)] == [before, before]
+        assert nodes.errors() == []
+
+
+def test_a_file_of_ctl_backup(tmp_path):
+    pairs = []
+    for version, command in ((SECOND, "backup"), (TODAY, "restore")):
+        (tmp_path / version).mkdir()
+        with Nodes(tmp_path / version, 1, ["--tick-ms", "20"]) as nodes:
+            nodes.run(version, 1)
+            if version == SECOND:
+                asyncio.run(fill_store(nodes))
+            ctl(version, nodes, command, tmp_path / "backup")
+            pairs.append({one.key: one.value for one in asyncio.run(look(nodes, 1))[0].found})
+    assert len(pairs[0]) == 8
+    assert pairs[1] == pairs[0]
+
+
+# -- shardkv
+
+
+class ShardNodesWithSnapshots(ShardNodes):
+    is_founded = False
+
+    def arguments(self, id):
+        arguments = super().arguments(id)
+        return arguments if self.is_founded else [PROGRAMS / "shard_node.py", *arguments[3:]]
+
+
+@pytest.mark.parametrize("how", ["stop", "kill"])
+def test_shardkv(tmp_path, how):
+    with ShardNodesWithSnapshots(tmp_path, 2) as nodes:
+        asyncio.run(restart_shardkv(nodes, how))
+        assert nodes.errors() == []
+
+
+async def restart_shardkv(nodes, how):
+    nodes.run(SECOND, 1, 2)
+    async with Routes(nodes.servers, SECONDS) as routes:
+        await asyncio.wait_for(found_groups(routes, 2, 2), SECONDS)
+        client = ShardClient(routes, SECONDS)
+        expected = {b"key-%d" % number: b"\xff%d" % number for number in range(30)}
+        for key, value in expected.items():
+            await client.put(key, value)
+            await client.add(b"sum", 2)
+        for key in list(expected)[:2]:
+            (other,) = routes.map.groups.keys() - {routes.map.owners[slot_of(key)]}
+            await routes.change(f"move {slot_of(key)} {other}")
+
+        async def settled():
+            found = await routes.refresh()
+            return not found.moves and found
+
+        before = await nodes.until("the moves", settled)
+        await client.append(b"key-0", b"!")
+        await client.delete(b"key-1")
+        expected |= {b"key-0": b"\xff0!", b"sum": b"60"}
+        del expected[b"key-1"]
+        await nodes.end(how, 1, 2)
+        assert [group.snapshot > 0 for group in describe(nodes.nodes[1].data).groups] == [True] * 3
+
+        nodes.is_founded = True
+        nodes.run(TODAY, 1, 2)
+        async with Routes(nodes.servers, SECONDS) as fresh:
+            after = await fresh.refresh()
+            assert (after.owners, after.groups) == (before.owners, before.groups)
+            assert {key: value async for key, value in ShardClient(fresh, SECONDS).pairs()} == expected
+        assert await client.add(b"sum", 1) == 61, "with the session that it had"
