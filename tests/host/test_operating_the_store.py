@@ -23,7 +23,7 @@ def script() -> str:
     for port, name in enumerate(names, free_row(len(names))):
         text = re.sub(rf"\b{name}\b", f"<{port}>", text)
     text = re.sub(r"<(\d+)>", r"\1", text)
-    text = text.replace(".venv/bin/python", sys.executable)
+    text = re.sub(r"\braftexample (?=serve|ctl)", f"{sys.executable} -m examples.raftexample ", text)
     text = text.replace(" serve ", " serve --tick-ms 50 ").replace(" ctl ", " ctl --timeout 60 ")
     return re.sub(r"^(kill -9 (.*))$", r"\1; wait \2 || true", text, flags=re.MULTILINE)
 
