@@ -149,6 +149,7 @@ async def _greet(urls: dict[int, str], processes: dict[int, Process], certs: Pat
     page = f"The dashboard is at {urls[serving[0]]}/-/dashboard"
     lines = [
         f"\n{len(serving)} nodes serve, and node {leader} leads. Ctrl-C stops them.",
+        f"To try kill -9: {', '.join(f'node {id} is process {processes[id].pid}' for id in serving)}.",
         f"{page}." if token_file is None else f"{page}; its token is in {token_file}.",
         "In another terminal:\n",
         *exports,

@@ -7,10 +7,10 @@ import logging
 import signal
 from argparse import ArgumentParser, Namespace
 from contextlib import AsyncExitStack
+from importlib import import_module
 from pathlib import Path
 from typing import Final
 
-from pyraft.command import what_is_missing
 from pyraft.host import DataDirectoryError, HostOptions, LogError, new_event_loop
 from pyraft.user_input import argument, escape_record, typed_list, typed_members, typed_path, typed_text
 
@@ -69,6 +69,9 @@ def main(arguments: list[str]) -> int:
     add("--data-dir", type=argument(typed_path), help="(shardkv-1 for node 1, and so on)")
     certificates.add_arguments(parser)
     given = parser.parse_args(arguments)
+    for address, module in ((given.grpc, ".rpc.service"), (given.http, ".page")):
+        if address:
+            import_module(module, __package__)  # a missing extra is reported before the node starts
     handler = logging.StreamHandler()
     handler.addFilter(escape_record)
     logging.basicConfig(handlers=[handler], level=logging.INFO, format="%(asctime)s %(message)s")
@@ -119,8 +122,6 @@ async def _run_until_signal(options: HostOptions, given: Namespace) -> int:
         await task
     except asyncio.CancelledError:
         return 0
-    except ModuleNotFoundError as error:
-        logging.error("node %d stops: it %s", options.node, what_is_missing(error))
     except (OSError, ValueError, RuntimeError, ImportError, DataDirectoryError, LogError) as error:
         logging.error("node %d stops: %s", options.node, error)
     return 1

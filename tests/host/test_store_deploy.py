@@ -60,10 +60,10 @@ def test_compose_runs_three_nodes() -> None:
 @pytest.mark.skipif(not (ROOT / "pyraft").exists(), reason="needs the checkout")
 def test_the_image_copies_what_there_is() -> None:
     text = (DEPLOY / "Dockerfile").read_text()
-    copied = re.findall(r"^COPY (\S+)", text, re.MULTILINE)
-    assert copied
+    copied = " ".join(re.findall(r"^COPY (?!--from)(.+) \S+$", text, re.MULTILINE)).split()
+    assert {"raftpb", "pyraft", "rafttest", "examples", "setup.py", "pyproject.toml"} <= set(copied)
     assert all((ROOT / name).exists() for name in copied)
-    assert 'ENTRYPOINT ["python", "-m", "examples.raftexample"]' in text
+    assert 'ENTRYPOINT ["raftexample"]' in text
 
 
 def test_kubernetes_runs_three_nodes() -> None:
@@ -95,7 +95,7 @@ def test_kubernetes_knows_the_manifest() -> None:
 
 def test_the_service_runs_a_node_with_settings_that_it_takes() -> None:
     text = (DEPLOY / "raftexample.service").read_text()
-    assert "-m examples.raftexample --config /etc/raftexample/node.toml\n" in text
+    assert "=/opt/raftexample/bin/raftexample --config /etc/raftexample/node.toml\n" in text
     settings = parse(["--config", str(DEPLOY / "node.toml")], {})
     assert (settings.id, sorted(settings.cluster), settings.insecure) == (1, [1, 2, 3], False)
     assert str(settings.data_dir).startswith("/var/lib/raftexample/"), "the StateDirectory"
@@ -103,7 +103,7 @@ def test_the_service_runs_a_node_with_settings_that_it_takes() -> None:
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="there is no systemd-analyze")
 def test_systemd_knows_the_service(tmp_path: Path) -> None:
-    text = (DEPLOY / "raftexample.service").read_text().replace("/opt/raftexample/.venv/bin/python", sys.executable)
+    text = (DEPLOY / "raftexample.service").read_text().replace("/opt/raftexample/bin/raftexample", sys.executable)
     (tmp_path / "raftexample.service").write_text(text)
     command = ["systemd-analyze", "verify", "--man=no", str(tmp_path / "raftexample.service")]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
