@@ -14,6 +14,7 @@ from types import TracebackType
 from typing import Final
 
 from pyraft.host import ClientLimits, ClientServer, GroupOptions, Host, HostOptions, normalize_address
+from pyraft.host.log.directory import has_log, refuse_traces
 
 from .agent import Agent
 from .meta import Meta
@@ -24,6 +25,7 @@ from .slots import SLOTS
 MAX_CONNECTIONS: Final = 800
 """Each client program, mover and agent has one for each group that this node leads. A process may usually open 1,024
 files."""
+_MAP_FILE: Final = "shardkv-map"
 
 
 class Node:
@@ -39,7 +41,7 @@ class Node:
         self.mover = Mover(self.meta, self._routes[0], host.fail)
         meta = self.meta if host.options.founders else None
         directory = host.options.data_dir
-        file = directory / "shardkv-map" if directory is not None and meta is None else None
+        file = directory / _MAP_FILE if directory is not None and meta is None else None
         self.agent = Agent(host, self.server, self._routes[1], options, meta, file)
         self._options = options
         self._task: asyncio.Task[None] | None = None
@@ -64,6 +66,8 @@ class Node:
         """
         normalize_address(options.client_address)  # it goes into the map, for everybody
         ClientLimits(connections=connections)  # raises before anything is open
+        if options.data_dir is not None and (options.data_dir / _MAP_FILE).exists() and not has_log(options.data_dir):
+            refuse_traces(options.data_dir, [_MAP_FILE])
         node = cls(await open_host(options), servers, group_options or GroupOptions(), slots, connections)
         try:
             await node._start()

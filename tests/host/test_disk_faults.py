@@ -135,6 +135,23 @@ def test_every_write_to_segments_is_synced_in_one_call(faults: FaultyDisk, serve
     assert faults.synced() == []
 
 
+def test_every_write_to_rocksdb_is_synced(faults: FaultyDisk, servers: list[Server]) -> None:
+    """And not by rocksdict, which would keep the GIL meanwhile."""
+    pytest.importorskip("rocksdict", reason="the extra rocksdb is not installed")
+    server = start(servers, faults, "rocksdb")
+    faults.synced()
+    for number in range(1, 4):
+        assert server.write(number) == f"written {number}"
+        assert [Path(name).suffix for name in faults.synced()] == [".log"]
+    assert server.write(-3) == "written -3"
+    assert faults.synced() == []
+    faults.begin("slow", 1000)
+    assert server.write(4) == "written 4"
+    assert int(server.write(0).removeprefix("turns ")) >= 10
+    faults.begin("sync", 0)
+    assert "Input/output error" in server.write(5)
+
+
 def test_a_database_that_gets_no_write_ahead_log_is_not_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """SQLite says nothing if the disk is full at that moment; what it does then is not durable."""
     others = tuple(setting for setting in sqlite._SETTINGS if setting != "journal_mode=WAL")

@@ -12,6 +12,9 @@ used without the rest; an empty file is an empty database to SQLite. After a cra
 counts was synced and acknowledged, so a log that has less of it has lost it, and must not be used: a Raft node that
 forgets what it promised can make its cluster lose data.
 
+A directory without a log is new only if nothing else in it shows that a node has used it (`refuse_traces`). While it is
+in use, its files must keep their names (`pyraft.host.log.watch`).
+
 Invariant: the mark never counts a transaction that may be missing after a power failure. It is itself not synced on
 every write, and may come back older: then it merely detects less.
 """
@@ -25,11 +28,12 @@ import os
 import struct
 import sys
 import zlib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
 from pyraft.host.log import format_1
+from pyraft.host.log.watch import Watch
 
 _SLOT: Final = struct.Struct(">QI")
 _SLOT_DISTANCE: Final = 512
@@ -41,6 +45,9 @@ only be read, as squashfs, in which that of the data directory is mounted."""
 
 DATA: Final = {"sqlite": "raft.db", "segments": "raft.segments", "rocksdb": "raft.rocksdb"}
 """The kinds of log, and the name of the file or the directory that has one of them."""
+
+_TRACES: Final = ("snapshots", "raft.db-wal", *DATA.values())
+"""What a node leaves in its directory beside the mark."""
 
 MEMBER_IS_LOST: Final = (
     "If the original cannot be brought back complete, remove this member from its cluster and add it again under a new "
@@ -73,6 +80,13 @@ class DataDirectory:
         self.database = path / DATA[kind]
         self._mark_path = path / "raft.mark"
         self._mark_fd = -1
+        self._marked = b""
+        """The slot of the mark that was written last."""
+        self._marked_at = 0
+        self._new_kind = ""
+        """The kind that the directory gets once it is accepted, if it has another."""
+        self.watch = Watch(path, lost)
+        """The files that lie directly in the directory, and that a start needs."""
         try:
             _refuse_format_1(path)
             if not create and not self._has_data():
@@ -90,7 +104,7 @@ class DataDirectory:
             ) from error
 
     def _take_kind(self, kind: str) -> None:
-        """Make sure that the directory is one for `kind`; a new one becomes that."""
+        """Make sure that the directory is one for `kind`; a new one becomes that in `open_mark`."""
         found = kind_of(self.path)
         if found == kind or (not found and kind == "sqlite"):
             return
@@ -101,7 +115,7 @@ class DataDirectory:
                 f"Choose {found}, or change it: python -m pyraft.host migrate-log --from {found} --to {kind} "
                 f"{self.path}",
             )
-        set_kind(self.path, kind)
+        self._new_kind = kind
 
     def open_mark(self) -> int:
         """Return the number of the last transaction known to be durable; 0 in a new directory.
@@ -109,32 +123,49 @@ class DataDirectory:
         Raises DataDirectoryError.
         """
         try:
-            has_data = self._has_data()
-            if not self._mark_path.exists():
-                if has_data:
-                    raise DataDirectoryError(
-                        self._mark_path,
-                        f"is missing, so nothing shows that {self.database.name} is complete",
-                        MEMBER_IS_LOST,
-                    )
+            has_data, has_mark = self._has_data(), self._mark_path.exists()
+            if has_data and not has_mark:
+                raise DataDirectoryError(
+                    self._mark_path,
+                    f"is missing, so nothing shows that {self.database.name} is complete",
+                    MEMBER_IS_LOST,
+                )
+            mark = self._open_mark() if has_mark else 0
+            if not has_data:
+                if mark > 0:
+                    problem = f"is missing or empty, after {mark} transactions were written to it"
+                    raise DataDirectoryError(self.database, problem, MEMBER_IS_LOST)
+                refuse_traces(self.path, ("snapshots",) if has_mark else _TRACES)
+            if self._new_kind:
+                set_kind(self.path, self._new_kind)
+                self._new_kind = ""
+            if not has_mark:
                 reset_mark(self.path)
-            self._mark_fd = os.open(self._mark_path, os.O_RDWR | os.O_CLOEXEC)
-            mark = self._read_mark()
+                self._open_mark()
         except OSError as error:
             raise DataDirectoryError(
                 self._mark_path, f"cannot be used: {error}", "Check the disk and the permissions, then start again"
             ) from error
-        if mark > 0 and not has_data:
-            raise DataDirectoryError(
-                self.database, f"is missing or empty, after {mark} transactions were written to it", MEMBER_IS_LOST
-            )
         return mark
+
+    def _open_mark(self) -> int:
+        self._mark_fd = os.open(self._mark_path, os.O_RDWR | os.O_CLOEXEC)
+        self.watch.add(self._mark_path.name, fd=self._mark_fd)
+        return self._read_mark()
+
+    def check(self) -> None:
+        """Raise DataDirectoryError if the next start would not find what is written now; call it before each commit."""
+        self.watch.check()
+        with _naming(self._mark_path):  # a copy over the directory keeps all names and inodes
+            if os.pread(self._mark_fd, len(self._marked), self._marked_at) != self._marked:
+                raise lost(self._mark_path, "was overwritten while it was in use")
 
     def set_mark(self, sequence: int) -> None:
         """Remember that transaction `sequence`, and all before it, are durable."""
         number = struct.pack(">Q", sequence)
+        self._marked, self._marked_at = number + struct.pack(">I", zlib.crc32(number)), sequence % 2 * _SLOT_DISTANCE
         with _naming(self._mark_path):
-            os.pwrite(self._mark_fd, number + struct.pack(">I", zlib.crc32(number)), sequence % 2 * _SLOT_DISTANCE)
+            os.pwrite(self._mark_fd, self._marked, self._marked_at)
 
     def sync(self) -> None:
         """Make the mark itself durable, and the names of all files."""
@@ -232,6 +263,24 @@ def holds_data(data: Path) -> bool:
     return data.exists() and data.stat().st_size > 0
 
 
+def refuse_traces(path: Path, names: Iterable[str]) -> None:
+    """Raise DataDirectoryError if there is data under one of `names`, in a directory that has no log."""
+    for name in names:
+        trace = path / name
+        if any(holds_data(file) for file in (trace.rglob("*") if trace.is_dir() else [trace]) if file.is_file()):
+            raise DataDirectoryError(
+                path,
+                f"has no log, but {name} shows that a node has used it",
+                f"Check the path, and that its volume is mounted. {MEMBER_IS_LOST}; if it was the only member, restore "
+                "a backup into an empty directory",
+            )
+
+
+def has_log(path: Path) -> bool:
+    """Return whether anything was ever written to a log of any kind in `path`."""
+    return any(holds_data(path / name) for name in DATA.values())
+
+
 def make_directory(path: Path, mode: int = 0o777) -> None:
     """Make a directory, and those above it, unless they are there, and make the names durable.
 
@@ -309,6 +358,12 @@ def unusable(path: Path, error: Exception) -> DataDirectoryError:
 def damaged(path: Path, problem: str) -> DataDirectoryError:
     """Return the error for a log that is not what was written."""
     return DataDirectoryError(path, f"is damaged: {problem}", MEMBER_IS_LOST)
+
+
+def lost(path: Path, problem: str) -> DataDirectoryError:
+    """Return the error for a file of a log that is not the one in use any more."""
+    way_out = f"Stop the node, and put the original back before it starts again. {MEMBER_IS_LOST}"
+    return DataDirectoryError(path, problem, way_out)
 
 
 def in_use(path: Path, owner: str) -> DataDirectoryError:

@@ -7,9 +7,9 @@
     s GROUP            its snapshot
     e GROUP INDEX      an entry, with its term and type before its data
 
-A commit is one batch, synced if it has to be. RocksDB checks its files by itself, and cuts a torn end of its
-write-ahead log; the mark of the directory shows if that was more than a crash can have taken. Old entries stay in the
-database and are read back (`pyraft.host.log.tail`).
+A commit is one batch, synced if it has to be (`pyraft.host.log.rocks_files`). RocksDB checks its files by itself, and
+cuts a torn end of its write-ahead log; the mark of the directory shows if that was more than a crash can have taken.
+Old entries stay in the database and are read back (`pyraft.host.log.tail`).
 """
 
 from __future__ import annotations
@@ -23,14 +23,15 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from rocksdict import AccessType, DBCompressionType, Options, Rdict, WriteBatch, WriteOptions
+from rocksdict import AccessType, DBCompressionType, Options, Rdict, WriteBatch
 
 from pyraft import CompactedError, WritableStorage
 from pyraft.host.identity import Identity
 from pyraft.host.log import records
-from pyraft.host.log.directory import DataDirectory, DataDirectoryError, damaged, sync_directory, unusable
+from pyraft.host.log.directory import DataDirectory, DataDirectoryError, damaged, lost, sync_directory, unusable
 from pyraft.host.log.owner import check_owner, started
 from pyraft.host.log.pending import Pending
+from pyraft.host.log.rocks_files import RocksFiles
 from pyraft.host.log.tail import Memory, TailStorage
 from pyraft.host.log.transaction import CheckedStore, Contents, LogSummary, Transaction, View
 from raftpb import DecodeError, Entry, EntryType, HardState, Snapshot
@@ -107,7 +108,13 @@ class RocksLog(CheckedStore):
     """An open database, as a LogStore: see `open_rocksdb`."""
 
     def __init__(
-        self, directory: DataDirectory, database: Rdict, found: _Found, asked: Identity | None, resources: ExitStack
+        self,
+        directory: DataDirectory,
+        database: Rdict,
+        files: RocksFiles,
+        found: _Found,
+        asked: Identity | None,
+        resources: ExitStack,
     ) -> None:
         """Count the start if it is one: if a node `asked` for it. `resources`: what `close` closes."""
         super().__init__(found.contents)
@@ -123,8 +130,10 @@ class RocksLog(CheckedStore):
             database.flush()
         sync_directory(directory.database)
         sync_directory(directory.path)  # before the mark counts anything that is in there
+        self._files = files
         with _as_system_errors(self.path):
             database.put(_FORMAT_KEY, _FORMAT)  # synced with what follows
+        files.note_write()
         with self.transaction(sync=True) as transaction:
             transaction.identity = started(found.contents, asked)
         directory.sync()
@@ -159,6 +168,8 @@ class RocksLog(CheckedStore):
         return 0 if log is None else log.last
 
     def _begin(self, sync: bool) -> Transaction:
+        self._directory.check()
+        self._files.check()
         self._rows = _Rows(self)
         return Transaction(self._contents, self._rows)
 
@@ -174,11 +185,11 @@ class RocksLog(CheckedStore):
             batch.put(b"n", transaction.nodes.encode())
         self._sequence += 1
         batch.put(b"i", _SEQUENCE.pack(self._sequence) + records.encode_identity(transaction.identity))
-        options = WriteOptions()
-        options.sync = sync
         with _as_system_errors(self.path):
-            self._database.write(batch, options)
+            self._database.write(batch)
+        self._files.note_write()
         if sync:
+            self._files.sync()
             self._directory.set_mark(self._sequence)
         self._rows = _Rows(self)
 
@@ -297,17 +308,34 @@ def _open(path: Path, asked: Identity | None) -> RocksLog:
         resources.callback(directory.close)
         mark = directory.open_mark()
         with _explained(directory.database):
+            # Opening it for writing deletes the write-ahead log, with whatever follows a damaged record.
+            found = _checked_read_only(directory.database, mark, asked) if mark > 0 else None
             database = _database(directory.database, AccessType.read_write())
-            resources.callback(database.close)
+            with ExitStack() as undo:
+                undo.callback(database.close)
+                files = RocksFiles(directory.database, lambda: [one["name"] for one in database.live_files()], lost)
+                undo.pop_all()
+            resources.callback(files.close, database)
             if mark == 0 and asked is not None and database.get(b"i") is None:
                 database[b"i"] = _SEQUENCE.pack(1) + records.encode_identity(asked)
-            found = _Found(database, directory.database, mark)
-            if asked is not None:
-                check_owner(directory.database, found.contents, asked)
-            return RocksLog(directory, database, found, asked, resources)
+            if found is None or not (database.get(b"i") or b"").startswith(_SEQUENCE.pack(found.sequence)):
+                found = _checked(database, directory.database, mark, asked)
+            return RocksLog(directory, database, files, found, asked, resources)
     except BaseException:
         resources.close()
         raise
+
+
+def _checked_read_only(path: Path, mark: int, asked: Identity | None) -> _Found:
+    with closing(_database(path, AccessType.read_only())) as database:
+        return _checked(database, path, mark, asked)
+
+
+def _checked(database: Rdict, path: Path, mark: int, asked: Identity | None) -> _Found:
+    found = _Found(database, path, mark)
+    if asked is not None:
+        check_owner(path, found.contents, asked)
+    return found
 
 
 def _database(path: Path, access: AccessType) -> Rdict:

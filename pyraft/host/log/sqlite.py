@@ -4,6 +4,9 @@
     pyraft.host.log.tables         what a row looks like, and how all of them are read and checked
     pyraft.host.log.transaction    what may be written
 
+There is one connection, which commits and checkpoints in one thread: SQLite's race between the two (see
+`pyraft.host.durable`) needs a second one.
+
 A commit appends the changed pages to SQLite's write-ahead log and syncs that. When it has grown to WAL_LIMIT_BYTES, its
 pages are brought into `raft.db`, and it is overwritten from its beginning: a file that does not grow is synced faster.
 
@@ -100,6 +103,7 @@ class SqliteLog(CheckedStore):
         self._unread = found.storages
         """The logs as they were at the opening, until they are given away or written to."""
         self._is_synced = True
+        directory.watch.add(self.path.name, grows_to=1)
         # If the disk is full for a moment when the file is made, SQLite says that it uses a write-ahead log, and does
         # not. Then commits end with the removal of a file, and no sync makes that durable: nothing may rely on one.
         wal = self.path.with_name(f"{self.path.name}-wal")
@@ -113,6 +117,7 @@ class SqliteLog(CheckedStore):
         directory.sync()  # SQLite syncs the names too, but does not say when that fails
         self._wal = os.open(wal, os.O_RDONLY | os.O_CLOEXEC)
         resources.callback(os.close, self._wal)
+        directory.watch.add(wal.name, fd=self._wal, grows_to=WAL_LIMIT_BYTES)
         frame_bytes = _FRAME_HEADER_BYTES + int(connection.execute("PRAGMA page_size").fetchone()[0])
         self._limit_at = _WAL_HEADER_BYTES + WAL_LIMIT_BYTES // frame_bytes * frame_bytes
 
@@ -128,6 +133,7 @@ class SqliteLog(CheckedStore):
         # contain, the same two random numbers (https://sqlite.org/fileformat2.html#the_write_ahead_log).
         if os.pread(self._wal, 8, self._limit_at + 8) == os.pread(self._wal, 8, 16):
             self._is_usable = False
+            self._directory.check()
             self._checkpoint("RESTART")
             self._is_usable = True
 
@@ -176,6 +182,7 @@ class SqliteLog(CheckedStore):
     # -- transactions
 
     def _begin(self, sync: bool) -> Transaction:
+        self._directory.check()
         if sync != self._is_synced:
             self._connection.execute(f"PRAGMA synchronous={'FULL' if sync else 'NORMAL'}")
             self._is_synced = sync
@@ -233,19 +240,28 @@ def _open(path: Path, asked: Identity | None) -> SqliteLog:
         directory = DataDirectory(path, "sqlite", create=asked is not None)
         resources.callback(directory.close)
         mark = directory.open_mark()
+        # A connection that may write deletes the write-ahead log when it is closed, with whatever follows a damaged
+        # page. So whatever may refuse the directory comes first.
+        found = _owned(directory.database, _read_only(directory.database, mark), asked) if mark > 0 else None
         with explained(directory.database):
             connection = sqlite3.connect(directory.database, timeout=0, isolation_level=None, check_same_thread=False)
             resources.callback(connection.close)
             connection.text_factory = bytes
             for setting in _SETTINGS:
                 connection.execute(f"PRAGMA {setting}")
-            found = Reader(connection, directory.database).read(mark) or _create(connection, directory.database, asked)
-            if asked is not None:
-                check_owner(directory.database, found.contents, asked)
+            if found is None or connection.execute("SELECT sequence FROM identity").fetchone() != (found.sequence,):
+                path = directory.database
+                found = _owned(path, Reader(connection, path).read(mark) or _create(connection, path, asked), asked)
             return SqliteLog(directory, connection, found, asked=asked, resources=resources)
     except BaseException:
         resources.close()
         raise
+
+
+def _owned(path: Path, found: Found, asked: Identity | None) -> Found:
+    if asked is not None:
+        check_owner(path, found.contents, asked)
+    return found
 
 
 @contextmanager
@@ -272,12 +288,16 @@ def _create(connection: sqlite3.Connection, path: Path, asked: Identity | None) 
 
 @contextmanager
 def look(data: DataDirectory) -> Iterator[View]:
-    """Read the database without a write to it, and without the changes that closing it makes.
+    """Read the database without a write to it."""
+    found = _read_only(data.database, data.open_mark())
+    yield View(found.contents, found.storages.__getitem__)
+
+
+def _read_only(path: Path, mark: int) -> Found:
+    """Read and check the database without a write to it, and without the changes that closing it makes.
 
     SQLite needs an index of the write-ahead log for that, in a file of its own: it is removed again.
     """
-    mark = data.open_mark()
-    path = data.database
     helpers = [path.with_name(path.name + suffix) for suffix in ("-shm", "-wal")]
     made = [helper for helper in helpers if not helper.exists()]
     try:
@@ -292,4 +312,4 @@ def look(data: DataDirectory) -> Iterator[View]:
             helper.unlink(missing_ok=True)
     if found is None:
         raise damaged(path, "nothing was ever written to it")
-    yield View(found.contents, found.storages.__getitem__)
+    return found

@@ -9,6 +9,7 @@ member.
 
 from __future__ import annotations
 
+import sys
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -36,14 +37,21 @@ def load(group: int, storage: WritableStorage, machine: Machine, store: Snapshot
     does not belong to this log or this machine; OSError.
     """
     snapshot = with_files(group, storage.snapshot(), store)
+    store.sweep(group, snapshot, sys.maxsize)  # only what is incomplete: a start that is refused keeps all snapshots
+    loaded = _load(group, storage, snapshot, machine, store)
     store.sweep(group, snapshot, 2, is_start=True)
+    return loaded
+
+
+def _load(group: int, storage: WritableStorage, snapshot: Snapshot, machine: Machine, store: SnapshotStore) -> Loaded:
     state = ReplicaState(machine)
     if state.durable is not None and (saved := state.durable.saved()):
         held = decode_saved(saved)
         if held.index > storage.last_index():
             raise ValueError(
                 f"the state machine has applied entry {held.index}, but the log ends with {storage.last_index()}: they "
-                "do not belong together; give it the log that it had, or begin with an empty one"
+                "do not belong together. Give it the data directory that it had; if that is lost, delete the state "
+                "too, and add the node again under a new id, or restore a backup"
             )
         if held.index >= storage.first_index() - 1 and not _is_of_another_cluster(held, group, snapshot, store):
             state.install_snapshot(held)

@@ -9,12 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
-from pyraft.host.log.directory import sync_directory
+from pyraft.host.log.directory import lost, sync_directory
 from pyraft.host.log.segments import frames
 from pyraft.host.log.segments.files import Segment, numbers_in, open_file, path_of
 from pyraft.host.log.segments.frames import Item, encode_frame
 from pyraft.host.log.segments.locations import Location
 from pyraft.host.log.segments.reading import Found
+from pyraft.host.log.watch import Watch
 
 
 class Chain:
@@ -31,6 +32,9 @@ class Chain:
         self._crc = found.crc
         self._directory = directory
         self._random = random
+        self.watch = Watch(directory, lost)
+        for segment in self.segments:
+            self._watch(segment, is_last=segment is self.last)
         for number in numbers_in(directory):
             if not self.segments or number > self.last.number:
                 path_of(directory, number).unlink()  # it was being prepared
@@ -80,7 +84,13 @@ class Chain:
         except BaseException:
             segment.close()
             raise
+        if self.segments:
+            self._watch(self.last, is_last=False)
+        self._watch(segment, is_last=True)
         self.segments.append(segment)
+
+    def _watch(self, segment: Segment, *, is_last: bool) -> None:
+        self.watch.add(segment.path.name, fd=segment.fd, grows_to=1 << 62 if is_last else 0)
 
     def _go_on_in(self, segment: Segment, head: Sequence[Item]) -> None:
         sync_directory(self._directory)

@@ -130,6 +130,7 @@ class SegmentLog(CheckedStore):
     # -- transactions
 
     def _begin(self, sync: bool) -> Transaction:
+        self._check_files()
         self._batch = Batch(self._locations)
         return Transaction(self._contents, self._batch)
 
@@ -147,6 +148,10 @@ class SegmentLog(CheckedStore):
             self._directory.set_mark(self._chain.durable)
         self._batch = Batch(self._locations)
 
+    def _check_files(self) -> None:
+        self._directory.check()
+        self._chain.watch.check()
+
     def _write(self, items: list[Item], sync: bool) -> None:
         chain = self._chain
         before = chain.last.end
@@ -160,6 +165,7 @@ class SegmentLog(CheckedStore):
 
     def _begin_segment(self) -> None:
         """Go on in another file, which begins with all that is not entries or snapshots."""
+        self._check_files()  # the path may lead to other segments by now
         contents = self._contents
         head: list[Item] = [
             (frames.IDENTITY, 0, records.encode_identity(contents.identity)),
@@ -208,7 +214,9 @@ class SegmentLog(CheckedStore):
 
     def _take(self, segment: Segment) -> Segment:
         """Take a segment of which nothing is needed out of the log, once no power failure can change that."""
+        self._check_files()
         self._chain.sync()
+        self._chain.watch.forget(segment.path.name)
         with self._lock:
             self._chain.segments.remove(segment)
         self._locations.live.pop(segment.number, None)

@@ -1,0 +1,106 @@
+"""Watch: notices that files in use were deleted, renamed, replaced or truncated.
+
+The system lets a process write to an open file that has lost its name, and syncs it without an error. The next start
+would not find what was written, so a store asks its Watch before each commit.
+
+A check usually costs one `stat` of the directory, whose times change with every name in it, and one of each file whose
+size is watched.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+_FINE_SECONDS: Final = 0.05
+_COARSE_SECONDS: Final = 2.5
+"""Two changes of a directory may get the same time: within a tick of the kernel, or within 2 s where times are whole
+seconds. So an unchanged time proves nothing until all names were checked this long after it was first seen."""
+
+
+@dataclass(slots=True)
+class WatchedFile:
+    """A file that this process has open. `size`: the least that it may have. `grows_to`: as in `Watch.add`."""
+
+    path: str
+    inode: tuple[int, int]
+    size: int
+    grows_to: int
+
+    @staticmethod
+    def of(path: Path, found: os.stat_result, grows_to: int) -> WatchedFile:
+        """Return the file at `path`, as it was `found`."""
+        return WatchedFile(str(path), (found.st_dev, found.st_ino), min(found.st_size, grows_to), grows_to)
+
+
+class Watch:
+    """The files of one directory. `check` may run in several threads, but not beside `add` or `forget`."""
+
+    def __init__(
+        self,
+        directory: Path,
+        error: Callable[[Path, str], Exception],
+        check_others: Callable[[], None] = lambda: None,
+    ) -> None:
+        """`error` makes the exception for a path and its problem. `check_others` is called whenever names may have
+        changed, for files that come and go by themselves.
+        """
+        self._directory = directory.absolute()
+        self._error = error
+        self._check_others = check_others
+        self._files: dict[str, WatchedFile] = {}
+        self._sized: list[WatchedFile] = []
+        self._seen: tuple[tuple[int, ...], float, bool] = ((), 0.0, False)
+        """The directory as it was last checked, since when it is so, and whether its times can be trusted."""
+
+    def add(self, name: str, *, fd: int = -1, grows_to: int = 0) -> None:
+        """Watch the file `name`, which this process has open, as `fd` if that is given. `grows_to`: the file never
+        becomes shorter, unless it is longer than this.
+        """
+        path = self._directory / name
+        found = os.fstat(fd) if fd >= 0 else self._stat(path)
+        self._files[name] = WatchedFile.of(path, found, grows_to)
+        self._sized = [file for file in self._files.values() if file.grows_to]
+
+    def forget(self, name: str) -> None:
+        """Watch the file `name` no longer."""
+        del self._files[name]
+        self._sized = [file for file in self._files.values() if file.grows_to]
+
+    def check(self) -> None:
+        """Raise unless each name still leads to its file."""
+        found, now = self._stat(self._directory), time.monotonic()
+        stamp = (found.st_dev, found.st_ino, found.st_ctime_ns, found.st_mtime_ns)
+        before, since, is_settled = self._seen
+        if stamp == before and is_settled:
+            for file in self._sized:
+                self.check_file(file)
+            return
+        for file in self._files.values():
+            self.check_file(file)
+        self._check_others()
+        seconds = _FINE_SECONDS if found.st_ctime_ns % 1_000_000_000 else _COARSE_SECONDS
+        self._seen = (stamp, since, now - since > seconds) if stamp == before else (stamp, now, False)
+
+    def gone(self, path: Path) -> Exception:
+        """Return the error for a file that is not there any more."""
+        return self._error(path, "was deleted or renamed while it was in use")
+
+    def check_file(self, file: WatchedFile) -> None:
+        """Raise unless the name of `file` still leads to it."""
+        found = self._stat(file.path)
+        if (found.st_dev, found.st_ino) != file.inode:
+            raise self._error(Path(file.path), "was replaced while it was in use")
+        if found.st_size < file.size:
+            raise self._error(Path(file.path), "was truncated or overwritten while it was in use")
+        file.size = min(found.st_size, file.grows_to)
+
+    def _stat(self, path: Path | str) -> os.stat_result:
+        try:
+            return os.stat(path)
+        except (FileNotFoundError, NotADirectoryError):
+            raise self.gone(Path(path)) from None
