@@ -1,6 +1,6 @@
 """SqliteStateMachine: a state machine that keeps its state in SQLite, with no limit but the disk.
 
-apply     in a transaction that stays open; nothing waits for the disk
+apply     in a transaction that stays open (`pyraft.host.durable_connection`); nothing waits for the disk
 save      commits it, in another thread, with what the host has to know; a power failure may undo that, and the log has
           it still
 sync      in another thread: what was committed reaches the disk, and the database has all of it, or nearly so
@@ -15,20 +15,26 @@ import os
 import re
 import sqlite3
 import struct
+import threading
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from itertools import count
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
-from pyraft.host.log.directory import make_directory, sync_directory
+from pyraft.host.durable_connection import StateConnection
+from pyraft.host.log.directory import DataDirectoryError, holds_data, sync_directory
+from pyraft.host.log.watch import Watch
 from pyraft.host.machine import Request
 from pyraft.host.snapshots.store import SnapshotReader, SnapshotWriter
-from pyraft.host.state_directory import StateDirectory
+from pyraft.host.state_directory import StateDirectory, state_error
+from pyraft.user_input import StrPath, as_path
+
+C = TypeVar("C", bound=sqlite3.Connection)
 
 _FILE: Final = "state.db"
-_NAME: Final = re.compile(r"state-([0-9]+)\.db")
+_NAME: Final = re.compile(r"state-([0-9]+)\.db(-wal)?")
 _OWN: Final = re.compile(r"(state-[0-9]+|snapshot-[0-9]+|arriving)\.db(-wal|-shm|-journal)?")
 """The names of all files that are made here. Whatever else lies in the directory is somebody else's."""
 _SAVED: Final = "CREATE TABLE IF NOT EXISTS pyraft_saved (id INTEGER PRIMARY KEY, data BLOB NOT NULL)"
@@ -56,10 +62,12 @@ class SqliteStateMachine(ABC):
     schema: str = ""
     """The statements that make the tables of a new state; run at each opening too, so say IF NOT EXISTS."""
 
-    def __init__(self, directory: Path) -> None:
-        """Open the state in `directory`, or begin a new one. One group on one node uses it, and nobody else."""
-        self._directory = directory
-        make_directory(directory, 0o700)
+    def __init__(self, directory: StrPath) -> None:
+        """Open the state in `directory`, or begin a new one. One group on one node uses it, and nobody else.
+
+        Raises DataDirectoryError if another process has it, or if it is incomplete.
+        """
+        self._directory = directory = as_path(directory, "directory")
         self._place = StateDirectory(directory)
         self._numbers = count(1)
         self._is_long = False
@@ -75,68 +83,70 @@ class SqliteStateMachine(ABC):
         except BaseException:
             self._place.close()
             raise
-        self.connection = self._database.connection
+        self.connection: sqlite3.Connection = self._database.connection
         """For reading, on the event loop. What it shows is applied, and may not be on the disk yet."""
 
     def _open(self) -> tuple[int, _Database]:
-        """Remove what is left over; return the number of the state that counts, and open it."""
+        """Open the state that counts, and return it with its number; then remove what is left over."""
         found = [(int(match[1]), match[0]) for match in map(_NAME.fullmatch, _names(self._directory)) if match]
         generation = max(found)[0] if found else 0
         path = self._directory / f"state-{generation}.db"
+        if holds_data(path.with_name(f"{path.name}-wal")) and not holds_data(path):  # SQLite would delete it
+            raise state_error(path, "is missing or empty, but its write-ahead log is there")
+        database = _Database(path, self.schema)
         for name in _names(self._directory):
             if _OWN.fullmatch(name) and not name.startswith(path.name):
                 (self._directory / name).unlink()
-        return generation, _Database(path, self.schema)
+        return generation, database
 
     @abstractmethod
     def apply_request(self, connection: sqlite3.Connection, request: Request) -> bytes:
-        """Carry out one request, and return the reply. Do not commit, and do not look at the clock, at chance, or at
-        anything but the tables.
+        """Carry out one request, and return the reply. Do not look at the clock, at chance, or at anything but the
+        tables. `commit` and `rollback` concern this request alone.
         """
 
     def apply(self, requests: Sequence[Request]) -> list[bytes]:
         """As in StateMachine."""
-        connection = self.connection
-        if not connection.in_transaction:
-            connection.execute("BEGIN IMMEDIATE")
-        return [self.apply_request(connection, request) for request in requests]
+        self._database.watch.check()
+        connection = self._database.connection
+        connection.hold()
+        return [connection.run_request(self.apply_request, request) for request in requests]
 
     def saved(self) -> bytes:
         """As in DurableStateMachine."""
-        row = self.connection.execute("SELECT data FROM pyraft_saved").fetchone()
+        row = self.connection.execute("SELECT data FROM pyraft_saved WHERE id = 1").fetchone()
         return b"" if row is None else bytes(row[0])
 
     def save(self, saved: bytes) -> None:
         """As in DurableStateMachine."""
-        if not self.connection.in_transaction:
-            self.connection.execute("BEGIN IMMEDIATE")
-        self.connection.execute("REPLACE INTO pyraft_saved VALUES (1, ?)", (saved,))
-        self.connection.execute("COMMIT")
+        self._database.save(saved)
         while self._replaced:
             self._unused.append(self._replaced.pop())
         if self._is_long and (self._is_too_long or self._database.pages_left() <= _FEW_PAGES):
             # SQLite begins the write-ahead log anew only if a transaction finds all of it in the database. While
             # requests come without a pause, that can be between two transactions alone, which is here.
             self._is_long = False
-            self.connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
+            self._database.checkpoint(self.connection, wait=False)
 
     def sync(self) -> None:
         """As in DurableStateMachine."""
         self._close(self._unused)
-        path = self._database.path
+        database = self._database
+        path = database.path
+        database.watch.check()
         # A checkpoint syncs nothing if it can copy nothing: as long as somebody reads an older state.
-        with suppress(FileNotFoundError):
-            sync_directory(path.with_name(f"{path.name}-wal"))  # which does the same for a file
+        sync_directory(path.with_name(f"{path.name}-wal"))  # which does the same for a file
         sync_directory(self._directory)
-        with closing(sqlite3.connect(path, isolation_level=None)) as connection:
+        with closing(_connect(path, "rw", sqlite3.Connection)) as connection:
             connection.execute("PRAGMA synchronous=FULL")
             for _ in range(_CHECKPOINTS):  # until it has overtaken what is committed meanwhile
-                _, written, emptied = connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
+                written, emptied = database.checkpoint(connection, wait=True)
                 if written == emptied:
                     (pages,) = connection.execute("PRAGMA page_count").fetchone()
                     most = max(_LONG_PAGES, pages // _LONG_SHARE)
                     self._is_long, self._is_too_long = written > most, written > _MOST_TIMES * most
-                    return
+                    break
+        database.watch.check()  # the log is shortened next
 
     def capture(self) -> _Capture:
         """As in FileStateMachine."""
@@ -151,12 +161,13 @@ class SqliteStateMachine(ABC):
         self._close(self._unused)
         arriving = self._directory / "arriving.db"
         path = self._directory / f"state-{self._generation + 1}.db"
+        self._database.watch.check()
         self._place.begin()
         _remove(arriving)
         try:
             reader.copy(_FILE, arriving)
             with closing(_Database(arriving, self.schema)) as database:
-                database.connection.execute("REPLACE INTO pyraft_saved VALUES (1, ?)", (reader.saved,))
+                database.save(reader.saved)
                 database.connection.execute("PRAGMA synchronous=FULL")
                 database.connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
             self._place.rename(arriving, path)
@@ -181,8 +192,8 @@ class SqliteStateMachine(ABC):
         with suppress(IndexError):
             while True:
                 state = states.pop()
-                state.close()
-                _remove(state.path)
+                if state.close():
+                    _remove(state.path)
 
 
 class _Database:
@@ -190,24 +201,84 @@ class _Database:
 
     def __init__(self, path: Path, schema: str) -> None:
         self.path = path
-        self.connection = connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
-        connection.execute("PRAGMA journal_mode=WAL")
-        connection.execute("PRAGMA synchronous=NORMAL")
-        connection.execute("PRAGMA wal_autocheckpoint=0")
-        connection.execute(_SAVED)
-        connection.executescript(schema)
-        # It stays open. To close a file gives up all locks of the process on it, and SQLite has some on this one; then
-        # the next process that looks at the database empties the index under us (sqlite.org/howtocorrupt.html, 2.2).
-        self._index = os.open(f"{path}-shm", os.O_RDONLY | os.O_CLOEXEC)
+        self._checkpointing = threading.Lock()
+        self._index = -1
+        self._keeps_wal = holds_data(path.with_name(f"{path.name}-wal"))
+        """The write-ahead log is that of an earlier process, and nothing was saved since."""
+        self.watch = Watch(path.parent, state_error)
+        self.connection = connection = _connect(path, "rwc", StateConnection)
+        try:
+            self.watch.add(path.name)
+            connection.execute("PRAGMA journal_mode=WAL")
+            connection.execute("PRAGMA synchronous=NORMAL")
+            connection.execute("PRAGMA wal_autocheckpoint=0")
+            connection.execute(_SAVED)
+            if connection.execute("SELECT 1 FROM pyraft_saved WHERE id = 2").fetchone():
+                raise state_error(path, "has requests without their index: the application has committed them itself")
+            connection.executescript(schema)
+            connection.execute("PRAGMA wal_autocheckpoint=0")  # whatever the schema says: see `checkpoint`
+            # It stays open. To close a file gives up all locks of the process on it, and SQLite has some on this one;
+            # then the next process that looks at the database empties the index under us
+            # (sqlite.org/howtocorrupt.html, 2.2).
+            self._index = os.open(f"{path}-shm", os.O_RDONLY | os.O_CLOEXEC)
+            self.watch.add(path.name, grows_to=1)
+            self.watch.add(f"{path.name}-wal")
+            self.watch.add(f"{path.name}-shm")  # with another one, two connections would not see each other
+        except BaseException:
+            self.close()
+            raise
+
+    def save(self, saved: bytes) -> None:
+        """Commit what was applied, together with `saved`."""
+        self.watch.check()
+        self._keeps_wal = False
+        self.connection.save(saved)
 
     def pages_left(self) -> int:
         """Return how many pages of the write-ahead log the database has not got."""
-        last, copied = _INDEX.unpack(os.pread(self._index, _INDEX.size, 0))
-        return int(last - copied)
+        last, copied = self._pages()
+        return last - copied
 
-    def close(self) -> None:
-        self.connection.close()
-        os.close(self._index)
+    def checkpoint(self, connection: sqlite3.Connection, *, wait: bool) -> tuple[int, int]:
+        """Copy pages into the database; return how many the write-ahead log has, and how many of them are copied. Do
+        nothing if another thread is at it, unless told to `wait`.
+
+        Up to 3.51.2, SQLite loses commits if one connection begins the write-ahead log anew while another one starts a
+        checkpoint (sqlite.org/wal.html#walresetbug). It begins anew only when all pages are copied. So checkpoints
+        take turns, and none starts unless pages are left: then that cannot happen before it has ended.
+        """
+        if not self._checkpointing.acquire(blocking=wait):
+            return 0, 0
+        try:
+            last, copied = self._pages() if self._index >= 0 else (0, 0)
+            if last > copied:
+                _, last, copied = connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
+            return last, copied
+        finally:
+            self._checkpointing.release()
+
+    def close(self) -> bool:
+        """Close the files; return whether they still have their names."""
+        with self._checkpointing, ExitStack() as readers:
+            is_there = False
+            with suppress(DataDirectoryError, OSError, sqlite3.Error):
+                self.watch.check()
+                is_there = True
+                if self._keeps_wal:
+                    # The last connection deletes the write-ahead log, with whatever follows a damaged page, unless it
+                    # can only read. A start that was refused must leave that.
+                    reader = readers.enter_context(closing(_connect(self.path, "ro", sqlite3.Connection)))
+                    reader.execute("PRAGMA schema_version").fetchone()
+            self.connection.close()
+            readers.close()
+            if self._index >= 0:
+                os.close(self._index)
+                self._index = -1
+            return is_there
+
+    def _pages(self) -> tuple[int, int]:
+        last, copied = _INDEX.unpack(os.pread(self._index, _INDEX.size, 0))
+        return int(last), int(copied)
 
 
 class _Capture:
@@ -216,7 +287,7 @@ class _Capture:
     def __init__(self, path: Path, copy: Path) -> None:
         self._copy = copy
         try:
-            self._connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
+            self._connection = _connect(path, "rw", sqlite3.Connection)
             self._connection.execute("BEGIN")
             self._connection.execute("SELECT data FROM pyraft_saved").fetchone()  # from here on it sees no change
         except sqlite3.OperationalError as error:  # perhaps there is no file descriptor left
@@ -246,6 +317,15 @@ class _Capture:
 
     def close(self) -> None:
         self._connection.close()
+
+
+def _connect(path: Path, mode: str, kind: type[C]) -> C:
+    """Open a database, to read (ro), to write (rw), or also to create it (rwc)."""
+    uri = f"{path.absolute().as_uri()}?mode={mode}"
+    connection = sqlite3.connect(uri, uri=True, isolation_level=None, check_same_thread=False, factory=kind)
+    connection.execute("PRAGMA fullfsync=ON")  # on macOS a plain fsync stops at the drive's cache
+    connection.execute("PRAGMA checkpoint_fullfsync=ON")
+    return connection
 
 
 def _names(directory: Path) -> list[str]:

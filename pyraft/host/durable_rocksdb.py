@@ -9,6 +9,9 @@ capture   a checkpoint, which copies nothing: its files are those of the databas
 sync      in another thread: what was saved reaches the disk
 
 DIRECTORY/state-N/     the highest N counts: a snapshot of the leader becomes the next one, by a renaming
+
+A database is only read until the first save. To open it for writing deletes its write-ahead log, with whatever follows
+a damaged record, and a start that is refused must leave that.
 """
 
 from __future__ import annotations
@@ -18,21 +21,27 @@ import shutil
 import threading
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Iterator, Sequence
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
 from itertools import count
 from pathlib import Path
 from typing import Final
 
-from rocksdict import Checkpoint, DBCompressionType, Options, Rdict, WriteBatch
-
-from pyraft.host.log.directory import make_directory, sync_directory
+from pyraft.command import what_is_missing
+from pyraft.host.log.directory import DataDirectoryError, sync_directory
+from pyraft.host.log.rocks_files import RocksFiles, has_records
 from pyraft.host.machine import Request
 from pyraft.host.snapshots.store import SnapshotReader, SnapshotWriter
-from pyraft.host.state_directory import StateDirectory
+from pyraft.host.state_directory import StateDirectory, state_error
+from pyraft.user_input import StrPath, as_path
+
+try:
+    from rocksdict import AccessType, Checkpoint, DBCompressionType, Options, Rdict, WriteBatch
+except ModuleNotFoundError as missing:
+    raise ModuleNotFoundError(f"{__name__} {what_is_missing(missing)}", name=missing.name) from None
 
 _NAME: Final = re.compile(r"state-([0-9]+)")
-_OWN: Final = re.compile(r"state-[0-9]+|snapshot-[0-9]+|arriving")
+_OWN: Final = re.compile(r"state-[0-9]+|snapshot-[0-9]+(\.tmp)?|arriving")
 """The names of all directories that are made here. Whatever else lies beside them is somebody else's."""
 _SAVED: Final = b"h"
 """The key of what the host has to know."""
@@ -44,10 +53,12 @@ _MEMTABLE_BYTES: Final = 16 << 20
 class RocksStateMachine(ABC):
     """A durable state machine. Derive from it, and apply one request at a time."""
 
-    def __init__(self, directory: Path) -> None:
-        """Open the state in `directory`, or begin a new one. One group on one node uses it, and nobody else."""
-        self._directory = directory
-        make_directory(directory, 0o700)
+    def __init__(self, directory: StrPath) -> None:
+        """Open the state in `directory`, or begin a new one. One group on one node uses it, and nobody else.
+
+        Raises DataDirectoryError if another process has it, or if it is incomplete.
+        """
+        self._directory = directory = as_path(directory, "directory")
         self._place = StateDirectory(directory)
         self._numbers = count(1)
         self._replaced: list[Pairs] = []
@@ -63,13 +74,14 @@ class RocksStateMachine(ABC):
         sync_directory(directory)
 
     def _open(self) -> tuple[int, Pairs]:
-        """Remove what is left over; return the number of the state that counts, and open it."""
+        """Open the state that counts, and return it with its number; then remove what is left over."""
         names = [path.name for path in self._directory.iterdir()]
         generation = max((int(match[1]) for match in map(_NAME.fullmatch, names) if match), default=0)
+        pairs = Pairs(self._directory / f"state-{generation}")
         for name in names:
             if _OWN.fullmatch(name) and name != f"state-{generation}":
                 shutil.rmtree(self._directory / name)
-        return generation, Pairs(self._directory / f"state-{generation}")
+        return generation, pairs
 
     @abstractmethod
     def apply_request(self, pairs: Pairs, request: Request) -> bytes:
@@ -80,7 +92,8 @@ class RocksStateMachine(ABC):
     def apply(self, requests: Sequence[Request]) -> list[bytes]:
         """As in StateMachine."""
         pairs = self.pairs
-        return [self.apply_request(pairs, request) for request in requests]
+        with pairs.applying():
+            return [self.apply_request(pairs, request) for request in requests]
 
     def saved(self) -> bytes:
         """As in DurableStateMachine."""
@@ -110,6 +123,7 @@ class RocksStateMachine(ABC):
         self._remove(self._unused)
         arriving = self._directory / "arriving"
         path = self._directory / f"state-{self._generation + 1}"
+        self.pairs.check_files()
         self._place.begin()
         shutil.rmtree(arriving, ignore_errors=True)
         arriving.mkdir(mode=0o700)
@@ -141,8 +155,8 @@ class RocksStateMachine(ABC):
         with suppress(IndexError):
             while True:
                 pairs = states.pop()
-                pairs.close()
-                shutil.rmtree(pairs.path)
+                if pairs.close():
+                    shutil.rmtree(pairs.path)
 
 
 class Pairs:
@@ -155,7 +169,16 @@ class Pairs:
     def __init__(self, path: Path) -> None:
         """Open the database at `path`, or make one. Use `RocksStateMachine.pairs`."""
         self.path = path
-        self._database = _open(path)
+        is_new = not (path / "CURRENT").exists()
+        if is_new and has_records(path):  # RocksDB would begin a new database, and delete them
+            raise state_error(path / "CURRENT", "is missing, but other files of the state are there")
+        self._is_writable = is_new
+        self._database = _open(path, self._is_writable)
+        self._is_reopening = False
+        self._files = RocksFiles(path, self._tables, state_error)
+        self._is_applying = False
+        self._problem = ""
+        """The reason why the pairs may differ from what the applied requests make."""
         self._changes: dict[bytes, bytes | None] = {}
         """Pairs that the database may not have yet; None for deleted ones. `save` puts a new dict here."""
         self._unsaved: dict[bytes, bytes | None] = {}
@@ -196,12 +219,35 @@ class Pairs:
         for key in changed[at:]:
             yield from _pair(key, changes)
 
+    @contextmanager
+    def applying(self) -> Iterator[None]:
+        """Apply requests within this block. Raises RuntimeError, from then on always, if one of them could not read the
+        database, even if the application has caught the error: its reply and effects are not those of other nodes.
+        """
+        self._check()
+        self.check_files()
+        self._is_applying = True
+        try:
+            yield
+        except BaseException as error:
+            self._problem = self._problem or f"a request was applied in part: {error!r}"
+            raise
+        finally:
+            self._is_applying = False
+        self._check()
+
+    def check_files(self) -> None:
+        """Raise DataDirectoryError if files of the database were deleted, renamed or replaced."""
+        self._files.check()
+
     def saved(self) -> bytes:
         """Return what `save` was given last; empty for a new state."""
+        self._check()
         return self._saved if self._saved is not None else self._database.get(_SAVED) or b""
 
     def save(self, saved: bytes) -> None:
         """Write what was changed since the last time, together with `saved`; later, if a checkpoint comes first."""
+        self._check()
         self._saved = self._unsaved[_SAVED] = saved
         self._steps.append(self._unsaved)
         self._unsaved = {}
@@ -217,7 +263,8 @@ class Pairs:
         """Make durable what was saved before the call; in any thread."""
         with self._working:
             self._work()
-            self._database.flush_wal(True)
+            self._files.sync()
+            self.check_files()  # the log is shortened next
 
     def capture(self, path: Path) -> _Capture:
         """Keep what was saved, for a checkpoint at `path`."""
@@ -231,11 +278,38 @@ class Pairs:
             if not captured.is_made:
                 self._work()
 
-    def close(self) -> None:
-        """Write what was saved, and close the database."""
+    def close(self) -> bool:
+        """Write what was saved, and close the database; return whether its files were still there."""
         with self._working:
-            self._work()
-            self._database.close()
+            try:
+                with suppress(DataDirectoryError):  # there is nothing to write to; the log has it
+                    self._work()
+            finally:
+                was_there = self._files.close(self._database)
+        return was_there
+
+    def _check(self) -> None:
+        if self._problem:
+            raise RuntimeError(f"the RocksDB state cannot be used until it is opened again: {self._problem}")
+
+    def _note_error(self, error: Exception) -> None:
+        if self._is_applying:
+            self._problem = f"a request has failed on this node alone: {error!r}; check the disk"
+
+    def _tables(self) -> list[str]:
+        return [] if self._is_reopening else [table["name"] for table in self._database.live_files()]
+
+    def _writable(self) -> Rdict:
+        """Return the database, to write to it. Those who still read it as it was opened first find the same."""
+        self.check_files()
+        if not self._is_writable:
+            self._is_reopening = True
+            database = _open(self.path, is_writable=True)
+            if database.get(_SAVED) != self._database.get(_SAVED):
+                database.close()
+                raise RuntimeError(f"another state machine has changed {self.path} since this one opened it")
+            self._database, self._is_writable, self._is_reopening = database, True, False
+        return self._database
 
     def _work(self, with_checkpoints: bool = True) -> None:
         while self._steps:
@@ -243,7 +317,7 @@ class Pairs:
             if isinstance(step, _Capture):
                 if not with_checkpoints and step.is_needed:
                     return
-                step.make(self._database)
+                step.make(self._writable)
             else:
                 self._write(step)
             self._steps.popleft()
@@ -255,13 +329,18 @@ class Pairs:
                 batch.delete(key)
             else:
                 batch.put(key, value)
-        self._database.write(batch)
+        self._writable().write(batch)
+        self._files.note_write()
 
     def _get(self, key: bytes) -> bytes | None:
         changes = self._changes
         if key in changes:
             return changes[key]
-        value: bytes | None = self._database.get(key)
+        try:
+            value: bytes | None = self._database.get(key)
+        except Exception as error:  # the binding has no other kind
+            self._note_error(error)
+            raise
         return value
 
     def _stored(self, first: bytes, last: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -271,7 +350,11 @@ class Pairs:
         while place.valid() and (key := place.key()) < last:
             yield key, place.value()
             place.next()
-        place.status()
+        try:
+            place.status()
+        except Exception as error:
+            self._note_error(error)
+            raise
 
 
 class _Capture:
@@ -284,11 +367,11 @@ class _Capture:
         self.is_needed = True
         self.is_made = False
 
-    def make(self, database: Rdict) -> None:
+    def make(self, database: Callable[[], Rdict]) -> None:
         """Make the checkpoint, unless nobody needs it any more; `write` says what went wrong."""
         if self.is_needed:
             try:
-                Checkpoint(database).create_checkpoint(str(self._path))
+                Checkpoint(database()).create_checkpoint(str(self._path))
             except Exception as error:  # the binding has no other kind
                 self._problem = error
         self.is_made = True
@@ -303,6 +386,7 @@ class _Capture:
                 writer.move(path.name, path)
         finally:
             shutil.rmtree(self._path, ignore_errors=True)
+            shutil.rmtree(f"{self._path}.tmp", ignore_errors=True)  # where RocksDB builds it
 
     def close(self) -> None:
         """As in Capture."""
@@ -316,11 +400,11 @@ def _pair(key: bytes, changes: dict[bytes, bytes | None]) -> Iterator[tuple[byte
         yield key[1:], value
 
 
-def _open(path: Path) -> Rdict:
+def _open(path: Path, is_writable: bool) -> Rdict:
     options = Options(raw_mode=True)
     options.create_if_missing(True)
     options.set_paranoid_checks(True)
     options.set_compression_type(DBCompressionType.none())
     options.set_write_buffer_size(_MEMTABLE_BYTES)
     options.set_keep_log_file_num(2)
-    return Rdict(str(path), options)
+    return Rdict(str(path), options, access_type=AccessType.read_write() if is_writable else AccessType.read_only())

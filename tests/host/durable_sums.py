@@ -30,8 +30,8 @@ class Sums(SqliteStateMachine):
 
     def forget(self) -> None:
         """Lose what was not saved, as a crash does."""
-        self.connection.execute("ROLLBACK")
-        self.connection.execute("BEGIN")
+        sqlite3.Connection.execute(self.connection, "ROLLBACK")
+        sqlite3.Connection.execute(self.connection, "BEGIN")
 
 
 KINDS = {"sqlite": Sums}
