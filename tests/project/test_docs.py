@@ -157,3 +157,11 @@ def test_a_file_that_is_named_is_there(path: Path) -> None:
     named = set(re.findall(r"`([\w./-]+/[\w.-]+\.(?:py|md|toml|go))`", path.read_text()))
     missing = [name for name in sorted(named) if not any((folder / name).exists() for folder in folders)]
     assert [name for name in missing if not name.startswith(("/", "tla/"))] == []
+
+
+def test_every_page_is_in_the_index_and_in_the_site():
+    if not (ROOT / "mkdocs.yml").exists():
+        pytest.skip("needs the checkout")
+    pages = {path.relative_to(DOCS).as_posix() for path in DOCS.rglob("*.md") if not path.name[0].isdigit()}
+    assert pages == set(re.findall(r": ([\w/-]+\.md)$", (ROOT / "mkdocs.yml").read_text(), re.MULTILINE))
+    assert pages - {"index.md"} == set(re.findall(r"\]\(([\w/-]+\.md)", (DOCS / "index.md").read_text()))
