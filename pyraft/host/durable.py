@@ -65,7 +65,7 @@ class SqliteStateMachine(ABC):
     def __init__(self, directory: StrPath) -> None:
         """Open the state in `directory`, or begin a new one. One group on one node uses it, and nobody else.
 
-        Raises DataDirectoryError if another process has it, or if it is incomplete.
+        Raises DataDirectoryError if another process has it, or if it is incomplete or damaged.
         """
         self._directory = directory = as_path(directory, "directory")
         self._place = StateDirectory(directory)
@@ -93,7 +93,12 @@ class SqliteStateMachine(ABC):
         path = self._directory / f"state-{generation}.db"
         if holds_data(path.with_name(f"{path.name}-wal")) and not holds_data(path):  # SQLite would delete it
             raise state_error(path, "is missing or empty, but its write-ahead log is there")
-        database = _Database(path, self.schema)
+        try:
+            database = _Database(path, self.schema)
+        except sqlite3.DatabaseError as error:
+            if getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
+                raise state_error(path, f"is damaged: {error}") from error
+            raise
         for name in _names(self._directory):
             if _OWN.fullmatch(name) and not name.startswith(path.name):
                 (self._directory / name).unlink()

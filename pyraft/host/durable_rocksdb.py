@@ -56,7 +56,7 @@ class RocksStateMachine(ABC):
     def __init__(self, directory: StrPath) -> None:
         """Open the state in `directory`, or begin a new one. One group on one node uses it, and nobody else.
 
-        Raises DataDirectoryError if another process has it, or if it is incomplete.
+        Raises DataDirectoryError if another process has it, or if it is incomplete or damaged.
         """
         self._directory = directory = as_path(directory, "directory")
         self._place = StateDirectory(directory)
@@ -262,6 +262,7 @@ class Pairs:
     def sync(self) -> None:
         """Make durable what was saved before the call; in any thread."""
         with self._working:
+            self._writable()  # which writes what an earlier process has left once more: its sync may have failed
             self._work()
             self._files.sync()
             self.check_files()  # the log is shortened next
@@ -407,4 +408,9 @@ def _open(path: Path, is_writable: bool) -> Rdict:
     options.set_compression_type(DBCompressionType.none())
     options.set_write_buffer_size(_MEMTABLE_BYTES)
     options.set_keep_log_file_num(2)
-    return Rdict(str(path), options, access_type=AccessType.read_write() if is_writable else AccessType.read_only())
+    try:
+        return Rdict(str(path), options, access_type=AccessType.read_write() if is_writable else AccessType.read_only())
+    except Exception as error:  # the binding has no other kind
+        if str(error).startswith("Corruption"):
+            raise state_error(path, f"is damaged: {error}") from error
+        raise

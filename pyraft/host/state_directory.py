@@ -58,9 +58,21 @@ class StateDirectory:
         with _LOCK:
             if self in _OWNERS[self._path]:
                 _OWNERS[self._path].remove(self)
+                if not any(os.path.sameopenfile(self._fd, other._fd) for other in _OWNERS[self._path]):
+                    fcntl.flock(self._fd, fcntl.LOCK_UN)  # a child that was forked just now may still have a copy
                 os.close(self._fd)
             if not _OWNERS[self._path]:
                 del _OWNERS[self._path]
+
+
+def _forget_all() -> None:
+    """Let a forked child hold none of its parent's directories."""
+    while _OWNERS:
+        for owner in _OWNERS.popitem()[1]:
+            os.close(owner._fd)
+
+
+os.register_at_fork(after_in_child=_forget_all)
 
 
 def state_error(path: Path, problem: str) -> DataDirectoryError:

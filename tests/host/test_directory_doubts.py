@@ -166,6 +166,45 @@ def test_a_state_that_another_process_has_is_refused_and_keeps_its_files(tmp_pat
     assert files(tmp_path) == before
 
 
+def test_a_damaged_state_is_refused_and_keeps_its_files(tmp_path: Path, kind: Kind) -> None:
+    with closing(kind(tmp_path / "live")) as sums:
+        sums.apply([Request(1, 1, b"a 1")])
+        sums.save(b"1")
+        sums.sync()
+    with closing(kind(tmp_path / "live")) as sums:
+        sums.apply([Request(2, 1, b"a 1")])
+        sums.save(b"2")
+        state = killed(tmp_path / "live", tmp_path / "state")
+    max([*state.glob("*.db"), *state.glob("*/*.sst")]).write_bytes(b"text" * 3000)
+    before = files(state)
+    with pytest.raises(DataDirectoryError, match=r"is damaged.*delete the directory of this state"):
+        kind(state)
+    assert files(state) == before
+
+
+def test_a_forked_child_does_not_keep_a_state_locked(tmp_path: Path) -> None:
+    source = """if True:
+        import os, pathlib, sys
+        from pyraft.host.state_directory import StateDirectory
+        StateDirectory(pathlib.Path(sys.argv[1]))
+        if os.fork() == 0:
+            print(flush=True)
+            sys.stdin.read()
+    """
+    command = [sys.executable, "-c", source, tmp_path]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:
+        assert parent.stdout.readline() == b"\n"
+        assert parent.wait() == 0
+        KINDS["sqlite"](tmp_path).close()
+
+
+def test_a_checkpoint_that_a_killed_process_has_begun_is_removed(tmp_path: Path) -> None:
+    pytest.importorskip("rocksdict", reason="the extra rocksdb is not installed")
+    (tmp_path / "snapshot-12.tmp").mkdir()
+    KINDS["rocksdb"](tmp_path).close()
+    assert [path.name for path in tmp_path.iterdir()] == ["state-0"]
+
+
 class Count:
     def apply(self, requests):
         return [b""] * len(requests)
