@@ -13,9 +13,6 @@ from pyraft.host.net.limits import Limits
 from pyraft.host.net.tls import TlsFiles
 from pyraft.user_input import as_path, typed_list, typed_text
 
-_AROUND_ENTRY: Final = 2**16
-"""Bytes of a message that are left for what surrounds an entry."""
-
 _LONGEST_SECONDS: Final = 365 * 86400
 
 
@@ -176,7 +173,8 @@ class GroupOptions:
 
     lease_reads: bool = False
     """Answer linearizable reads by the leader's lease, without asking a quorum. This is faster, but only correct if the
-    clocks of all members run at nearly the same rate (`pyraft.lease`). Set `promise_lease` on every member first."""
+    clocks of all members run at nearly the same rate (`pyraft.lease`). Reads ask a quorum as long as some voter has
+    neither this nor `promise_lease`, or a shorter election timeout than the leader."""
 
     promise_lease: bool = False
     """Do not vote while another node may have a lease. After a start, the node does not vote for one election
@@ -197,7 +195,7 @@ class GroupOptions:
         """Raise ValueError if an entry may be longer than a message: it would stay in the leader's log, and all that
         follows with it.
         """
-        most = limits.message_bytes - _AROUND_ENTRY
+        most = limits.request_bytes
         for name in ("max_request_bytes", "batch_bytes"):
             if getattr(self, name) > most:
                 raise ValueError(f"{name} is {getattr(self, name)}; expected at most {most}, or larger message_bytes")

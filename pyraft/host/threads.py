@@ -155,6 +155,22 @@ class BlockingGroup:
             with suppress(NotServedError):  # the host is closed
                 self._host.call(pieces.aclose())
 
+    def announce(self, name: str, level: int = 1) -> None:
+        """As `Group.announce`."""
+
+        async def announce() -> None:
+            self.group.announce(name, level)
+
+        self._host.call(announce()).result()
+
+    def supported(self, name: str) -> int:
+        """As `Group.supported`."""
+
+        async def supported() -> int:
+            return self.group.supported(name)
+
+        return self._host.call(supported()).result()
+
     def status(self) -> GroupStatus:
         """As `Group.status`."""
 

@@ -58,6 +58,7 @@ READ_INDEX: Final = Call(RecordKind.READ_INDEX, "read_index", (codecs.BYTES,))
 CAMPAIGN: Final = Call(RecordKind.CAMPAIGN, "campaign", (), output.of_refusal)
 TRANSFER_LEADER: Final = Call(RecordKind.TRANSFER_LEADER, "transfer_leader", (codecs.SIGNED,), output.of_refusal)
 FORGET_LEADER: Final = Call(RecordKind.FORGET_LEADER, "forget_leader")
+END_LEASE: Final = Call(RecordKind.END_LEASE, "end_lease")
 REPORT_UNREACHABLE: Final = Call(RecordKind.REPORT_UNREACHABLE, "report_unreachable", (codecs.SIGNED,))
 REPORT_SNAPSHOT: Final = Call(RecordKind.REPORT_SNAPSHOT, "report_snapshot", (codecs.SIGNED, codecs.SNAPSHOT_STATUS))
 BOOTSTRAP: Final = Call(RecordKind.BOOTSTRAP, "bootstrap", (codecs.PEERS,))
@@ -68,7 +69,7 @@ CALLS: Final[dict[RecordKind, Call]] = {
     call.kind: call
     for call in (
         *(READY, ADVANCE, TICK, STEP, STEP_STORAGE, STEP_STORAGE_BY_NUMBER),
-        *(PROPOSE, PROPOSE_CONF_CHANGE, APPLY_CONF_CHANGE, READ_INDEX),
+        *(PROPOSE, PROPOSE_CONF_CHANGE, APPLY_CONF_CHANGE, READ_INDEX, END_LEASE),
         *(CAMPAIGN, TRANSFER_LEADER, FORGET_LEADER, REPORT_UNREACHABLE, REPORT_SNAPSHOT, BOOTSTRAP, STATUS),
     )
 }

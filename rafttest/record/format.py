@@ -104,6 +104,7 @@ class RecordKind(IntEnum):
     ADVANCE = 31
     STATUS = 32
     """Recorded only if the core asked its Storage for it."""
+    END_LEASE = 33
 
     def is_input(self) -> bool:
         """True for what happened to the node."""

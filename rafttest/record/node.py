@@ -176,6 +176,10 @@ class RecordingNode:
         """As `RawNode.forget_leader`."""
         self._record(calls.FORGET_LEADER, self._raw.forget_leader)
 
+    def end_lease(self) -> None:
+        """As `RawNode.end_lease`."""
+        self._record(calls.END_LEASE, self._raw.end_lease)
+
     def report_unreachable(self, id: int) -> None:
         """As `RawNode.report_unreachable`."""
         self._record(calls.REPORT_UNREACHABLE, self._raw.report_unreachable, id)

@@ -6,7 +6,7 @@ import inspect
 
 import pytest
 
-from pyraft import NodeLike, Peer, SnapshotStatus, Storage
+from pyraft import NodeLike, Peer, RawNode, SnapshotStatus, Storage
 from raftpb.confchange import ConfChange
 from raftpb.enums import ADD_NODE, ENTRY_NORMAL, MSG_APP_RESP
 from raftpb.message import Entry, Message, Snapshot
@@ -43,7 +43,7 @@ def methods(owner: type) -> set[str]:
 
 def test_the_table_has_every_method_of_a_node() -> None:
     recorded = {call.name for call in CALLS.values()}
-    assert recorded | NOT_RECORDED == methods(NodeLike)
+    assert recorded | NOT_RECORDED == methods(NodeLike) | {"end_lease"}  # a stand-in need not have that
     assert recorded & NOT_RECORDED == set()
 
 
@@ -53,7 +53,7 @@ def test_each_input_has_its_row() -> None:
 
 @pytest.mark.parametrize("call", CALLS.values(), ids=lambda call: call.kind.name.lower())
 def test_a_row_has_the_arguments_of_its_method(call: Call) -> None:
-    parameters = inspect.signature(getattr(NodeLike, call.name)).parameters
+    parameters = inspect.signature(getattr(RawNode, call.name)).parameters
     assert len(call.arguments) == len(parameters) - 1
 
 
