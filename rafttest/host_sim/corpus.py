@@ -22,26 +22,29 @@ class HostCase:
     scenario: str
 
 
+_LATER: Final = ("silence", "no-space", "clocks", "timings", "notes")
+"""Faults that there were not when these seeds failed."""
+
 HOST_CORPUS: Final = (
     HostCase(
-        SeededRun(638, without=("silence", "no-space", "clocks")),
+        SeededRun(638, without=_LATER),
         "H12",
         "an old copy of a directory was started so often that it was taken for the original: a limit of hosts, which "
         "the generator respects now",
     ),
     HostCase(
-        SeededRun(2327, without=("silence", "no-space", "clocks")),
+        SeededRun(2327, without=_LATER),
         "H4",
         "the only member of the second group lost its directory, so the group began again: the generator spares it now",
     ),
     HostCase(
-        SeededRun(3611, without=("durable", "silence", "no-space", "clocks")),
+        SeededRun(3611, without=("durable", *_LATER)),
         "H10",
         "a leader that was removed stopped leading before the only voter left knew of it, and refused to vote for its "
         "shorter log; now it leads until another node does",
     ),
     HostCase(
-        SeededRun(1214, without=("interrupt", "silence", "no-space", "clocks"), until=9),
+        SeededRun(1214, without=("interrupt", *_LATER), until=9),
         "H12",
         "a leader lost its directory before it had applied anything, and its last heartbeat arrived afterwards: the "
         "law took that for the new, empty node's; now whoever led is noted when its process ends",

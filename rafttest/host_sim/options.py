@@ -12,6 +12,8 @@ from typing import Final
 
 from pyraft.host import GroupOptions, Limits
 
+TICK_SECONDS: Final = 0.1
+
 FAULTS: Final[Mapping[str, tuple[float, float]]] = {
     "crash": (1.2, 0.9),
     "stop": (4.0, 0.3),
@@ -34,14 +36,17 @@ FAULTS: Final[Mapping[str, tuple[float, float]]] = {
     "silence": (3.5, 0.6),
     "no-space": (4.0, 0.3),
     "clocks": (1.0, 0.3),
+    "timings": (1.0, 0.2),
+    "notes": (1.0, 0.4),
 }
 """By name: seconds between two of a kind, on average, and the share of the seeds that have them.
 
-Four happen once, or not at all. `mistake`: founders get different lists. `durable`: state machines are durable.
+Six happen once, or not at all. `mistake`: founders get different lists. `durable`: state machines are durable.
 `silence`: after so many seconds no client asks for a while, and groups come to rest. `clocks`: those of the machines
-run at different rates.
+run at different rates. `timings`: the group reads by lease, and each process has a timing and a promise of its own.
+`notes`: notes between hosts are lost.
 """
-_DRAWN_APART: Final = frozenset({"interrupt", "durable", "silence", "no-space", "clocks"})
+_DRAWN_APART: Final = frozenset({"interrupt", "durable", "silence", "no-space", "clocks", "timings", "notes"})
 """Those that came later: the other draws of a seed stay what they were."""
 
 
@@ -120,6 +125,22 @@ def draw(seed: int) -> Options:
             snapshot_grace_seconds=2.0,
         ),
     )
+
+
+def draw_timing(options: Options, node: int, life: int) -> tuple[float, GroupOptions]:
+    """Return the `tick_seconds` of one process, and the options of its groups."""
+    if "timings" not in options.faults:
+        return TICK_SECONDS, options.group
+    random = Random(f"{options.seed} timing {node} {life}")
+    promises = random.random() < 0.9
+    group = replace(
+        options.group,
+        # The more ticks a lease has, the less the rates of clocks may differ (`pyraft.lease`).
+        election_ticks=5 if "clocks" in options.faults else random.choice((5, 5, 12)),
+        lease_reads=promises and random.random() < 0.9,
+        promise_lease=promises,
+    )
+    return TICK_SECONDS * random.choice((1, 1, 3)), group
 
 
 def without(options: Options, names: Collection[str]) -> Options:

@@ -10,7 +10,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from pyraft.host import LogError
 from rafttest.host_sim.application import Application, Ledger
 from rafttest.host_sim.cluster.cluster import Cluster
 from rafttest.host_sim.load.clients import Clients
@@ -102,9 +101,7 @@ async def _play(cluster: Cluster) -> None:
     for node in cluster.nodes.values():
         node.check()
     for failure in sim.loop.find_failures():
-        error = failure.get("exception")
-        if not isinstance(error, LogError):  # a disk that has failed is no bug
-            sim.report("H8", f"{failure['message']}: {error!r}")
+        sim.report("H8", f"{failure['message']}: {failure.get('exception')!r}")
     if not sim.ended.done():
         sim.ended.set_result(None)
 

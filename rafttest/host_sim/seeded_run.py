@@ -10,8 +10,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from rafttest.host_sim.application import Application, Ledger
-from rafttest.host_sim.cluster.node import TICK_SECONDS
-from rafttest.host_sim.options import Options, draw, without
+from rafttest.host_sim.options import TICK_SECONDS, Options, draw, without
 from rafttest.host_sim.run import HostResult, run
 from rafttest.sim.reduce import Reducer
 

@@ -359,6 +359,8 @@ def test_threads_share_a_host(tmp_path: Path) -> None:
         assert sorted(map(int, replies)) == list(range(1, 41))
         assert group.read(lambda: len(notebook.lines)).result() == 40
         assert group.status().leader == 1
+        group.announce("orders", 2)
+        assert (group.supported("orders"), group.supported("other")) == (2, 0)
     host.close()  # once more is no error
 
 

@@ -200,6 +200,31 @@ def test_an_emptied_directory_under_a_used_id(tmp_path: Path, caplog: pytest.Log
     run(scenario())
 
 
+def test_founders_that_are_restarted_with_join_found_nothing_when_they_are_emptied(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with cluster(tmp_path, "main") as nodes:
+
+            async def restart(*ids: int, is_emptied: bool = False) -> None:
+                for id in ids:
+                    await nodes.stop(id)
+                    if is_emptied:
+                        shutil.rmtree(tmp_path / str(id))
+                    join = list(nodes.addresses.values())
+                    await nodes.start(id, "main", founders={}, join=join, listen=nodes.addresses[id])
+
+            await nodes.group(3).propose(b"x")
+            for id in (1, 2):
+                await nodes.group(id).read()
+            await restart(1, 2, 3)
+            assert await nodes.group(1).propose(b"y") == b"2"
+            await nodes.stop(3)
+            await restart(1, 2, is_emptied=True)
+            await asyncio.sleep(30 * TICK)
+            assert not any(group.leader or group.members.ids for group in nodes.groups().values())
+
+    run(scenario())
+
+
 def test_an_old_copy_of_a_directory(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, "main") as nodes:

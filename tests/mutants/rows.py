@@ -34,6 +34,7 @@ FILES: Final = (
     "codec.toml",
     "checker.toml",
     "host.toml",
+    "peers.toml",
     "snapshots.toml",
     "loop.toml",
     "sampled.toml",

@@ -25,6 +25,7 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "connections broken": "what was on its way is lost",
     "connections without a descriptor": "nothing can be accepted for a moment",
     "writers paused": "more is written than arrives",
+    "notes lost": "such as the one that wakes a group",
     "addresses changed": "a node comes back somewhere else",
     # members and groups
     "joint configurations": "two sets of voters decide together",
@@ -37,6 +38,7 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "groups closed": "and opened again",
     "groups destroyed": "and never opened again there",
     "groups founded at run time": "beside the first one",
+    "second groups that served at the end": "a quorum of their members was left",
     "groups at rest": "no time passes for them, and nobody sends heartbeats",
     "crashes beside members at rest": "which have to notice it",
     "snapshots installed": "in place of a log",
@@ -57,4 +59,5 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "reads from outside": "over the port for clients",
     "reads by lease": "in groups that answer them without asking a quorum",
     "reads by lease, with clocks that differ": "by up to a fifth",
+    "reads with timings that differ": "members promise for longer, for less, or not at all",
 }

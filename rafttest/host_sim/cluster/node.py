@@ -25,6 +25,7 @@ from pyraft.host import (
 )
 from pyraft.host.identity import group_number
 from pyraft.host.log.interface import Record
+from pyraft.host.rest import BEAT
 from pyraft.host.snapshots.files import Files
 from pyraft.host.system import System
 from raftpb import Message
@@ -33,6 +34,7 @@ from rafttest.host_sim.checker.snapshots import find_damage, interrupted
 from rafttest.host_sim.checker.watched_machine import Watched, watch
 from rafttest.host_sim.cluster.watched_core import watch_core
 from rafttest.host_sim.observer import HostObserver
+from rafttest.host_sim.options import draw_timing
 from rafttest.host_sim.simulation import GROUP, Simulation
 from rafttest.host_sim.system.database import Database
 from rafttest.host_sim.system.disk import VirtualDisk
@@ -41,7 +43,6 @@ from rafttest.host_sim.system.process import Process
 
 T = TypeVar("T")
 
-TICK_SECONDS: Final = 0.1
 _PLACE: Final = 8
 """Bytes in front of an answer to a client elsewhere: how many requests the state holds."""
 
@@ -177,6 +178,7 @@ class Node:
 
     async def _live(self, process: Process) -> None:
         sim, given = self.sim, self.given
+        tick_seconds, _ = draw_timing(sim.options, self.id, self.lives)
         options = HostOptions(
             cluster="sim",
             node=self.id,
@@ -185,7 +187,7 @@ class Node:
             listen=given.address,
             advertise=given.address,
             client_address=self.client_address(),
-            tick_seconds=TICK_SECONDS,
+            tick_seconds=tick_seconds,
             limits=sim.options.limits,
         )
         system = System(Random(self._random.getrandbits(64)), sim.network.make_socket)
@@ -197,6 +199,8 @@ class Node:
         self.host = host
         if sim.observer is not None:
             self._watch_messages(host, sim.observer)
+        if "notes" in sim.options.faults:
+            self._lose_notes(host)
         host.failure.add_done_callback(lambda failed: self._fail(process, failed.result()))
         for name in list(self.groups):
             try:
@@ -222,7 +226,7 @@ class Node:
             name,
             machine,
             founders=self.groups[name],
-            options=sim.options.group,
+            options=draw_timing(sim.options, self.id, self.lives)[1],
             listener=_Events(self, name, process),
         )
         if name == GROUP and sim.options.remote_clients:
@@ -254,6 +258,19 @@ class Node:
             send(group, message)
 
         host.send = watch  # type: ignore[method-assign]
+
+    def _lose_notes(self, host: Host) -> None:
+        """Lose notes, as a connection does whose buffer is full; few beats, or no group would stay at rest."""
+        sim, transport = self.sim, host._transport
+        send, random = transport.send_note, Random(f"{sim.options.seed} notes {self.id} {self.lives}")
+
+        def lose_some(id: int, kind: int, data: bytes) -> None:
+            if sim.is_calm or random.random() > (0.05 if kind == BEAT else 0.3):
+                send(id, kind, data)
+            else:
+                sim.count("notes lost")
+
+        transport.send_note = lose_some  # type: ignore[method-assign]
 
     def client_address(self) -> str:
         """Return where it serves clients from elsewhere."""

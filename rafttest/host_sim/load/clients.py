@@ -87,6 +87,7 @@ class Clients:
         sim.count("reads by lease", int(sim.options.group.lease_reads))
         if "clocks" in sim.options.faults:
             sim.count("reads by lease, with clocks that differ", int(sim.options.group.lease_reads))
+        sim.count("reads with timings that differ", int("timings" in sim.options.faults))
         history.read(node.id, floor, place, query, answer, begin, sim.loop.now)
         sim.note(f"read {node.id} place={place} group={name}")
         return True
@@ -109,9 +110,9 @@ class Clients:
         data = [request.data for request in requests]
         try:
             replies = await node.ask(lambda host: host.groups[GROUP].propose_all(data))
-        except (HostError, NotUpError, ProcessDiedError, KeyError):
+        except (HostError, NotUpError, ProcessDiedError, KeyError) as error:
             for request in requests:
-                request.is_doubtful = True  # the error is that of one of them
+                request.fail(error)
                 request.end()
             return
         for request, reply in zip(requests, replies, strict=True):

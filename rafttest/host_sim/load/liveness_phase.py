@@ -1,4 +1,6 @@
-"""Liveness phase: after the faults every member must serve again, and all must have the same state."""
+"""Liveness phase: after the faults each group of which a quorum runs must find a leader, though nobody asks it.
+Then every member must serve again, and all must have the same state.
+"""
 
 from __future__ import annotations
 
@@ -8,9 +10,10 @@ from typing import Final
 from pyraft.host import HasDigest
 from rafttest.host_sim.checker.watched_machine import Watched
 from rafttest.host_sim.cluster.cluster import Cluster
+from rafttest.host_sim.cluster.node import Node
 from rafttest.host_sim.load.clients import Clients
 from rafttest.host_sim.load.operator import Operator
-from rafttest.host_sim.simulation import GROUP
+from rafttest.host_sim.simulation import GROUP, SIDE
 
 _SECONDS: Final = 40.0
 """The time that a cluster has for all of it."""
@@ -48,6 +51,11 @@ class LivenessPhase:
                 sim.loop.resume(node.process)
             node.start()
         end = sim.loop.now + _SECONDS
+        while leaderless := [name for name in (GROUP, SIDE) if not self._has_leader(name)]:
+            if sim.loop.now > end:
+                sim.report("H10", f"group {leaderless[0]} has a quorum and no leader: {self._describe(leaderless[0])}")
+                return
+            await asyncio.sleep(_LOOK_SECONDS)
         served: set[int] = set()
         while not (self._are_settled() and served >= sim.members.ids and self._are_equal()):
             if sim.loop.now > end:
@@ -58,6 +66,32 @@ class LivenessPhase:
         digests = {node.id: _digest(node.machine(GROUP)) for node in self._cluster.members()}
         if len(set(digests.values())) > 1:
             sim.report("H7", f"all members have applied the same, and their states differ: {digests}")
+        await self._ask_second_group(end)
+
+    def _quorum_of(self, name: str) -> list[Node]:
+        """Return the voters of a group that have it open; none if they are no quorum."""
+        opened = [node for node in self._cluster.serving() if node.machine(name) is not None]
+        voters = self._sim.members.voters if name == GROUP else {id for node in opened for id in node.groups[name]}
+        running = [node for node in opened if node.id in voters]
+        return running if 2 * len(running) > len(voters) else []
+
+    def _has_leader(self, name: str) -> bool:
+        """Tell whether some node leads the group, or none can."""
+        hosts = [node.host for node in self._cluster.serving() if node.host is not None and name in node.host.groups]
+        return not self._quorum_of(name) or any(host.groups[name].leader == host.node for host in hosts)
+
+    async def _ask_second_group(self, end: float) -> None:
+        """Ask each of its members for a write and a read, if they are a quorum."""
+        sim = self._sim
+        served: set[int] = set()
+        while waiting := [node for node in self._quorum_of(SIDE) if node.id not in served]:
+            if sim.loop.now > end:
+                sim.report("H10", f"group {SIDE} is served by {sorted(served)} alone: {self._describe(SIDE)}")
+                return
+            if await self._clients.propose(waiting[0], SIDE) and await self._clients.read(waiting[0], SIDE):
+                served.add(waiting[0].id)
+            await asyncio.sleep(_LOOK_SECONDS)
+        sim.count("second groups that served at the end", int(bool(served)))
 
     async def _ask_others(self, served: set[int]) -> None:
         """Ask each member that has not served yet for a write and a read."""
@@ -80,15 +114,15 @@ class LivenessPhase:
         machines = [node.machine(GROUP) for node in self._cluster.members()]
         return all(machine is not None and machine.place == applied for machine in machines)
 
-    def _describe(self) -> str:
+    def _describe(self, name: str = GROUP) -> str:
         """Say where the nodes are, for people."""
         sim = self._sim
-        parts = [f"{len(sim.history(GROUP).applied)} requests applied, members {sim.members}"]
+        parts = [f"{len(sim.history(name).applied)} requests applied, members {sim.members}"]
         for node in self._cluster.nodes.values():
-            if node.host is None or GROUP not in node.host.groups:
+            if node.host is None or name not in node.host.groups:
                 parts.append(f"node {node.id}: {'retired' if node.is_retired else 'not open'}")
                 continue
-            group = node.host.groups[GROUP]
+            group = node.host.groups[name]
             status = group.status()
             peers = {id: peer.problem for id, peer in node.host.peers().items() if peer.problem}
             parts.append(
