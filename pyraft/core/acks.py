@@ -53,20 +53,24 @@ def without_overtaken(r: Raft, own: list[Message]) -> list[Message]:
     """Of this node's messages to itself, leave out what would change nothing: a leader that has written several
     proposals together acknowledges each, and the last acknowledgement implies the others.
 
-    All are needed where followers hear of the commits between: if this disk was what a commit was waiting for. A state
-    trace tells each attempt. Worth a fifth of the instructions of an entry on one node, in batches of 64.
+    All are needed where the commits between would show: if this disk is what a commit waits for, and another member
+    hears of it or a read waits for the first one. A state trace tells each attempt. Worth a fifth of the instructions
+    of an entry on one node, in batches of 64.
     """
     last = own[len(own) - 1]
     if len(own) == 1 or last.type is not MSG_APP_RESP or last.term != r.term or r.role is not LEADER:
         return own
     if r.tracer is not None:
         return own
-    if len(r.tracker.peers) > 1:
-        if r.tracker.is_singleton():
-            return own
-        for progress in r.tracker.peers:
-            if progress.id != r.id and progress.match > r.log.committed:
+    commits_alone = True  # also in a joint configuration whose halves are both this node
+    for progress in r.tracker.peers:
+        if progress.id != r.id:
+            if progress.match > r.log.committed:
                 return own
+            if not progress.is_learner:
+                commits_alone = False
+    if commits_alone and (len(r.tracker.peers) > 1 or r.postponed_reads):
+        return own
     return [last]
 
 

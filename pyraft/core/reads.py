@@ -86,8 +86,8 @@ def handle_answer(r: Raft, m: Message) -> None:
 
 def handle_confirmation(r: Raft, from_: u64, position: u64) -> None:
     """Note that `from_` has confirmed reads up to `position`, and answer those that a quorum has confirmed."""
-    if position <= r.reads.confirmed:
-        return
+    if position <= r.reads.confirmed and r.recheck_reads:
+        return  # without the knob, reads may be waiting that a quorum has confirmed already
     r.reads.acknowledge(from_, position)
     release_confirmed(r)
 

@@ -14,7 +14,7 @@ from typing import Any, Final
 from pyraft import Config, CoreState, RawNode, Ready
 from pyraft.deprecated import warn
 from raftpb.message import Entry, Message
-from rafttest.record import calls, first_format, output
+from rafttest.record import calls, first_format, output, shortcuts
 from rafttest.record.answers import RecordedAnswers, ReplayedLogger, ReplayedRandom, ReplayedStorage
 from rafttest.record.calls import CALLS, Call
 from rafttest.record.format import FIRST_VERSION, BadValueError, DamagedRecordingError, End, Record, RecordKind, Segment
@@ -113,6 +113,7 @@ class Player:
         replayed_logger = ReplayedLogger(self._script)
         around = Surroundings(self._storage, ReplayedRandom(self._script), replayed_logger, replayed_logger)
         config_fields = Fields(cursor)
+        self._is_of_release = "commit_in_votes" not in config_fields
         if self._is_first_format:
             first_format.update_config(config_fields)
         config = decode_config(config_fields, around)
@@ -240,9 +241,14 @@ class Player:
 
     def _run(self, one: Input) -> bytes:
         """Make the call; return its output."""
+        arguments = one.arguments
         if one.call is calls.STEP:
-            self.stepping(*one.arguments)
-        answer = getattr(self.node, one.call.name)(*one.arguments)
+            self.stepping(*arguments)
+            if self._is_of_release:
+                arguments = (shortcuts.without_old_position(self.node, *arguments),)
+        elif one.call is calls.ADVANCE and self._is_of_release and not self._is_first_format:
+            shortcuts.skip_own_acks(self.node)
+        answer = getattr(self.node, one.call.name)(*arguments)
         if isinstance(answer, Ready):
             self._note_ready(answer)
         return one.call.encode_output(answer)

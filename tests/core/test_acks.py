@@ -7,6 +7,7 @@ from harness import (
     Host,
     acked,
     beat_back,
+    change,
     follow,
     host,
     leader,
@@ -18,7 +19,7 @@ from harness import (
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pyraft import SnapshotStatus
+from pyraft import ReadState, SnapshotStatus
 from pyraft.core import acks
 from pyraft.log import RaftLog
 from raftpb.enums import MSG_APP, MSG_HEARTBEAT, MSG_SNAP
@@ -344,3 +345,26 @@ def test_nothing_is_sent_while_a_snapshot_is_under_way() -> None:
         node.raw.propose(b"x")
     sent = node.tick(3)
     assert {m.type for m in sent if m.to == 2} == {MSG_HEARTBEAT}
+
+
+def test_a_leader_that_has_left_commits_on_an_old_acknowledgement_what_the_smaller_quorum_has() -> None:
+    """It does not look at the commit index when it applies its removal, so the next acknowledgement has to."""
+    node = leader(conf_state=ConfState((2,), (), (1, 2, 3, 4, 5), (4,)), step_down_on_removal=False)
+    follow(node, 2, 3)
+    node.raw.propose_conf_change(change())
+    node.raw.propose(b"x")
+    node.settle()
+    node.step(acked(3, 1, from_=2), acked(2, 1, from_=3))
+    assert (node.commit, node.raw.basic_status().is_member) == (2, False)
+    node.step(acked(1, 1, from_=4))
+    assert node.commit == 3
+
+
+def test_a_read_that_waited_for_the_first_commit_gets_its_index_though_more_was_written_with_it() -> None:
+    node = host(voters=(1,), pre_vote=False)
+    node.raw.campaign()
+    node.take()
+    node.raw.read_index(b"r")
+    node.raw.propose(b"x")
+    node.settle()
+    assert (node.read_states, node.commit) == ([ReadState(1, b"r")], 2)

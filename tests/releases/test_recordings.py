@@ -118,3 +118,28 @@ def test_random_histories_that_the_release_records_now_replay(release, settings,
     subprocess.run(["tar", "-x"], cwd=tmp_path, input=archive, check=True)
     run(release, "-c", _RECORD, tmp_path, *settings)
     assert main(["replay", str(tmp_path / "recordings")]) == 0, capsys.readouterr().out[-3000:]
+
+
+_RECORD_TRACE = """if True:
+    import pathlib, sys
+    import rafttest.interaction.node
+    from rafttest.record import RecordingNode
+    from rafttest.replay import run_trace
+
+    nodes = []
+    def record(config):
+        nodes.append(RecordingNode(config, pathlib.Path(sys.argv[2])))
+        return nodes[-1]
+
+    rafttest.interaction.node.RawNode = record
+    print(run_trace(sys.argv[1]).matches())
+    for node in nodes:
+        node.close()
+"""
+
+
+@pytest.mark.parametrize("name", ["own_acks_joint_of_one.txt", "read_confirmed_by_old_answer.txt"])
+def test_a_recording_replays_where_the_release_differed_from_the_reference(name, tmp_path, capsys):
+    trace = Path(__file__).parents[1] / "traces" / "interaction" / name
+    assert run(SECOND, "-c", _RECORD_TRACE, trace, tmp_path).split() == ["False"]
+    assert main(["replay", str(tmp_path)]) == 0, capsys.readouterr().out
