@@ -6,13 +6,18 @@ import argparse
 import sys
 
 from rafttest.reference.compare import compare
+from rafttest.reference.compare_generated import compare_generated
 from rafttest.reference.compare_state_traces import compare_state_traces
 
 
 def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add the subcommand to a command line."""
     parser = parent.add_parser("compare", help="run trace files through the Go reference", description=__doc__)
-    parser.add_argument("paths", nargs="+", metavar="PATH", help="a trace file, or a folder of them")
+    parser.add_argument("paths", nargs="*", metavar="PATH", help="a trace file, or a folder of them")
+    parser.add_argument(
+        "--generated", type=int, metavar="N", help="instead of files: compare N random scripts with this library"
+    )
+    parser.add_argument("--seed", type=int, default=1, help="of the first generated script (default 1)")
     parser.add_argument("--rewrite", action="store_true", help="write the reference's outputs into the files instead")
     parser.add_argument(
         "--state-traces", action="store_true", help="compare the steps that nodes give a state tracer, not the outputs"
@@ -25,7 +30,20 @@ def run(options: argparse.Namespace) -> int:
     paths: list[str] = options.paths
     rewrite: bool = options.rewrite
     state_traces: bool = options.state_traces
+    generated: int | None = options.generated
+    if generated is not None:
+        if paths or rewrite or state_traces:
+            return _refuse("--generated takes no PATH, --rewrite or --state-traces")
+        if generated < 1:
+            return _refuse(f"--generated is {generated}; expected at least 1")
+        return compare_generated(range(options.seed, options.seed + generated))
+    if not paths:
+        return _refuse("expected a PATH, or --generated N")
     if state_traces and rewrite:
-        print("error: --rewrite records outputs, and --state-traces looks at none", file=sys.stderr)
-        return 2
+        return _refuse("--rewrite records outputs, and --state-traces looks at none")
     return compare_state_traces(paths) if state_traces else compare(paths, rewrite=rewrite)
+
+
+def _refuse(text: str) -> int:
+    print(f"error: {text}", file=sys.stderr)
+    return 2

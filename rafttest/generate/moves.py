@@ -67,6 +67,21 @@ def write(w: ScriptWriter) -> None:
     w.progress()
 
 
+def write_together(w: ScriptWriter) -> None:
+    """Several proposals in each of the leader's Readys; followers may answer before or after its own disk."""
+    ensure_leader(w)
+    for _ in range(w.rng.randint(1, 3)):
+        for _ in range(w.rng.randint(2, 4)):
+            w.propose(w.leader)
+        if w.chance(0.2):
+            w.ask(w.leader)
+        w.work([w.leader])
+        if w.chance(0.5):
+            w.stabilize(w.nodes(w.leader))
+            w.deliver(w.leader)
+    w.progress()
+
+
 def read(w: ScriptWriter) -> None:
     """Reads anywhere, some of them confirmed late or not at all."""
     for _ in range(w.rng.choice((1, 1, 2, 3))):
@@ -384,6 +399,7 @@ MOVES: Final[tuple[tuple[Callable[[ScriptWriter], None], float], ...]] = (
     (ScriptWriter.rounds, 5),
     (ScriptWriter.settle, 3),
     (write, 5),
+    (write_together, 4),
     (read, 4),
     (beat, 1.5),
     (elect, 3),

@@ -88,6 +88,8 @@ class ScriptWriter:
         """Create the first nodes: one cluster, perhaps with spare nodes."""
         rng = self.rng
         voters, learners = rng.choice((1, 2, 3, 3, 3, 4, 5, 5)), rng.choice((0, 0, 0, 1, 2))
+        if self.chance(0.3):  # the leader's own disk decides, and others only hear of it
+            voters, learners = rng.choice((1, 1, 2)), rng.choice((0, 1, 1, 2))
         total = voters + learners
         self.voters, self.learners = list(range(1, voters + 1)), list(range(voters + 1, total + 1))
         self.applied = self.last = rng.randint(2, 12)

@@ -13,6 +13,7 @@ from typing import Final
 
 from pyraft.config import Config
 from pyraft.errors import PeerNotFoundError
+from pyraft.ready import Ready
 from pyraft.trace_logger import TraceLogger
 from raftpb.enums import MSG_APP_RESP, MSG_PRE_VOTE_RESP, MSG_VOTE_RESP, MessageType
 from raftpb.message import LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, Message
@@ -69,6 +70,10 @@ class InteractionCluster:
     def some_nodes(self, texts: Iterable[str]) -> list[InteractionNode]:
         """The nodes of those ids, in that order."""
         return [self.node(text) for text in texts]
+
+    def take_ready(self, node: InteractionNode) -> Ready:
+        """Take the next Ready of `node`."""
+        return node.raw.ready()
 
     def send(self, node: InteractionNode, messages: Iterable[Message]) -> None:
         """Let the messages of `node` wait for delivery, or for its storage threads."""

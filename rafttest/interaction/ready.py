@@ -67,7 +67,7 @@ def stabilize(cluster: InteractionCluster, command: Command) -> None:
 
 def handle_ready(cluster: InteractionCluster, node: InteractionNode) -> None:
     """Show and handle one Ready, which may be empty."""
-    ready = node.raw.ready()
+    ready = cluster.take_ready(node)
     cluster.output.write(describe_ready(ready, must_sync=node.reference_must_sync(ready)))
     asynchronous = node.config.async_storage_writes
     if not asynchronous:

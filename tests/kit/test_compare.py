@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from rafttest.__main__ import main
+from rafttest.reference import compare_generated
 from rafttest.reference.compare import SOURCES, build_reference, compare
 
 SHARED_TRACES = Path(__file__).parents[3] / "shared" / "traces"
@@ -128,6 +130,7 @@ def program(tmp_path_factory: pytest.TempPathFactory) -> str:
 def go(program: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Comparisons do not build the program each for itself; the one in `test_project_traces.py` does."""
     monkeypatch.setattr("rafttest.reference.compare.build_reference", lambda folder: program)
+    monkeypatch.setattr(compare_generated, "build_reference", lambda folder: program)
 
 
 def write(folder: Path, text: str, name: str = "trace.txt") -> Path:
@@ -237,6 +240,64 @@ def test_a_missing_file_is_told(tmp_path: Path, capfd: pytest.CaptureFixture[str
 @pytest.mark.skipif(not SHARED_TRACES.is_dir(), reason="the reference traces are not here")
 def test_the_reference_reproduces_its_own_traces(capfd: pytest.CaptureFixture[str]) -> None:
     assert compare([str(SHARED_TRACES)]) == 0, capfd.readouterr().out
+
+
+@pytest.mark.usefixtures("go")
+def test_generated_scripts_match(capfd: pytest.CaptureFixture[str]) -> None:
+    assert main(["compare", "--generated", "3", "--seed", "50"]) == 0
+    assert "in 3 scripts: 3 match, 0 differ" in capfd.readouterr().out
+
+
+def script(options: str, *commands: str) -> str:
+    """Node 1 leads alone, and then gets the commands."""
+    first = [f"add-nodes 1 voters=(1) index=2 {options}".strip(), "campaign 1", "stabilize"]
+    return "\n".join(f"{command}\n----\n" for command in (*first, *commands))
+
+
+# There is nothing to leave: the change is refused. The two entries have 11 bytes here, and 13 in the reference.
+REFUSED = ("propose-conf-change 1", "propose 1 a", "stabilize")
+
+
+@pytest.mark.usefixtures("go")
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        (script("", "propose-conf-change 1\nr1", "process-ready 1"), compare_generated.IMPOSSIBLE_CHANGE),
+        (script("max-committed-size-per-ready=12", *REFUSED), compare_generated.SMALLER_ENTRY),
+    ],
+    ids=["impossible change", "smaller entry"],
+)
+def test_a_documented_difference_is_recognised(text, cause, monkeypatch, capfd) -> None:
+    monkeypatch.setattr(compare_generated, "random_script", lambda seed: text)
+    assert main(["compare", "--generated", "1"]) == 0
+    assert f"1 differ as documented, after {cause}" in capfd.readouterr().out
+    differences = Path(__file__).parents[2] / "docs" / "differences.md"
+    assert not differences.exists() or cause in " ".join(differences.read_text().split())
+
+
+@pytest.mark.usefixtures("go")
+def test_any_other_difference_fails(monkeypatch, capfd) -> None:
+    """Also behind a refused change, if the limit does not bind at its bytes."""
+    text = script("max-committed-size-per-ready=40", *REFUSED, "raft-state")
+    monkeypatch.setattr(compare_generated, "random_script", lambda seed: text)
+    assert main(["compare", "--generated", "1"]) == 0
+    read = compare_generated.read_trace
+
+    def with_another_answer(path):
+        path.write_text(path.read_text().replace("StateLeader (Voter)", "StateFollower (Voter)"))
+        return read(path)
+
+    monkeypatch.setattr(compare_generated, "read_trace", with_another_answer)
+    assert main(["compare", "--generated", "1", "--seed", "7"]) == 1
+    shown = capfd.readouterr().out
+    assert "+1: StateLeader (Voter)" in shown
+    assert "rafttest.generate --seed 7" in shown
+
+
+@pytest.mark.parametrize("arguments", [[], ["--generated", "0"], ["--generated", "1", "a.txt"]], ids=str)
+def test_either_files_or_generated_scripts_are_compared(arguments, capfd) -> None:
+    assert main(["compare", *arguments]) == 2
+    assert "--generated" in capfd.readouterr().err
 
 
 def fake_go(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
