@@ -32,6 +32,9 @@ _SCENARIOS: Final = 0.08
 _LEASES: Final = 0.15
 """Share of the seeds that read by lease."""
 
+_OLDER_NODES: Final = 0.15
+"""Share of the seeds in which some nodes may run without `commit_in_votes`."""
+
 _KNOB_OFF: Final = 0.08
 """Share of the seeds that switch a knob of safety off."""
 
@@ -43,6 +46,10 @@ def draw(seed: int) -> Options:
     """Make the options of `seed`. The order of the draws is the meaning of a seed."""
     more, knobs = Random(f"{seed} more"), Random(f"{seed} knobs")
     options = _without_leases(seed, more, knobs)
+    older = Random(f"{seed} older")
+    if older.random() < _OLDER_NODES:
+        ids = range(1, options.voters + options.spares + 1)
+        options = replace(options, older_nodes=tuple(id for id in ids if older.random() < 0.5))
     if more.random() < _SCENARIOS:
         options = _with_scenario(options, more)
     if more.random() >= _LEASES:

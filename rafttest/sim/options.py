@@ -158,6 +158,8 @@ class Options:
     knob_off: str
     """Knob of safety that is off, see `KNOBS_OFF`; empty: none."""
     skip_bcast_commit: bool
+    older_nodes: tuple[int, ...] = ()
+    """Nodes without `commit_in_votes` until faults end, like those of the reference or of an earlier release."""
 
 
 def laws_off(options: Options) -> tuple[str, ...]:
@@ -179,6 +181,7 @@ _OFF: Final[dict[str, Callable[[Options], Options]]] = {
     "asynchronous": lambda o: replace(o, is_asynchronous=False),
     "drift": lambda o: replace(o, tick_rates=()),
     "own_knobs": lambda o: replace(o, own_knobs=()),
+    "older_nodes": lambda o: replace(o, older_nodes=()),
     "never_started": lambda o: replace(o, never_started=0),
     "scenario": lambda o: replace(o, scenario=""),
     "disk_loss": lambda o: replace(o, disk_loss=""),
@@ -214,8 +217,10 @@ def without_happenings(intervals: dict[str, int], names: Iterable[str]) -> dict[
     return {name: interval for name, interval in intervals.items() if name not in names}
 
 
-def config_of(o: Options, id: int, storage: Storage, random: Random, knobs: tuple[bool, bool]) -> Config:
-    """Config of node `id`, in each of its lives. `knobs`: its pre-vote and check-quorum."""
+def config_of(
+    o: Options, id: int, storage: Storage, random: Random, knobs: tuple[bool, bool], is_calm: bool = False
+) -> Config:
+    """Config of node `id`. `knobs`: its pre-vote and check-quorum. `is_calm`: faults have ended."""
     config = Config(
         id=id,
         storage=storage,
@@ -238,6 +243,7 @@ def config_of(o: Options, id: int, storage: Storage, random: Random, knobs: tupl
         disable_proposal_forwarding=o.disable_proposal_forwarding,
         step_down_on_removal=o.step_down_on_removal,
         strict_pre_votes=o.strict_pre_votes,
+        commit_in_votes=is_calm or id not in o.older_nodes,
         abort_reads_on_step_down=o.abort_reads_on_step_down,
         random=random,
         logger=NullLogger(),

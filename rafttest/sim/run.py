@@ -8,7 +8,7 @@ from typing import Final
 from rafttest.sim.checker.oracle import members_of
 from rafttest.sim.checker.violation import Violation
 from rafttest.sim.draw import draw
-from rafttest.sim.load.disk_loss import UNNOTICED, DiskLoss
+from rafttest.sim.load.disk_loss import DiskLoss
 from rafttest.sim.load.liveness_phase import LivenessPhase
 from rafttest.sim.load.nemesis import Nemesis, add_node
 from rafttest.sim.load.scenarios import play_scenario
@@ -68,7 +68,7 @@ def run(
 
 def _judge(sim: Simulation, disk_loss: DiskLoss, violation: Violation | None) -> Violation | None:
     end = disk_loss.judge(violation)
-    if end == UNNOTICED:
+    if end and violation is not None:
         without_it = run(sim.options.seed, options=replace(sim.options, disk_loss=""))
         if without_it.violation is not None:
             return violation
@@ -98,6 +98,7 @@ def _play(sim: Simulation, disk_loss: DiskLoss) -> None:
     Nemesis(sim, workload).begin()
     disk_loss.begin()
     sim.count("nodes with settings of their own", len(options.own_knobs))
+    sim.count("nodes without the commit index in votes", len(options.older_nodes))
     sim.count("clocks of different speed", len(options.tick_rates))
     sim.count("knobs of safety switched off", int(bool(options.knob_off)))
     sim.count("ways of reading that differ", int(options.lease_reads and bool(options.ask_quorum)))

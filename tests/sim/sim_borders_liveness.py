@@ -137,10 +137,15 @@ def _who_runs(count: int) -> Callable[[], object]:
 of_views("L11", "one of three is no quorum", _who_runs(1), _who_runs(2))
 
 
-def _with_a_longer_log(last: int) -> Callable[[], object]:
-    """1 and 2 run; 2 is no voter by its own configuration, and its log ends at `last`."""
-    nodes = (node(1, 0), node(2, 0, last=last, conf=ConfState((1, 3))))
-    return lambda: prove_end(replace(LEADERLESS, nodes=nodes), Violation("L1", "no leader"), everybody_runs=False)
+def _with_a_commit_index(commit: int) -> Callable[[], object]:
+    """Entry 9 has left 1 and 2 the voters of five. Only they run, and 1, with the longer log, does not know."""
+    two, joint = ConfState((1, 2)), ConfState((1, 2), (), (1, 2, 3, 4, 5))
+    nodes = (
+        replace(node(1, 0, last=10, conf=joint), commit=8),
+        replace(node(2, 0, conf=two if commit == 9 else joint), commit=commit),
+    )
+    view = replace(LEADERLESS, conf=two, conf_index=9, nodes=nodes)
+    return lambda: prove_end(view, Violation("L1", "no leader"), everybody_runs=False)
 
 
-of_views("L11", "who has one entry more does not vote", _with_a_longer_log(10), _with_a_longer_log(9))
+of_views("L11", "a voter that knows of the commit tells", _with_a_commit_index(8), _with_a_commit_index(9))

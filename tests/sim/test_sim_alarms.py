@@ -145,7 +145,7 @@ def quiet() -> Options:
         options, spares=0, never_started=0, own_knobs=(), tick_rates=(), scenario="", disk_loss="", knob_off=""
     )
     options = replace(options, intervals={}, ticks=80, election_tick=12, crash_between=0.0, is_asynchronous=False)
-    return replace(options, drop=0.0, late=0.0, duplicate=0.0, misdirect=0.0, corrupt=0.0)
+    return replace(options, drop=0.0, late=0.0, duplicate=0.0, misdirect=0.0, corrupt=0.0, older_nodes=())
 
 
 @pytest.mark.parametrize("moments", [1080, 1120, 1200])

@@ -236,25 +236,28 @@ def test_an_idle_cluster_may_send_heartbeats() -> None:
     check_idle(HEALTHY, replace(HEALTHY, sent=2 * 2 * 10), 10)
 
 
-@pytest.mark.parametrize(
-    "view",
-    [
-        pytest.param(GONE_HALF, id="two of three are gone"),
-        pytest.param(
-            replace(
-                LEADERLESS,
-                conf=ConfState((1,)),
-                nodes=(
-                    node(1, 0, last=8),
-                    *(node(id, 0, last=9, conf=ConfState((1,))) for id in (2, 3)),
-                ),
-            ),
-            id="those that were removed have longer logs and may not campaign",
-        ),
-    ],
-)
-def test_where_nobody_can_be_elected_that_is_proved(view: View) -> None:
-    assert "can get a quorum" in prove_end(view, NO_LEADER, everybody_runs=True)
+def test_without_a_quorum_no_leader_is_owed() -> None:
+    assert "no quorum" in prove_end(GONE_HALF, NO_LEADER, everybody_runs=False)
+
+
+def after_removal(*running: int, knowing: tuple[int, ...]) -> View:
+    """Entry 9 has left node 1 the only voter of five. It does not know; the others have longer logs."""
+    five, alone = ConfState((1,), (6,), (1, 2, 3, 4, 5)), ConfState((1,), (6,))
+    nodes = [replace(node(id, 0, last=9 if id == 1 else 10, conf=five), commit=8) for id in running]
+    nodes = [replace(one, conf=alone, commit=9) if one.id in knowing else one for one in nodes]
+    return replace(LEADERLESS, conf=alone, conf_index=9, nodes=tuple(nodes))
+
+
+@pytest.mark.parametrize("running", [(1, 2, 3, 4, 5), (1, 2, 3), (1, 2)], ids=str)
+def test_removed_nodes_with_longer_logs_are_no_excuse(running: tuple[int, ...]) -> None:
+    with pytest.raises(Violation, match="L11"):
+        prove_end(after_removal(*running, knowing=(2, 3, 4, 5)), NO_LEADER, everybody_runs=False)
+
+
+@pytest.mark.parametrize("running", [(1,), (1, 2), (1, 6)], ids=str)
+def test_a_commit_that_no_running_voter_knows_is_one_if_the_old_quorum_is_lost(running: tuple[int, ...]) -> None:
+    view = after_removal(*running, knowing=(3, 4, 5, 6))
+    assert "no voter knows that 9 is committed" in prove_end(view, NO_LEADER, everybody_runs=False)
 
 
 @pytest.mark.parametrize(

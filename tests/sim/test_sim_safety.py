@@ -49,6 +49,13 @@ def two_votes(made: MadeHistory) -> None:
     made.says(3, Message(MSG_VOTE_RESP, 2, 3, 2))
 
 
+def candidacy_after_a_vote(made: MadeHistory) -> None:
+    made.shows(3, FOLLOWER, 2)
+    made.writes(3, [], HardState(2, 1, 2))
+    made.says(3, Message(MSG_VOTE_RESP, 1, 3, 2))
+    made.says(3, Message(MSG_VOTE, 1, 3, 2))
+
+
 def vote_before_sync(made: MadeHistory) -> None:
     made.shows(3, FOLLOWER, 2)
     made.writes(3, [], HardState(2, 1, 2), synced=False)
@@ -188,6 +195,11 @@ def commit_of_old_term(made: MadeHistory) -> None:
 
 def follower_commits_first(made: MadeHistory) -> None:
     made.shows(2, FOLLOWER, 2, commit=3, last=3)
+
+
+def commit_heard_in_an_earlier_term(made: MadeHistory) -> None:
+    made.commits(2, [entry(3, 2)])
+    made.shows(3, FOLLOWER, 1, commit=3, last=3)
 
 
 def committed_is_replaced(made: MadeHistory) -> None:
@@ -459,7 +471,7 @@ def members_not_followed(made: MadeHistory) -> None:
 
 CASES: dict[str, list[Callable[[MadeHistory], None]]] = {
     "S1": [two_leaders, stranger_speaks_for_leader],
-    "S2": [two_votes],
+    "S2": [two_votes, candidacy_after_a_vote],
     "S3": [vote_before_sync, request_before_sync, acknowledgement_before_sync, answer_of_unsaved_term],
     "S4": [term_falls, term_below_disk, disk_term_falls],
     "S5": [vote_changes],
@@ -473,7 +485,13 @@ CASES: dict[str, list[Callable[[MadeHistory], None]]] = {
         foreign_snapshot,
         snapshot_of_what_is_applied,
     ],
-    "S10": [commit_by_minority, commit_with_stranger, commit_of_old_term, follower_commits_first],
+    "S10": [
+        commit_by_minority,
+        commit_with_stranger,
+        commit_of_old_term,
+        follower_commits_first,
+        commit_heard_in_an_earlier_term,
+    ],
     "S11": [
         committed_is_replaced,
         committed_is_missing_on_disk,

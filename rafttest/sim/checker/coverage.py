@@ -30,6 +30,7 @@ from rafttest.sim.context import Context
 from rafttest.sim.node_view import NodeView
 
 _FORCED: Final = b"CampaignTransfer"
+_OF_ELECTIONS: Final = (MSG_VOTE, MSG_PRE_VOTE, MSG_VOTE_RESP, MSG_PRE_VOTE_RESP)
 _PROBE, _REPLICATE, _SNAPSHOT = (
     ProgressState.StateProbe,
     ProgressState.StateReplicate,
@@ -64,6 +65,14 @@ class Coverage:
         """Look at `m`, sent at the moment `sent`, before the core gets it; what to do afterwards, or None."""
         look = _ARRIVING.get(m.type)
         return look(self, m, sent) if look is not None else None
+
+    def arrived(self, m: Message) -> None:
+        """Look at what the core has made of `m`, before the checker has."""
+        if m.commit != 0 and m.type in _OF_ELECTIONS:
+            life, commit = self._life(), self.node.raw.basic_status().commit
+            self._count("commits learned in an election", int(commit > life.commit))
+            has_change = any(life.commit < index <= commit for index in life.conf_entries)
+            self._count("membership changes learned in an election", int(has_change))
 
     def _acknowledgement(self, m: Message, sent: int) -> Callable[[], None] | None:
         life, id = self._life(), m.from_

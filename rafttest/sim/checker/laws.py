@@ -48,5 +48,5 @@ LAWS: Final[Mapping[str, str]] = {
     "L8": "the leader changes at most once in 50 more, even if nodes return, were removed or are half cut off",
     "L9": "an idle cluster appends no entries, and sends no snapshots and few messages",
     "L10": "with one link cut, or a leader cut from all but one, a leader that reaches a majority exists and stays",
-    "L11": "if the cluster cannot recover, the run proves it",
+    "L11": "a cluster recovers unless a quorum that it needs is lost for ever",
 }

@@ -61,6 +61,8 @@ class View:
     """Last committed configuration."""
     nodes: tuple[Seen, ...]
     """All nodes that run, members or not, ascending."""
+    conf_index: int = 0
+    """Index of the change that led to `conf`."""
     highest: int = 0
     """Highest index that any node knows to be committed."""
     state: bytes = b""
@@ -236,19 +238,24 @@ def check_idle(before: View, after: View, ticks: int) -> None:
 
 
 def recovery_is_impossible(view: View) -> str:
-    """Find the reason why no running node can ever be elected; empty if one can.
+    """Find the reason why no running node can ever be elected; empty if one can. Only the loss of nodes is a reason.
 
-    Only a voter, by the configuration that it has applied itself, campaigns; only nodes whose log is no longer than its
-    own vote for it. That decides, whatever configuration the others are in. It happens where too many nodes are gone
-    for good, and in one more way: a membership change takes effect when it is applied, so a voter that does not know it
-    to be committed still asks those whom it removed. Those refuse if their logs are longer, and may not campaign
-    themselves. The reference has the same flaw; before you remove a leader, transfer its leadership.
+    No leader is owed without a quorum of the committed configuration. With one, take its running voter with the most
+    complete log: it has every committed entry, and all the others vote for it. It may not know that the last change is
+    committed, and then depends on a quorum of the configuration before. Any running node that asks it for a vote, or is
+    asked by it, tells it. So no leader is owed either if that quorum is lost, and the commit is known to none of these.
     """
-    voters = [node.id for node in view.nodes if oracle.is_voter(node.conf, node.id)]
-    running = {node.id for node in view.nodes}
-    if (not voters and running.issuperset(view.conf.voters)) or electable(view):
+    running = [node.id for node in view.nodes]
+    if electable(view):
         return ""
-    return f"none of the voters {voters} can get a quorum of those who run"
+    if not oracle.is_quorum(view.conf, running):
+        return f"{running} run, which is no quorum of {view.conf}"
+    voters = [node for node in view.nodes if oracle.is_voter(view.conf, node.id)]
+    best = max(voters, key=lambda node: (node.last_term, node.last))
+    asked = [node for node in view.nodes if oracle.is_voter(best.conf, best.id) and oracle.is_voter(best.conf, node.id)]
+    if oracle.is_quorum(best.conf, running) or any(node.commit >= view.conf_index for node in (*voters, *asked)):
+        return ""
+    return f"{running} run, which is no quorum of {best.conf}, and no voter knows that {view.conf_index} is committed"
 
 
 def electable(view: View) -> list[int]:

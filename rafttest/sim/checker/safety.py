@@ -41,6 +41,8 @@ class Checker(History):
         self.once = Once()
         self.messages = MessageLaws(self)
         self._looks = 0
+        self._commit_of_leader: dict[int, int] = {}
+        """Highest index that the leader of each term has committed."""
 
     # -- beginnings
 
@@ -90,6 +92,10 @@ class Checker(History):
             raise Violation("S1", f"nodes {self.leaders[term]} and {n} both led term {term}")
         life.role, life.term, life.last, life.applied = role, term, status.last_index, status.applied
         if status.commit > life.commit:
+            if role is Role.StateLeader:
+                self._commit_of_leader[term] = status.commit
+            elif life.commit != 0 and status.commit <= self.highest:
+                self._check_term_of_commit(n, term, status.commit)
             life.commit = status.commit
             self._commit(n, life)
         self._check_bounds(n, status)
@@ -148,6 +154,15 @@ class Checker(History):
         right = self.truth[index].term if index > self.base else term_there
         if last < index or term_there not in {0, right}:
             raise Violation("S8", f"leader {n} of term {term} has term {term_there} at {index}, committed was {right}")
+
+    def _check_term_of_commit(self, n: int, term: int, commit: int) -> None:
+        """Check S10 for a commit that a running node hears of. In an earlier term than that of the commit, it would
+        acknowledge the entry to a leader that may hold another.
+        """
+        if commit <= max(self.base, self._commit_of_leader.get(term, 0)):
+            return
+        if not any(led <= term and commit <= index for led, index in self._commit_of_leader.items()):
+            raise Violation("S10", f"node {n} of term {term} commits {commit}, which only later leaders have committed")
 
     def _commit(self, n: int, life: Life) -> None:
         commit = life.commit

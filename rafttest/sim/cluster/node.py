@@ -82,7 +82,7 @@ class SimNode(ReadyDriver):
         has_own = self.id <= len(o.own_knobs) and not sim.is_calm
         knobs = o.own_knobs[self.id - 1] if has_own else (o.pre_vote, o.check_quorum)
         self.has_check_quorum = knobs[1]
-        return config_of(o, self.id, storage, Random(self.random.randrange(1 << 32)), knobs)
+        return config_of(o, self.id, storage, Random(self.random.randrange(1 << 32)), knobs, sim.is_calm)
 
     def is_writing(self) -> bool:
         """True if the append thread has work."""
@@ -132,7 +132,8 @@ class SimNode(ReadyDriver):
         """
         self.disk.broken, self.disk.fail_at = "", 0
         self.paused_until = min(self.paused_until, self.sim.schedule.now)
-        if self.is_up and (self.sim.options.own_knobs or self.disk.has_failed):
+        options = self.sim.options
+        if self.is_up and (options.own_knobs or self.id in options.older_nodes or self.disk.has_failed):
             self.crash()
         self.restart()
 
@@ -225,6 +226,7 @@ class SimNode(ReadyDriver):
         look_again = self.coverage.arriving(m, sent)
         error = self.step(m, compares=self._touched % _REFUSAL_EVERY == 0)
         if error is None:
+            self.coverage.arrived(m)
             sim.count("proposals forwarded", int(m.type is MSG_PROP))
         elif isinstance(error, ForwardedProposalDroppedError):
             sim.count(f"forwarded proposals dropped: {error.reason.name}")

@@ -5,10 +5,10 @@ seeds do it to show the consequences. Such a run ends in one of these ways, and 
 
     noticed      some node suspects it (`log_loss_suspected`) before anything else is broken
     harmless     all laws held to the end, and everything acknowledged is kept
-    unnoticed    a law of safety or liveness was broken and nobody could know: the node had promised what it lost, and
-                 the same seed without disk loss breaks no law
+    unnoticed    a law of safety or liveness was broken and nobody could know: the node had promised what it lost
 
-Anything else is a violation, as is an unexpected exception.
+A broken law is put down to the loss only if the same seed without it breaks none. Anything else is a violation, as is
+an unexpected exception.
 """
 
 from __future__ import annotations

@@ -164,6 +164,7 @@ class LivenessPhase:
         view = View(
             conf=checker.conf,
             nodes=tuple(self._see(node) for node in sim.nodes.values() if node.is_up),
+            conf_index=max(checker.confs),
             highest=checker.highest,
             state=checker.states[checker.highest],
             acknowledged=len(checker.acked),
@@ -241,10 +242,13 @@ class LivenessPhase:
         for number in range(max(len(core), clients.keys)):
             node = core[number % len(core)]
             context = clients.read_key(node, number % clients.keys)
-            if context is None and self._leader() is not node:
+            for _ in range(ticks if self._leader() is node else 0):  # earlier reads may fill `max_pending_reads`
+                if context is None:
+                    self._pass(1)
+                    context = clients.read_key(node, number % clients.keys)
+            if context is None:
                 raise Violation("L6", f"node {node.id} cannot take a read: {self.view()}")
-            if context is not None:
-                self._await_read(context, ticks)
+            self._await_read(context, ticks)
 
     def _await_read(self, context: bytes, ticks: int) -> None:
         waits = self.sim.clients.waits_for
