@@ -277,6 +277,17 @@ def test_the_answers_of_a_removed_node_about_itself_are_taken(answer: Message) -
     node.raw.step_storage(Message(MSG_STORAGE_APPEND_RESP, 1, LOCAL_APPEND_THREAD, 0))
 
 
+def test_an_answer_about_committed_entries_that_were_never_handed_out_is_ignored() -> None:
+    """Taken, it would count them as applied, and the application would never get them."""
+    node = host((1, 1, 1), commit=3, async_storage_writes=True, max_committed_size_per_ready=1)
+    assert [entry.index for entry in node.begin().committed_entries] == [1]
+    for last in (2, 3):
+        node.raw.step_storage(Message(MSG_STORAGE_APPLY_RESP, 1, LOCAL_APPLY_THREAD, entries=log_of((1,), last)))
+        assert node.raw.basic_status().applied == 0
+    node.settle()
+    assert node.data() == [b"1", b"2", b"3"]
+
+
 @pytest.mark.parametrize("term", [2, 2**62 - 1])
 @pytest.mark.parametrize(
     "make",
