@@ -39,7 +39,7 @@ class Outcome:
 
     def report(self, path: str) -> list[str]:
         """The place and the command, and how its output differs, as the lines of a unified diff."""
-        head = f"{path}:{self.directive.line}: {visible(self.directive.text)}"
+        head = f"{visible(path)}:{self.directive.line}: {visible(self.directive.text)}"
         return [head, *unified_diff(self.directive.expected, self.actual)]
 
 

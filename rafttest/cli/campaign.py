@@ -11,21 +11,25 @@ import argparse
 import gc
 import hashlib
 import json
+import re
 import subprocess
 import sys
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures.process import BrokenProcessPool
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Final, Generic, Protocol, TypeVar
 
+from pyraft.user_input import InputError, argument, parse_json, read_lines, typed_list, typed_path, typed_text
 from rafttest.cli.dask import spread_on_cluster
 from rafttest.cli.progress_bar import ProgressBar
 from rafttest.sim.checker.violation import Violation
+from rafttest.trace.rewrite import replace_file
 
 _AHEAD: Final = 64
 """Seeds that are begun before their turn: no process waits for a slow one."""
@@ -135,26 +139,37 @@ class _Kept:
         return json.dumps({name: getattr(self, name) for name in self.__slots__}) + "\n"
 
 
+def _is_cut_short(line: str) -> bool:
+    """Return True for the start of a line of results, which ends with the text of its violation."""
+    start = '{"command": '
+    return start.startswith(line[: len(start)]) and not re.search(r'"violation": ".*"\s*}\s*$', line)
+
+
 class Results:
     """The file of results, if there is one."""
 
     def __init__(self, path: Path | None, command: str, commit: str) -> None:
         """Read what is there of `command` and `commit`; a last line that was cut short is left out, and its seed is run
-        again.
+        again. Raises InputError, and changes nothing, if the file has anything else.
         """
         self.kept: dict[str, _Kept] = {}
         """Earlier results, by the arguments of their runs."""
         self._path = path
         if path is None or not path.exists():
             return
-        whole = ""
-        for line in path.read_text(encoding="utf-8").splitlines(keepends=True):
-            if line.endswith("\n"):
-                found = json.loads(line)
+        lines = list(read_lines(path))
+        if lines and _is_cut_short(lines[-1]):
+            lines.pop()
+        for number, line in enumerate(lines, start=1):
+            found = parse_json(line, str(path), number) if line.strip() else {}
+            try:
                 if (found.get("command"), found.get("commit")) == (command, commit):
                     self.kept[found["arguments"]] = _Kept(**found)
-                whole += line
-        path.write_text(whole, encoding="utf-8")
+            except (AttributeError, KeyError, TypeError):
+                raise InputError("expected the result of a seed", str(path), number) from None
+        whole = "".join(f"{line}\n" for line in lines)
+        if whole.encode() != path.read_bytes():
+            replace_file(path, whole)
 
     def add(self, one: _Kept) -> None:
         """Write a line."""
@@ -173,8 +188,12 @@ def add_arguments(parser: argparse.ArgumentParser, simulator: str) -> None:
     parser.add_argument("--runs", type=positive, help="how many seeds (default: 100)")
     parser.add_argument("--minutes", type=float, help="go on for so long; enough seeds must see every coverage point")
     parser.add_argument("--jobs", type=positive, default=1, help="processes (default: 1)")
-    parser.add_argument("--dask", metavar="ADDRESS", help="run the seeds on the Dask cluster whose scheduler is there")
-    parser.add_argument("--results", type=Path, metavar="FILE", help="write a line of JSON for each; go on after those")
+    parser.add_argument(
+        "--dask", type=typed_text, metavar="ADDRESS", help="run the seeds on the Dask cluster whose scheduler is there"
+    )
+    parser.add_argument(
+        "--results", type=argument(typed_path), metavar="FILE", help="write a line of JSON for each; go on after those"
+    )
     parser.add_argument("--trace", action="store_true", help=f"print every event of every seed of {simulator}")
 
 
@@ -182,7 +201,7 @@ def names(check: Callable[[tuple[str, ...]], object]) -> Callable[[str], tuple[s
     """Return a function that reads names with commas between them; `check` raises ValueError if one is not known."""
 
     def read(text: str) -> tuple[str, ...]:
-        found = tuple(name for name in text.split(",") if name)
+        found = tuple(typed_list(text.lower()))
         try:
             check(found)
         except ValueError as error:
@@ -238,7 +257,7 @@ class Campaign(Generic[R]):
         simulate = partial(_simulate, self.simulator.simulate, self.traces)
         if self.dask is not None:
             try:
-                self._take_all(spread_on_cluster(self.dask, simulate, self._new(runs)))
+                self._take_all(spread_on_cluster(self.dask, simulate, self._new(runs), self._give_up))
             except (RuntimeError, OSError) as error:
                 print(f"error: {error}", file=sys.stderr)
                 return 2
@@ -247,7 +266,11 @@ class Campaign(Generic[R]):
         else:
             # Whoever looks for the garbage of a seed need not look at the modules.
             with ProcessPoolExecutor(self.jobs, initializer=gc.freeze) as pool:
-                self._take_all(_spread_on_processes(pool, simulate, self._new(runs), self._is_over))
+                try:
+                    self._take_all(_spread_on_processes(pool, simulate, self._new(runs), self._is_over))
+                except BrokenProcessPool:
+                    print("error: a worker process has died; --jobs 1 shows at which seed", file=sys.stderr)
+                    return 2
         self.bar.clear()
         return self._summarise()
 
@@ -290,6 +313,14 @@ class Campaign(Generic[R]):
         self.bar.done = self.seeds if self.runs is not None else int(time.monotonic() - self.begin)
         self.bar.done = min(self.bar.done, self.bar.total)
         self.bar.show(f"{self.seeds} seeds, {self.events} events, {self.violations} violations")
+
+    def _give_up(self, one: R) -> None:
+        """Count a seed that kills its workers as a violation. It gets no line of results, so it is tried next time."""
+        self.seeds += 1
+        self.violations += 1
+        self.bar.clear()
+        print(f"seed {one.seed} kills the workers that run it, also when it runs alone")
+        print(f"  again: {self.simulator.command} {one.arguments()}")
 
     def _count(self, kept: _Kept) -> None:
         self.seeds += 1

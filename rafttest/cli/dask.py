@@ -1,13 +1,18 @@
 """Seeds on a Dask cluster. Each seed is a task. If a worker dies, its seeds are run again on other workers.
 
+Dask gives a task up when several workers have died with it, which may be the fault of another task of theirs. So such a
+seed is run once more at the end, alone; if it is given up again, it is reported.
+
 This needs the package `distributed` (the extra `dask`) here and on the workers. The workers also need this package.
 """
 
 from __future__ import annotations
 
 import importlib
-from collections.abc import Callable, Iterator
+import sys
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
+from queue import Empty, Queue
 from typing import Any, Final, TypeVar
 
 R = TypeVar("R")
@@ -16,9 +21,14 @@ T = TypeVar("T")
 _AHEAD: Final = 4
 """Seeds that are begun for each thread of the workers: enough that none waits for the next."""
 
+_LOOK_SECONDS: Final = 10.0
 
-def spread_on_cluster(address: str, simulate: Callable[[R], T], wanted: Iterator[R]) -> Iterator[T]:
-    """Run `wanted` on the cluster whose scheduler is at `address`; yield results as they come.
+
+def spread_on_cluster(
+    address: str, simulate: Callable[[R], T], wanted: Iterator[R], give_up: Callable[[R], None]
+) -> Iterator[T]:
+    """Run `wanted` on the cluster whose scheduler is at `address`; yield results as they come. Call `give_up` for
+    each that kills its workers.
 
     Raises RuntimeError, with the way out, if the package is missing; OSError if nobody answers there.
     """
@@ -27,23 +37,41 @@ def spread_on_cluster(address: str, simulate: Callable[[R], T], wanted: Iterator
     except ImportError as error:
         raise RuntimeError("--dask needs the package distributed: pip install distributed") from error
     with distributed.Client(address, set_as_default=False) as client:
-        runs: dict[str, R] = {}
-        running = distributed.as_completed(loop=client.loop)
+        runs: dict[str, tuple[R, Any]] = {}
+        ended: Queue[Any] = Queue()
+        suspects: list[R] = []
 
-        def begin(one: R) -> None:
-            future = client.submit(simulate, one, pure=False)
-            runs[future.key] = one
-            running.add(future)
+        def begin(some: Iterable[R]) -> None:
+            for one in some:
+                future = client.submit(simulate, one, pure=False)
+                runs[future.key] = (one, future)
+                future.add_done_callback(ended.put)
 
-        for one in islice(wanted, _AHEAD * max(1, sum(client.nthreads().values()))):
-            begin(one)
-        for future in running:
-            one = runs.pop(future.key)
-            try:
-                result: T = future.result()
-            except distributed.KilledWorker:  # several workers have died with it, each for a reason of its own
-                begin(one)
-                continue
-            yield result
-            for following in islice(wanted, 1):
-                begin(following)
+        def finish(when_killed: Callable[[R], None]) -> Iterator[T]:
+            """Yield the results of all that run, and begin one of `wanted` for each."""
+            while runs:
+                one, future = runs.pop(_next_ended(client, ended).key)
+                try:
+                    result: T = future.result()
+                except distributed.KilledWorker:
+                    when_killed(one)
+                else:
+                    yield result
+                future.release()  # or it would be run again when its worker dies
+                begin(islice(wanted, 1))
+
+        begin(islice(wanted, _AHEAD * max(1, sum(client.nthreads().values()))))
+        yield from finish(suspects.append)
+        for one in suspects:
+            begin([one])
+            yield from finish(give_up)
+
+
+def _next_ended(client: Any, ended: Queue[Any]) -> Any:
+    while True:
+        try:
+            return ended.get(timeout=_LOOK_SECONDS)
+        except Empty:
+            if not client.nthreads():
+                print("waiting: the Dask cluster has no worker; start one with `dask worker ADDRESS`", file=sys.stderr)
+                return ended.get()

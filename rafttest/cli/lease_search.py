@@ -14,6 +14,7 @@ from collections.abc import Iterator, Mapping
 from concurrent.futures import Future, ProcessPoolExecutor, as_completed
 from typing import Final, NamedTuple
 
+from pyraft.user_input import argument, typed_choice
 from rafttest.lease_search.group import Budget
 from rafttest.lease_search.search import Found, search
 from rafttest.lease_search.starts import STARTS, VARIANTS, setting_of, start
@@ -53,11 +54,30 @@ def add_parser(commands: argparse._SubParsersAction[argparse.ArgumentParser]) ->
     add("--states", type=int, default=20_000, help="of each search, at most (default: 20000, a minute in all)")
     add("--depth", type=int, default=_DEEPEST, help="events of each search, at most")
     add("--election-tick", type=int, choices=(3, 4), action="append", help="only this one (default: 3 and 4)")
-    add("--start", choices=tuple(STARTS), action="append", help="only this start")
-    add("--variant", choices=tuple(VARIANTS), action="append", help="only these knobs")
-    add("--budget", choices=tuple(BUDGETS), action="append", help="only this budget")
+    add("--start", type=argument(typed_choice, STARTS), choices=tuple(STARTS), action="append", help="only this start")
+    add(
+        "--variant",
+        type=argument(typed_choice, VARIANTS),
+        choices=tuple(VARIANTS),
+        action="append",
+        help="only these knobs",
+    )
+    add(
+        "--budget",
+        type=argument(typed_choice, BUDGETS),
+        choices=tuple(BUDGETS),
+        action="append",
+        help="only this budget",
+    )
     add("--messages", type=int, default=6, help="under way at a time; what is sent beyond that is lost (default: 6)")
-    add("--off", action="append", default=[], metavar="KNOB", help="switch this knob of Config off, to see it found")
+    add(
+        "--off",
+        type=str.lower,
+        action="append",
+        default=[],
+        metavar="KNOB",
+        help="switch this knob of Config off, to see it found",
+    )
     add("--jobs", type=int, default=os.cpu_count() or 1, help="processes")
 
 

@@ -18,6 +18,7 @@ from collections.abc import Sequence
 from concurrent.futures import ProcessPoolExecutor
 from typing import Final
 
+from pyraft.user_input import argument, typed_choice
 from rafttest.mixed.coverage import ENOUGH, unseen
 from rafttest.mixed.go_process import RELEASES, GoProcess, GoProcessError, build, library_of
 from rafttest.mixed.python_node import PythonNode
@@ -34,7 +35,13 @@ def add_parser(commands: argparse._SubParsersAction[argparse.ArgumentParser]) ->
     add = parser.add_argument
     add("--seed", type=int, default=1, help="the first seed (default: 1)")
     add("--runs", type=_positive, default=50, help="how many seeds of each release (default: 50)")
-    add("--library", choices=tuple(RELEASES), action="append", help="only this release (default: all)")
+    add(
+        "--library",
+        type=argument(typed_choice, RELEASES),
+        choices=tuple(RELEASES),
+        action="append",
+        help="only this release (default: all)",
+    )
     add("--jobs", type=_positive, default=os.cpu_count() or 1, help="processes")
 
 

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from pyraft.user_input import argument, typed_path
 from rafttest.cli import recordings
 from rafttest.cli.progress_bar import ProgressBar
 from rafttest.interaction.env import InteractionEnv
@@ -33,7 +34,13 @@ EXIT_MALFORMED: Final = 2
 def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add the subcommand to a command line."""
     parser = parent.add_parser("replay", help="run traces or recordings and compare their outputs", description=__doc__)
-    parser.add_argument("paths", nargs="+", metavar="PATH", help="a trace file or a recording, or a folder of them")
+    parser.add_argument(
+        "paths",
+        nargs="+",
+        type=argument(typed_path),
+        metavar="PATH",
+        help="a trace file or a recording, or a folder of them",
+    )
     parser.add_argument("--until", type=int, metavar="N", help="recordings: stop at input N, and show the node")
     parser.add_argument(
         "--rewrite",
@@ -42,6 +49,7 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
     )
     parser.add_argument(
         "--state-trace",
+        type=argument(typed_path),
         metavar="OUT.ndjson",
         help="also write each step of the protocol, for validation with a TLA+ specification; only for one trace",
     )
@@ -50,9 +58,9 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
 
 def run(options: argparse.Namespace) -> int:
     """Run what the command line names; return the exit code."""
-    paths: list[str] = options.paths
+    paths = [str(path) for path in options.paths]
     rewrite: bool = options.rewrite
-    state_trace: str | None = options.state_trace
+    state_trace: Path | None = options.state_trace
     until: int | None = options.until
     try:
         found = recordings.recordings_in(paths)
@@ -67,7 +75,7 @@ def run(options: argparse.Namespace) -> int:
             return _Session(files, rewrite).run()
         if len(files) != 1:
             raise UsageError(f"--state-trace takes one trace, not {len(files)}: its nodes are those of one cluster")
-        with Path(state_trace).open("w", encoding="utf-8", newline="\n") as stream:
+        with state_trace.open("w", encoding="utf-8", newline="\n") as stream:
             return _Session(files, rewrite, InteractionEnv(trace_logger=StateTraceWriter(stream))).run()
     except (UsageError, recordings.MixedError, OSError) as error:
         if isinstance(error, BrokenPipeError):

@@ -14,6 +14,7 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
+from pyraft.user_input import argument, typed_path
 from rafttest.record.format import RecordingError, is_recording
 from rafttest.trace.comparison import visible
 from rafttest.trace.file import MalformedTraceError
@@ -38,18 +39,28 @@ class _UsageError(Exception):
 def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add the subcommand to a command line."""
     parser = parent.add_parser("view", help="show a trace, a seed or a recording in a browser", description=__doc__)
-    parser.add_argument("file", nargs="?", metavar="FILE", help="a trace of a cluster, or a recording")
+    parser.add_argument(
+        "file", nargs="?", type=argument(typed_path), metavar="FILE", help="a trace of a cluster, or a recording"
+    )
     parser.add_argument("--seed", type=int, help="a seed of the simulator instead")
     parser.add_argument("--host-seed", type=int, help="a seed of simulated hosts (`sim-host`) instead")
     parser.add_argument(
         "-o",
         "--output",
+        type=argument(typed_path),
         metavar="OUT.html",
         help="where to write (default: in the current folder, named after the input)",
     )
     parser.add_argument("--event", type=int, metavar="N", help="the event that the printed address and picture show")
-    parser.add_argument("--screenshot", metavar="OUT.png", help="also take a picture, with a Chromium that is on PATH")
-    parser.add_argument("--size", default=_SIZE, metavar="WxH", help=f"of the picture, in pixels (default: {_SIZE})")
+    parser.add_argument(
+        "--screenshot",
+        type=argument(typed_path),
+        metavar="OUT.png",
+        help="also take a picture, with a Chromium that is on PATH",
+    )
+    parser.add_argument(
+        "--size", type=str.lower, default=_SIZE, metavar="WxH", help=f"of the picture, in pixels (default: {_SIZE})"
+    )
     parser.add_argument("--all", action="store_true", help="the picture shows the whole timeline around the event")
     parser.add_argument("--dark", action="store_true", help="the picture in dark colours")
     parser.set_defaults(run=run)
@@ -57,12 +68,12 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
 
 def run(options: argparse.Namespace) -> int:
     """Make the page that the command line asks for; return the exit code."""
-    file: str | None = options.file
+    file: Path | None = options.file
     seed: int | None = options.seed
     host_seed: int | None = options.host_seed
-    output: str | None = options.output
+    output: Path | None = options.output
     event: int | None = options.event
-    screenshot: str | None = options.screenshot
+    screenshot: Path | None = options.screenshot
     size: str = options.size
     dark: bool = options.dark
     show_all: bool = options.all
@@ -71,9 +82,9 @@ def run(options: argparse.Namespace) -> int:
         if event is not None and not 0 <= event < len(timeline.events):
             raise _UsageError(f"there is no event {event}; they go from 0 to {len(timeline.events) - 1}")
         target = Path(output if output is not None else f"{timeline.title.replace(' ', '-')}.html")
-        target.write_text(page(timeline), encoding="utf-8")
+        target.write_text(page(timeline), encoding="utf-8", errors="backslashreplace")
         fragment = "" if event is None else f"#event={event}"
-        print(f"{target}{fragment}: {len(timeline.events)} events of {len(timeline.nodes)} nodes")
+        print(f"{visible(str(target))}{fragment}: {len(timeline.events)} events of {len(timeline.nodes)} nodes")
         if screenshot is not None:
             fragment = f"#event={event or 0}&all" if show_all else fragment
             _take_screenshot(target.resolve().as_uri() + fragment, Path(screenshot).resolve(), size, dark)
@@ -83,7 +94,7 @@ def run(options: argparse.Namespace) -> int:
     return 0
 
 
-def _timeline(file: str | None, seed: int | None, host_seed: int | None) -> Timeline:
+def _timeline(file: Path | None, seed: int | None, host_seed: int | None) -> Timeline:
     if [file, seed, host_seed].count(None) != 2:
         raise _UsageError("give either a file or --seed, or --host-seed")
     if host_seed is not None:

@@ -14,6 +14,7 @@ import random
 from collections.abc import Sequence
 from pathlib import Path
 
+from pyraft.user_input import argument, typed_path
 from rafttest.generate.moves import MOVES, close
 from rafttest.generate.writer import ScriptWriter
 
@@ -39,7 +40,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--seed", type=int, default=1, help="of the first script (default 1)")
     parser.add_argument("--runs", type=int, default=1, help="how many scripts (default 1)")
     parser.add_argument("--commands", type=int, default=200, help="commands in each, about (default 200)")
-    parser.add_argument("--out", type=Path, required=True, help="folder to write to")
+    parser.add_argument("--out", type=argument(typed_path), required=True, help="folder to write to")
     options = parser.parse_args(arguments)
     folder: Path = options.out
     folder.mkdir(parents=True, exist_ok=True)

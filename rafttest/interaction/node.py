@@ -32,9 +32,24 @@ class EnvironmentStorage:
 
     def __init__(self, start: Snapshot) -> None:
         self.memory = MemoryStorage()
-        self.applied = start
+        self.position = start.metadata
+        self._data = bytearray(start.data)
         if not start.is_empty():
             self.memory.apply_snapshot(start)
+
+    @property
+    def applied(self) -> Snapshot:
+        """It is built when asked for: a copy for each entry would take quadratic time."""
+        return Snapshot(bytes(self._data), self.position)
+
+    @applied.setter
+    def applied(self, snapshot: Snapshot) -> None:
+        self.position, self._data = snapshot.metadata, bytearray(snapshot.data)
+
+    def extend(self, update: bytes, position: SnapshotMetadata) -> None:
+        """Add what an entry brings to the application's state."""
+        self._data += update
+        self.position = position
 
     def initial_state(self) -> tuple[HardState, ConfState]:
         """As the log has it."""
@@ -100,11 +115,10 @@ class InteractionNode:
         by its data, or by the context of its change. Raises DecodeError for a change that is none.
         """
         for entry in entries:
-            before = self.storage.applied
-            conf_state = before.metadata.conf_state
+            conf_state = self.storage.position.conf_state
             update = entry.data
             if entry.type is not ENTRY_NORMAL:
                 change = decode_change(entry)
                 conf_state = self.raw.apply_conf_change(change)
                 update = change.context
-            self.storage.applied = Snapshot(before.data + update, SnapshotMetadata(conf_state, entry.index, entry.term))
+            self.storage.extend(update, SnapshotMetadata(conf_state, entry.index, entry.term))

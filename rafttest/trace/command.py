@@ -15,6 +15,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
+from pyraft.user_input import printable
 from raftpb.confchange import ConfChangeSingle, parse_changes
 from raftpb.integers import MAX_INTEGER
 
@@ -169,21 +170,22 @@ class _LineParser:
         opened = self.at
         self.at += 1
         depth = 1
-        values = [""]
+        values: list[str] = []
+        begin = self.at
         while self.at < len(self.line):
             character = self.line[self.at]
             self.at += 1
             if character == "," and depth == 1:
-                values.append("")
+                values.append(self.line[begin : self.at - 1])
                 self._skip_spaces()
+                begin = self.at
                 continue
             depth += {"(": 1, ")": -1}.get(character, 0)
             if depth > 0:
-                values[-1] += character
-            elif self.at == len(self.line) or self._next_is(" "):
-                return tuple(values)
-            else:
-                raise self._error(self.at)
+                continue
+            if self.at == len(self.line) or self._next_is(" "):
+                return (*values, self.line[begin : self.at - 1])
+            raise self._error(self.at)
         raise self._error(opened)
 
     def _skip_spaces(self) -> bool:
@@ -201,4 +203,4 @@ class _LineParser:
         return self.line[self.at : self.at + 1] == character
 
     def _error(self, at: int) -> CommandError:
-        return CommandError(f"cannot parse directive at column {at + 1}: {self.line}")
+        return CommandError(f"cannot parse directive at column {at + 1}: {printable(self.line, 200)}")

@@ -9,9 +9,13 @@ from __future__ import annotations
 
 import difflib
 import re
+from itertools import zip_longest
 from typing import Final
 
 _LOG_LINE: Final = re.compile(r"[ \t]*(?:DEBUG|INFO|WARN|ERROR|FATAL) ")
+
+_MOST_LINES: Final = 1000
+"""The time of difflib grows with the square of the lines."""
 
 
 def significant_lines(output: str) -> list[str]:
@@ -26,13 +30,15 @@ def significant_lines(output: str) -> list[str]:
 
 
 def unified_diff(expected: str, actual: str) -> list[str]:
-    """The difference between the lines that count."""
-    return [
-        visible(line)
-        for line in difflib.unified_diff(
-            significant_lines(expected), significant_lines(actual), "expected", "actual", lineterm=""
-        )
-    ]
+    """The difference between the lines that count; of long outputs, only where it begins."""
+    old, new = significant_lines(expected), significant_lines(actual)
+    notes = []
+    if max(len(old), len(new)) > _MOST_LINES and old != new:
+        first = next(at for at, (one, other) in enumerate(zip_longest(old, new)) if one != other)
+        shown = slice(max(first - 3, 0), max(first - 3, 0) + _MOST_LINES)
+        old, new = old[shown], new[shown]
+        notes = [f"(only {_MOST_LINES} lines from line {shown.start + 1} of the output are shown)"]
+    return [*map(visible, difflib.unified_diff(old, new, "expected", "actual", lineterm="")), *notes]
 
 
 def visible(line: str) -> str:

@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from pyraft.user_input import InputError, decode_text, printable
 from rafttest.trace.command import Command, CommandError, parse_command
 
 SEPARATOR: Final = "----"
@@ -31,6 +32,7 @@ class MalformedTraceError(ValueError):
     """A file that is not a trace, or a command that cannot be run. Prints as `path:line: what is wrong`."""
 
     def __init__(self, path: str, line: int, detail: str) -> None:
+        detail = printable(detail, 500)
         super().__init__(f"{path}:{line}: {detail}")
         self.path = path
         self.line = line
@@ -72,16 +74,15 @@ def read_trace(path: str | os.PathLike[str]) -> Trace:
     if len(content) > MAX_FILE_SIZE:
         raise MalformedTraceError(shown, 1, f"larger than {MAX_FILE_SIZE >> 20} MiB: not a trace")
     try:
-        text = content.decode("utf-8")
-    except UnicodeDecodeError as error:
-        line = content.count(b"\n", 0, error.start) + 1
-        raise MalformedTraceError(shown, line, f"not UTF-8: byte 0x{content[error.start]:02x}") from None
+        text = decode_text(content)
+    except InputError as error:
+        raise MalformedTraceError(shown, error.line, error.cause) from None
     return parse_trace(text, shown)
 
 
 def parse_trace(text: str, path: str = "<trace>") -> Trace:
     """Parse a trace. Raises MalformedTraceError, with `path` as its place."""
-    lines = [line.removesuffix("\r") for line in text.split("\n")]
+    lines = [line.removesuffix("\r") for line in text.removeprefix("\ufeff").split("\n")]
     if lines[-1] == "":
         lines.pop()
     return Trace(path, lines, _Reader(path, lines).directives())
@@ -126,14 +127,14 @@ class _Reader:
 
     def _command_line(self) -> str:
         """The command line with its continuations; each backslash becomes a space."""
-        text = self.lines[self.at].strip()
+        parts = [self.lines[self.at].strip()]
         self.at += 1
-        while text.endswith("\\"):
+        while parts[-1].endswith("\\"):
             if self.at == len(self.lines):
                 raise MalformedTraceError(self.path, self.at, "the file ends within a command")
-            text = text[:-1] + " " + self.lines[self.at].strip()
+            parts[-1:] = [parts[-1][:-1], self.lines[self.at].strip()]
             self.at += 1
-        return text
+        return " ".join(parts)
 
     def _input(self, begin: int) -> str:
         first = self.at
@@ -153,7 +154,7 @@ class _Reader:
         opened = self.at
         self.at += 1
         first = self.at
-        while self.lines[self.at : self.at + 2] != [SEPARATOR, SEPARATOR]:
+        while not (self._at_separator() and self._at_separator(1)):
             if self.at == len(self.lines):
                 raise MalformedTraceError(self.path, opened, f"two lines of {SEPARATOR} open here and none close")
             self.at += 1
@@ -163,5 +164,6 @@ class _Reader:
             raise MalformedTraceError(self.path, self.at + 1, f"a blank line must follow the closing {SEPARATOR}")
         return expected
 
-    def _at_separator(self) -> bool:
-        return self.at < len(self.lines) and self.lines[self.at] == SEPARATOR
+    def _at_separator(self, ahead: int = 0) -> bool:
+        at = self.at + ahead
+        return at < len(self.lines) and self.lines[at].rstrip() == SEPARATOR

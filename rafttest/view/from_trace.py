@@ -7,6 +7,7 @@ something else than the trace expects leaves a note.
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable, Sequence
 from typing import Final
 
@@ -65,17 +66,17 @@ class _Run:
 
     def timeline(self) -> Timeline:
         recorder = self.cluster.recorder
-        comment = ""
+        comments: list[str] = []
         for number, directive in enumerate(self.trace.directives, start=1):
             self.cluster.moment = number
-            comment = f"{comment} {_comment_above(self.trace, directive)}".strip()
+            comments.append(_comment_above(self.trace, directive))
             recorder.settle()
             before = len(recorder.timeline.events)
             self._run(directive)
             recorder.settle()
             if len(recorder.timeline.events) > before:
-                recorder.timeline.sections.append(Section(before, directive.text, comment))
-                comment = ""
+                recorder.timeline.sections.append(Section(before, directive.text, " ".join(filter(None, comments))))
+                comments.clear()
         timeline = recorder.timeline
         timeline.facts = [("trace", self.trace.path), ("commands", str(len(self.trace.directives)))]
         return timeline
@@ -84,8 +85,8 @@ class _Run:
         cluster, command = self.cluster, directive.command
         event = None
         if command.name in _REQUESTS:
-            asked = command.value("from") if command.name == "transfer-leadership" else (command.words() or [""])[0]
-            if asked is not None and asked.isascii() and asked.isdigit() and 1 <= int(asked) <= len(cluster.nodes):
+            asked = [*(command.values("from") if command.name == "transfer-leadership" else command.words()), ""][0]
+            if re.fullmatch(r"[0-9]{1,19}", asked) and 1 <= int(asked) <= len(cluster.nodes):
                 text = f"{directive.text} {command.input}".strip()
                 event = cluster.recorder.add(Kind.REQUEST, cluster.moment, int(asked), text)
         try:

@@ -9,14 +9,12 @@ from raftpb.message import Entry
 from rafttest.view.log import SharedLog
 from rafttest.view.timeline import Follower, NodeState
 
-_Signature = tuple[int, int, int, list[Entry]]
-
 
 class Inspector:
     """Reader of the states of nodes. A log that has not changed stays the same object."""
 
     def __init__(self) -> None:
-        self._logs: dict[int, tuple[_Signature, SharedLog]] = {}
+        self._logs: dict[int, SharedLog] = {}
 
     def see(self, id: int, raw: RawNode, storage: Storage, applied: int, conf: str) -> NodeState:
         """Read the state of a node that runs. One whose core has stopped for good counts as down.
@@ -50,14 +48,23 @@ class Inspector:
         )
 
     def _log(self, id: int, first: int, tail: Unstable, storage: Storage) -> SharedLog:
-        signature = (first, storage.last_index(), tail.base, tail.entries)
-        known = self._logs.get(id)
-        if known is not None and known[0] == signature:
-            return known[1]
+        """Read only what is new: a log that still has an entry has the same ones below it."""
         end = min(tail.base, storage.last_index() + 1)
-        below = storage.entries(first, end, NO_LIMIT) if first < end else []
-        log = SharedLog(first, (*below, *tail.entries[max(0, first - tail.base) :]))
-        self._logs[id] = (signature, log)
+
+        def entries(lo: int, hi: int) -> list[Entry]:
+            below = storage.entries(lo, min(hi, end), NO_LIMIT) if lo < min(hi, end) else []
+            return [*below, *tail.entries[max(0, lo - tail.base) : max(0, hi - tail.base)]]
+
+        log = self._logs.get(id)
+        if log is None or not log.first <= first <= log.last + 1:
+            log = SharedLog(first)
+        log = log.compacted(first)
+        same = min(log.last, tail.last)
+        while same >= first and entries(same, same + 1) != [log.entry(same)]:
+            same -= 1
+        if not same == log.last == tail.last:
+            log = log.then(max(same + 1, first), entries(max(same + 1, first), tail.last + 1))
+        self._logs[id] = log
         return log
 
 

@@ -8,11 +8,13 @@ import signal
 import threading
 import time
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from rafttest.__main__ import main
+from rafttest.cli.dask import spread_on_cluster
 from rafttest.host_sim.seeded_run import SeededRun, simulate
 
 distributed: Any = pytest.importorskip("distributed", reason="the package distributed is not installed")
@@ -51,3 +53,22 @@ def test_nobody_is_there(capsys: pytest.CaptureFixture[str]) -> None:
     with dask.config.set({"distributed.comm.timeouts.connect": "0.5s"}):
         assert main(["sim", "--runs", "1", "--dask", "tcp://127.0.0.1:1"]) == 2
     assert "error: " in capsys.readouterr().err
+
+
+def test_a_seed_that_kills_its_workers_is_given_up_and_the_others_are_not(tmp_path: Path) -> None:
+    def run(seed: int) -> int:
+        """Seed 2 always ends as Dask ends a task that was on too many dying workers; seed 3 does so once."""
+        with (tmp_path / str(seed)).open("a") as attempts:
+            is_first = attempts.tell() == 0
+            attempts.write(".")
+        if seed == 2 or (seed == 3 and is_first):
+            raise distributed.KilledWorker("run", SimpleNamespace(address="a worker"), 3)
+        return seed
+
+    given_up: list[int] = []
+    with distributed.LocalCluster(
+        n_workers=1, threads_per_worker=1, processes=False, dashboard_address=None
+    ) as cluster:
+        found = sorted(spread_on_cluster(cluster.scheduler_address, run, iter(range(1, 7)), given_up.append))
+    assert (found, given_up) == ([1, 3, 4, 5, 6], [2])
+    assert (tmp_path / "2").read_text() == ".."

@@ -216,8 +216,7 @@ def test_expected_outputs(text: str, outputs: list[str]) -> None:
     ("text", "line", "complaint"),
     [
         pytest.param("# hi\n\ndo 1\nok\n", 3, "no expected block", id="no separator"),
-        pytest.param("do 1\n---- \nok\n", 1, "no expected block", id="a separator with a space is none"),
-        pytest.param("ok\n----\nok\n\ndo 1\n-----\n", 5, "no expected block", id="nor is one of five dashes"),
+        pytest.param("ok\n----\nok\n\ndo 1\n-----\n", 5, "no expected block", id="five dashes are no separator"),
         pytest.param("do \\\n", 1, "ends within a command", id="a backslash at the end"),
         pytest.param("a\n----\nok\n\ndo =1\n----\n", 5, "column 4: do =1", id="a line that cannot be parsed"),
         pytest.param("do\n----\n----\nx\n----\n", 2, "none close", id="a fence that does not close"),

@@ -151,7 +151,7 @@ def test_what_cannot_be_replayed_gets_a_sentence(here: Path, shell: Shell) -> No
     assert shell.run("replay", "empty") == Finished(2, "", "error: empty: there is no trace in this folder\n")
     (here / "latin.txt").write_bytes(b"# caf\xe9\n")
     finished = shell.run("replay", "latin.txt")
-    assert (finished.code, finished.err) == (2, "latin.txt:1: not UTF-8: byte 0xe9\n")
+    assert (finished.code, finished.err) == (2, "latin.txt:1: not UTF-8: byte 0xe9; save the file as UTF-8\n")
 
 
 @pytest.mark.skipif(os.name != "posix" or os.geteuid() == 0, reason="root may read everything")
