@@ -53,6 +53,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def cli() -> int:
     """Be the installed command."""
+    # For arguments such as `--machine bank:Bank`. Last, so that no file there takes the place of a library.
+    sys.path.append("")
     return run_command("rafttest", main)
 
 
