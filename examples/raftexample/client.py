@@ -7,7 +7,6 @@ happened, or may yet. Nothing is sent twice behind the caller's back. To send a 
 from __future__ import annotations
 
 import json
-import ssl
 from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from http import HTTPStatus
@@ -18,6 +17,8 @@ from urllib.parse import quote, urlencode
 
 import aiohttp
 from yarl import URL
+
+from pyraft.pem_files import client_context
 
 from .json_bytes import from_bytes, to_bytes
 
@@ -152,7 +153,7 @@ class Client:
         self._urls = urls
         self._is_secret = bool(token and urls) and all(map(_is_encrypted, urls.values()))
         self._connect_seconds = seconds / 2
-        trusted = ssl.create_default_context(cafile=authority) if authority is not None else True
+        trusted = client_context(authority) if authority is not None else True
         self._session = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=0, ssl=trusted),
             headers={"Authorization": f"Bearer {token}"} if token else None,

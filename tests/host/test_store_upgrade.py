@@ -9,6 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from store_node import run, serving
 
 from examples.raftexample import ctl
 from examples.raftexample.chaos.template import Template
@@ -67,16 +68,6 @@ class TestFormat:
         copy.install(store.capture()())
         assert (copy.format, copy.digest(), copy.max_bytes) == (4, store.digest(), LIMITS[4])
 
-    @pytest.mark.parametrize(("format", "outcome"), [(3, Outcome.FULL), (4, Outcome.FULL), (5, Outcome.DONE)])
-    def test_deletions_make_room_from_format_5_on(self, format, outcome):
-        store = Store(max_bytes=2500)
-        reply(store, raise_format(format))
-        reply(store, command(put(b"a", bytes(1000)), put(b"b", bytes(1000))))
-        assert reply(store, command(delete(b"absent"), put(b"m", b"1"))).outcome == Outcome.FULL
-        assert reply(store, command(delete(b"a"), put(b"m", bytes(1019)))).outcome == Outcome.FULL
-        assert reply(store, command(put(b"m", bytes(1018)), delete(b"a"))).outcome == outcome
-        assert store.size == (2500 if outcome == Outcome.DONE else 2482)
-
     def test_the_revision_advances_from_format_5_on(self):
         store, copy = Store(), Store()
         reply(store, raise_format(4))
@@ -110,6 +101,31 @@ class TestFormat:
         data[4] = NEWEST_FORMAT + 1
         with pytest.raises(ValueError, match="use a newer version"):
             Store().install(bytes(data))
+
+
+@pytest.mark.parametrize(("format", "outcome"), [(3, Outcome.FULL), (4, Outcome.FULL), (5, Outcome.DONE)])
+def test_deletions_make_room_from_format_5_on(format, outcome):
+    store = Store(max_bytes=2500)
+    reply(store, raise_format(format))
+    reply(store, command(put(b"a", bytes(1000)), put(b"b", bytes(1000))))
+    assert reply(store, command(delete(b"absent"), put(b"m", b"1"))).outcome == Outcome.FULL
+    assert reply(store, command(delete(b"a"), put(b"m", bytes(1019)))).outcome == Outcome.FULL
+    assert reply(store, command(put(b"m", bytes(1018)), delete(b"a"))).outcome == outcome
+    assert store.size == (2500 if outcome == Outcome.DONE else 2482)
+
+
+def test_a_format_is_raised_only_when_all_members_have_announced_it(tmp_path):
+    async def scenario():
+        async with serving(tmp_path) as ask:
+            ask.node.group.announce(formats.FEATURE, 0)
+            status, body, _ = await ask("POST", "/-/format?to=5")
+            assert (status, b"members [1] have not announced format 5" in body) == (503, True)
+            assert ask.node.store.format < 5
+            ask.node.group.announce(formats.FEATURE, 5)
+            assert (await ask("POST", "/-/format?to=5"))[0] == 200
+            assert ask.node.store.format == 5
+
+    run(scenario())
 
 
 def test_a_cluster_is_upgraded_node_by_node_while_clients_write(

@@ -20,7 +20,7 @@ import sys
 from contextlib import suppress
 from typing import Final
 
-from pyraft.user_input import InputError, printable
+from pyraft.user_input import InputError, printable_lines
 
 from ..client import (
     ConditionFailedError,
@@ -81,5 +81,5 @@ def main(arguments: list[str]) -> int:
 
 
 def _complain(problem: object, code: int) -> int:
-    print(*map(printable, f"ctl: {problem}".split("\n  ")), sep="\n  ", file=sys.stderr)  # a line for each node
+    print(printable_lines(f"ctl: {problem}"), file=sys.stderr)
     return code

@@ -7,7 +7,8 @@
 A store is at one format, which is part of the replicated state. Every log begins at 3, so that an old one that is
 applied again leads to the same state. `raise_format`, once applied, lifts it on every node at the same entry. It is
 proposed when all members can read the new one: by the first leader of a new store, to FOUNDING, and by `ctl upgrade`,
-which asks them. A node that cannot read it logs an error, differs from then on, and cannot take a snapshot.
+which asks them; beyond FOUNDING, each member also has to have announced it (FEATURE).
+A node that cannot read it logs an error, differs from then on, and cannot take a snapshot.
 
 Commands begin with the byte FORMAT (`examples.raftexample.store.commands`) at every format, `raise_format` with RAISE,
 `advance_revision` with ADVANCE.
@@ -25,6 +26,9 @@ FOUNDING: Final = 4
 
 MAX_BYTES: Final = {3: 48 << 20, 4: 256 << 20, 5: 256 << 20}
 """The most that a store may hold at each format: keys, values, and PAIR_BYTES for each pair."""
+
+FEATURE: Final = "store.format"
+"""The name under which a node announces NEWEST (`pyraft.host.Group.announce`)."""
 
 COUNTS_DELETIONS: Final = 5
 ADVANCES_REVISIONS: Final = 5
