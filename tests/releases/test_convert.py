@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import shlex
 import shutil
 import signal
@@ -213,6 +214,27 @@ async def replace_a_member(nodes, leaving, expected):
 
 
 @long
+def test_a_learner_that_never_ran_joins_and_becomes_a_voter(tmp_path, convert):
+    with Nodes(tmp_path, 1, ["--tick-ms", "50"]) as nodes:
+
+        async def work(old):
+            nodes.run(FIRST, 1)
+            await old.put(1, "key")
+            await old.surely("POST", 1, "/-/members", json.dumps({"id": 2, "url": nodes.add(2).peer_url}))
+            await nodes.end("kill", 1)
+
+        async def promoted():
+            async with Client(nodes.urls) as client:
+                return (await client.status(2)).voters == (1, 2)
+
+        expected = with_old_client(nodes, work)
+        assert "still in the cluster: node 2" in convert(nodes.nodes[1].data)
+        nodes.run(TODAY, 1, 2)
+        asyncio.run(nodes.until("the promotion", promoted))
+        asyncio.run(check_today(nodes, expected))
+
+
+@long
 def test_writes_of_the_old_version_after_a_conversion_are_not_lost(tmp_path, convert):
     with Nodes(tmp_path, 1, ["--tick-ms", "20"]) as nodes:
         directory, expected = nodes.nodes[1].data, {}
@@ -370,6 +392,16 @@ def test_a_damaged_directory_is_refused_and_can_be_left_out(case, convert, damag
     assert f"{directories[2]} is damaged" in convert(*directories.values(), code=1)
     convert(directories[1], directories[3])
     assert as_it_is(directories[1]) == as_it_was(directories[3])
+
+
+@long
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_root_gives_the_new_files_to_the_owner_of_the_old_ones(case, convert):
+    (directory,) = case("last-voter").values()
+    os.chown(directory / "raft.db", 1234, 2345)
+    convert(directory)
+    new = [directory / "converted", *(directory / "converted").rglob("*")]
+    assert {(path.stat().st_uid, path.stat().st_gid) for path in new} == {(1234, 2345)}
 
 
 @long

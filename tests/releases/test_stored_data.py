@@ -214,7 +214,9 @@ async def restart_shardkv(nodes, how):
         nodes.is_founded = True
         nodes.run(TODAY, 1, 2)
         async with Routes(nodes.servers, SECONDS) as fresh:
-            after = await fresh.refresh()
+            asking = asyncio.ensure_future(fresh.refresh())
+            await nodes.until("the map", asking.done)  # it notices a node that ends
+            after = asking.result()
             assert (after.owners, after.groups) == (before.owners, before.groups)
             assert {key: value async for key, value in ShardClient(fresh, SECONDS).pairs()} == expected
         assert await client.add(b"sum", 1) == 61, "with the session that it had"

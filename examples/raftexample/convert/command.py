@@ -5,6 +5,7 @@ A new directory is built in DIRECTORY/converting, and renamed to DIRECTORY/conve
 
 from __future__ import annotations
 
+import os
 import shlex
 import shutil
 import sqlite3
@@ -125,6 +126,10 @@ def _write(old: OldDirectory, cluster: NewCluster, record: Record) -> None:
     with _scratch(old.path) as scratch:
         cluster.write(scratch, old.node)
         record.write(scratch)
+        if os.geteuid() == 0:  # under sudo; the node runs as the owner of its files
+            owner = (old.path / "raft.db").stat()
+            for path in (scratch, *scratch.rglob("*")):
+                os.chown(path, owner.st_uid, owner.st_gid)
         scratch.rename(old.path / CONVERTED)
         sync_directory(old.path)
 
@@ -180,7 +185,8 @@ def _how_to_start(cluster: NewCluster, paths: Mapping[int, Path]) -> str:
         lines.append(f"If a directory is a copy, copy its folder {CONVERTED} back into the node's own directory.")
     if absent := cluster.addresses.keys() - paths.keys():
         lines.append(
-            f"Not converted, and still in the cluster: {name_nodes(absent)}. Run this again with all directories; or "
-            f"remove a node that is lost with `{program} ctl remove ID`."
+            f"Not converted, and still in the cluster: {name_nodes(absent)}. Run this again with all directories. A "
+            "node that has none can start with a new directory and `--join ADDRESS --listen ADDRESS`, or be removed "
+            f"with `{program} ctl remove ID`."
         )
     return "\n".join(lines)

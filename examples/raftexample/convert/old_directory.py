@@ -71,8 +71,8 @@ def of_another_application(path: Path, sign: str) -> ConversionError:
 def damaged(path: Path, problem: str) -> ConversionError:
     """Return the error for a directory that is not as it was written."""
     return ConversionError(
-        f"{path} is damaged: {problem}. If it is a copy, copy the whole directory again. Otherwise leave it out: a "
-        "majority of the nodes is enough"
+        f"{path} is damaged: {problem}. If it is a copy, copy the whole directory again, with raft.db-wal. Otherwise "
+        "leave it out: a majority of the nodes is enough"
     )
 
 
@@ -133,7 +133,7 @@ def _read_identity(connection: sqlite3.Connection, path: Path) -> OldDirectory:
     if mark is None:
         raise ValueError("raft.mark is missing or changed, so nothing shows that raft.db is complete")
     if sequence < mark:
-        raise ValueError(f"it ends with transaction {sequence}, but {mark} were acknowledged; is raft.db-wal missing?")
+        raise ValueError(f"it ends with transaction {sequence}, but {mark} were acknowledged")
     return OldDirectory(path, cluster.decode(), node, sequence)
 
 

@@ -38,15 +38,17 @@ def read_record(path: Path) -> Record | None:
 
     Raises DataDirectoryError, also if the old version has written to it since: the new directory lacks that.
     """
-    if not is_converted(path):
-        return None
     new = path / CONVERTED
     try:
+        if not is_converted(path):
+            return None
         record = Record(**json.loads((new / CONVERSION_FILE).read_bytes()))
         is_outdated = (read_mark(path) or 0) > record.sequence
-    except (OSError, ValueError, TypeError) as error:
-        way_out = f"Check the disk and the permissions; a node can start with --data-dir {new}"
-        raise DataDirectoryError(new / CONVERSION_FILE, f"cannot be read: {error}", way_out) from error
+    except OSError as error:
+        raise DataDirectoryError(path, f"cannot be used: {error}", "Check the path and its permissions") from error
+    except (ValueError, TypeError) as error:
+        way_out = f"Start the node with --data-dir {new}, which does not need this file"
+        raise DataDirectoryError(new / CONVERSION_FILE, f"is damaged: {error}", way_out) from error
     if is_outdated:
         raise DataDirectoryError(
             path,
