@@ -8,7 +8,7 @@ core.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from rafttest.sim.shrink import Run
@@ -23,7 +23,7 @@ class Case:
     scenario: str
 
 
-CORPUS: Final = (
+_BEFORE_COMMIT_IN_VOTES: Final = (
     Case(
         Run(941),
         "S16",
@@ -76,3 +76,5 @@ CORPUS: Final = (
         "one node alone could be elected, and without pre-vote the others raised the term before it for 20 timeouts",
     ),
 )
+
+CORPUS: Final = tuple(replace(case, run=case.run.leave_out(["commit_in_votes"])) for case in _BEFORE_COMMIT_IN_VOTES)

@@ -160,6 +160,8 @@ class Options:
     skip_bcast_commit: bool
     older_nodes: tuple[int, ...] = ()
     """Nodes without `commit_in_votes` until faults end, like those of the reference or of an earlier release."""
+    commit_in_votes: bool = True
+    """False: no node has it, also after the faults. No seed draws that, since the cluster may then stall."""
 
 
 def laws_off(options: Options) -> tuple[str, ...]:
@@ -207,8 +209,10 @@ def without(options: Options, names: Iterable[str]) -> Options:
             options = replace(options, intervals=without_happenings(options.intervals, (name,)))
         elif name in _OFF:
             options = _OFF[name](options)
+        elif name == "commit_in_votes":  # not in `_OFF`: it is no fault, and shrinking must keep it
+            options = replace(options, commit_in_votes=False, older_nodes=())
         else:
-            known = ", ".join((*_OFF, *HAPPENINGS))
+            known = ", ".join((*_OFF, *HAPPENINGS, "commit_in_votes"))
             raise ValueError(f"{name} is nothing that could be left out; these are: {known}")
     return options
 
@@ -243,7 +247,7 @@ def config_of(
         disable_proposal_forwarding=o.disable_proposal_forwarding,
         step_down_on_removal=o.step_down_on_removal,
         strict_pre_votes=o.strict_pre_votes,
-        commit_in_votes=is_calm or id not in o.older_nodes,
+        commit_in_votes=o.commit_in_votes and (is_calm or id not in o.older_nodes),
         abort_reads_on_step_down=o.abort_reads_on_step_down,
         random=random,
         logger=NullLogger(),

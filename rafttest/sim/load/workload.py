@@ -146,9 +146,10 @@ class Workload:
             node.settle()
 
     def forget(self) -> None:
-        """Let a node forget its leader, as if that were dead."""
+        """Let a node forget its leader, as if that were dead, and a leader its lease."""
         if (node := self._pick()) is not None:
             self.sim.note(f"forget {node.id}")
+            node.raw.end_lease()
             try:
                 node.raw.forget_leader()
             except MisuseError:
