@@ -112,8 +112,7 @@ class DataDirectory:
             raise DataDirectoryError(
                 self.path,
                 f"holds a log of the kind {found}, and {kind} was asked for",
-                f"Choose {found}, or change it: python -m pyraft.host migrate-log --from {found} --to {kind} "
-                f"{self.path}",
+                f"Choose {found}, or change it: pyraft migrate-log --from {found} --to {kind} {self.path}",
             )
         self._new_kind = kind
 

@@ -1,0 +1,18 @@
+"""Seeds of the manual's procedures; `procedures.py` has the law, and runs as many as you like."""
+
+import pytest
+from procedures import PROCEDURES, run_seed
+
+QUICK = {"restore": 0, "recover": 1, "move": 18, "replace": 1, "restart": 0, "migrate_log": 36}
+MORE = {"restore": 6, "recover": 12, "move": 3, "replace": 3, "restart": 2, "migrate_log": 3}
+
+
+@pytest.mark.parametrize("procedure", PROCEDURES)
+def test_one_seed(procedure, tmp_path):
+    run_seed(procedure, QUICK[procedure], tmp_path)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("procedure", "seed"), [(one, 100 + n) for one in PROCEDURES for n in range(MORE[one])])
+def test_more_seeds(procedure, seed, tmp_path):
+    run_seed(procedure, seed, tmp_path)

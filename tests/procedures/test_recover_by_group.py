@@ -1,0 +1,300 @@
+"""Which survivor is named, what `recover` changes, and whom it keeps out."""
+
+import asyncio
+import shutil
+
+import pytest
+from deployment import LOGS, MACHINES, simulate
+from manual import records, refuse, run, succeed
+
+from pyraft.host import RemovedError
+from pyraft.host.log.interface import Write
+from pyraft.host.log.offline import changing
+from pyraft.host.membership import Context
+from pyraft.host.recovery import recover, show
+from pyraft.host.survivors import compare
+from raftpb import ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry, EntryType, HardState, encode_conf_change_v2
+
+ADD, REMOVE = ConfChangeType.ConfChangeAddNode, ConfChangeType.ConfChangeRemoveNode
+KINDS = list(zip(LOGS, MACHINES, strict=True))
+
+
+def place(cluster, id):
+    return cluster.nodes[id].directory
+
+
+def command(*words):
+    return ["pyraft", *map(str, words)]
+
+
+async def lead(cluster, id, name):
+    await cluster.call(id, cluster.group(id, name).transfer(id, seconds=30))
+    assert await cluster.begin_write(id, name)
+
+
+async def stop_all(cluster):
+    """Stop the nodes when each has all entries, and has written that they are committed."""
+    await asyncio.sleep(1)
+    for id in cluster.running():
+        await cluster.call(id, cluster.nodes[id].host.close())
+    cluster.kill(*cluster.nodes)
+
+
+def append(directory, *, terms=(0,), change=(), is_committed=False):
+    """Append to the only log of a stopped node an entry for each of `terms`, which count from its last term."""
+    with changing(directory) as store:
+        (group,) = store.groups
+        log = store.load(group)
+        last, state = log.last_index(), log.initial_state()[0]
+        type = EntryType.EntryConfChangeV2 if change else EntryType.EntryNormal
+        steps = tuple(ConfChangeSingle(*step) for step in change[1:])
+        data = encode_conf_change_v2(ConfChangeV2(steps, context=Context(change[0]).encode())) if change else b""
+        entries = [Entry(type, log.term(last) + term, index, data) for index, term in enumerate(terms, last + 1)]
+        commit = entries[-1].index if is_committed else state.commit
+        store.commit([Write(group, entries, HardState(state.term + 5, 0, commit))])
+
+
+@pytest.mark.parametrize("log", LOGS)
+def test_the_term_of_the_last_entry_decides(log, tmp_path):
+    async def scenario(cluster):
+        await cluster.found({"g": [1, 2, 3, 4, 5]})
+        await lead(cluster, 1, "g")
+        cluster.isolate(1)
+        for _ in range(20):
+            cluster.begin_write(1, "g")
+            await asyncio.sleep(0.02)
+        cluster.kill(1)
+        await cluster.write("g", 3)
+        await lead(cluster, 2, "g")
+        cluster.kill(3, 4, 5)
+        cluster.reconnect()
+        await asyncio.sleep(4)  # node 2 steps down
+        await cluster.start(1)
+        await asyncio.sleep(4)
+        assert cluster.group(1, "g").term == cluster.group(2, "g").term
+        cluster.kill(1, 2)
+        ends = [show(place(cluster, id)).rpartition("last entry: term ")[2].split(", index ") for id in (1, 2)]
+        (old_term, longer), (new_term, shorter) = ([*map(int, end)] for end in ends)
+        assert (old_term < new_term, longer > shorter) == (True, True)
+        text = succeed(command("show", place(cluster, 1), place(cluster, 2)))
+        assert f"has lost its quorum; node 2 has the most, to entry {shorter} of term {new_term}" in text
+        succeed([*text.splitlines()[-1].split(), "--yes"])
+        await cluster.start(2)
+        await cluster.check("g", cluster.acks["g"])
+
+    simulate(scenario, tmp_path, log=log)
+
+
+def test_a_log_that_lacks_a_committed_entry_is_not_chosen(tmp_path):
+    """Node 2 led a later term alone; the older entry of node 1 was committed after that."""
+
+    async def scenario(cluster):
+        await cluster.found({"g": [1, 2, 3, 4, 5]})
+        await stop_all(cluster)
+        append(place(cluster, 1), is_committed=True)
+        append(place(cluster, 2), terms=(1, 1))
+        assert [choice.node for choice in compare([place(cluster, 2), place(cluster, 1)])] == [1]
+
+    simulate(scenario, tmp_path)
+
+
+def test_each_group_has_its_own_survivor(tmp_path):
+    async def scenario(cluster):
+        await cluster.found({"a": [1, 2, 3, 4, 5], "b": [1, 2, 3, 4, 5], "c": [1, 2, 3]})
+        for away, name in ((2, "a"), (1, "b")):
+            await cluster.call(away, cluster.nodes[away].host.close_group(name))
+            await cluster.write(name, 3)
+        await stop_all(cluster)
+        both = [place(cluster, 1), place(cluster, 2)]
+        assert [(one.group, one.node) for one in compare(both)][:2] == [("a", 1), ("b", 2)]
+        assert [one.has_quorum for one in compare(both)] == [False, False, True]
+        recover(both[0], ["a"])
+        assert [one.has_quorum for one in compare(both)] == [True, False, True], "a must not be recovered twice"
+        recover(both[1], ["b"])
+        await cluster.start(1, 2)
+        for name, acks in cluster.acks.items():
+            await cluster.check(name, list(acks))
+
+    simulate(scenario, tmp_path)
+
+
+@pytest.mark.parametrize(("log", "machine"), KINDS)
+def test_a_group_that_has_its_quorum_is_left_alone(log, machine, tmp_path):
+    async def scenario(cluster):
+        await cluster.found({"a": [1, 2, 3], "b": [1, 4, 5]})
+        await asyncio.sleep(1)
+        cluster.kill(1, 2, 3)
+        directory = place(cluster, 1)
+        refuse(command("recover", directory, "--yes"), directory, "a: voters 1, 2, 3; b: voters 1, 4, 5")
+        refuse(command("recover", directory, "--group", "a", "--group", "c", "--yes"), directory, "has no group 'c'")
+        await cluster.write("b", 3)
+        assert [one.name for one in recover(str(directory), ["a"])] == ["a"]
+        before = records(directory)
+        assert recover(directory, ["a"]) == []
+        assert records(directory) == before
+        await cluster.start(1)
+        for name, acks in cluster.acks.items():
+            await cluster.check(name, list(acks))
+        assert [cluster.group(1, name).members.voters for name in "ab"] == [{1}, {1, 4, 5}]
+
+    simulate(scenario, tmp_path, log=log, machine=machine)
+
+
+def test_an_old_member_hears_that_it_is_none_and_keeps_its_other_groups(tmp_path):
+    async def scenario(cluster):
+        await cluster.found({"a": [1, 2, 3, 4], "b": [1, 2]})
+        await stop_all(cluster)
+        recover(place(cluster, 1), ["a"])
+        await cluster.start(1, 2)
+        await asyncio.sleep(40)
+        with pytest.raises(RemovedError):
+            await cluster.call(2, cluster.group(2, "a").read())
+        assert await cluster.begin_write(2, "b")
+
+    simulate(scenario, tmp_path)
+
+
+def test_a_member_that_the_survivor_never_knew_cannot_reach_the_recovered_group(tmp_path):
+    """It leads the old group in a higher term, and takes the survivor for a follower."""
+
+    async def scenario(cluster):
+        await cluster.found({"g": [1, 2, 3]})
+        await asyncio.sleep(1)
+        required = list(cluster.acks["g"])
+        cluster.kill(1)
+        await cluster.start(cluster.add_node(["g"]))
+        await cluster.write("g")
+        await cluster.call(2, cluster.group(2, "g").change(add={4: cluster.address(4)}))
+        for id in (2, 3, 2, 4):
+            await lead(cluster, id, "g")
+        for id in (2, 3):
+            cluster.network.cut |= {(1, id), (id, 1)}
+        recover(place(cluster, 1), ["g"])
+        await cluster.start(1)
+        await asyncio.sleep(10)
+        group = cluster.group(1, "g")
+        assert (group.leader, cluster.group(4, "g").leader) == (1, 4)
+        assert group.term < cluster.group(4, "g").term
+        cluster.kill(2, 3, 4)
+        await cluster.check("g", required)
+
+    simulate(scenario, tmp_path)
+
+
+@pytest.mark.parametrize("groups", [None, ["g"]])
+@pytest.mark.parametrize("remove", [[2, 3], [1, 2, 3]])
+def test_a_goal_that_has_not_begun_is_given_up(groups, remove, tmp_path):
+    """It names none of those whom the recovery removes, so nothing else would end it."""
+
+    async def scenario(cluster):
+        await cluster.found({"g": [1, 2, 3]})
+        await lead(cluster, 1, "g")
+        new = cluster.add_node(["g"])
+        change = cluster.group(1, "g").change(add={new: cluster.address(new)}, remove=remove, wait=False)
+        members = await cluster.call(1, change)
+        cluster.kill(1, 2, 3)
+        assert (members.goal is not None, members.ids) == (True, {1, 2, 3})
+        assert recover(place(cluster, 1), groups)[0].removed == (2, 3)
+        await cluster.start(1, new)
+        await asyncio.sleep(10)
+        members = cluster.group(1, "g").members
+        assert (members.goal, members.ids) == (None, {1})
+        await cluster.check("g", cluster.acks["g"])
+
+    simulate(scenario, tmp_path)
+
+
+@pytest.mark.parametrize("groups", [None, ["g"]])
+def test_a_removal_that_is_not_known_to_be_committed_is_committed(groups, tmp_path):
+    """At the end of its log the node is alone already, but it still needs the vote of the other one."""
+
+    async def scenario(cluster):
+        await cluster.found({"g": [1, 2]})
+        await stop_all(cluster)
+        append(place(cluster, 1), change=(2, (REMOVE, 2)))
+        assert not compare([place(cluster, 1)])[0].has_quorum
+        assert [one.removed for one in recover(place(cluster, 1), groups)] == [(2,)]
+        await cluster.start(1)
+        await cluster.check("g", cluster.acks["g"])
+
+    simulate(scenario, tmp_path)
+
+
+@pytest.mark.parametrize(("log", "machine"), KINDS)
+def test_a_survivor_that_was_leaving_continues_under_a_new_id(log, machine, tmp_path):
+    async def scenario(cluster):
+        await cluster.found({"g": [1, 2, 3]})
+        await stop_all(cluster)
+        old = place(cluster, 1)
+        append(old, change=(3, (REMOVE, 1), (ADD, 7)))
+        assert "--group=g --as NEW_ID" in succeed(command("show", old, place(cluster, 2)))
+        refuse(command("recover", old, "--group", "g", "--yes"), old, "under a new id (--as ID)")
+        for used in (2, 7):
+            refuse(command("recover", old, "--as", used, "--yes"), old, "has never used")
+        new = cluster.nodes[cluster.add_node(["g"], via=[1])]
+        shutil.copytree(old, new.directory)
+        succeed(command("recover", new.directory, "--group", "g", "--as", new.id, "--yes"))
+        await cluster.start(new.id, cluster.add_node(["g"], via=[new.id]))
+        await cluster.write("g")
+        await cluster.call(4, cluster.group(4, "g").change(add={5: cluster.address(5)}))
+        await cluster.check("g", cluster.acks["g"])
+        assert cluster.group(5, "g").members.ids == {4, 5}
+
+    simulate(scenario, tmp_path, log=log, machine=machine)
+
+
+def test_a_survivor_whose_snapshot_is_damaged_fetches_the_state_first(tmp_path):
+    """Once it was recovered, no member would be left to ask."""
+
+    async def scenario(cluster):
+        await cluster.found({"g": [1, 2, 3, 4, 5]})
+        for id in (1, 2):
+            await cluster.history(id, "g")
+        await asyncio.sleep(1)
+        await cluster.call(1, cluster.group(1, "g").snapshot())
+        await stop_all(cluster)
+        directory = place(cluster, 1)
+        for file in directory.glob("snapshots/*/*/machine/*"):
+            file.write_bytes(b"?" * file.stat().st_size)
+        refuse(command("recover", directory, "--yes"), directory, "Start this node beside another survivor")
+        await cluster.start(2, 1)
+        cluster.kill(1, 2)
+        recover(directory)
+        await cluster.start(1)
+        await cluster.check("g", cluster.acks["g"])
+
+    simulate(scenario, tmp_path)
+
+
+@pytest.mark.parametrize("log", LOGS)
+def test_looking_changes_no_byte(log, tmp_path):
+    async def scenario(cluster):
+        await cluster.found({"line\nend \x1b[0m": [1, 2]})
+        cluster.kill(1, 2)
+
+    def files():
+        paths = (path for path in tmp_path.rglob("*") if path.is_file())
+        return {path: path.read_bytes() for path in paths if path.name != "raft.lock"}
+
+    simulate(scenario, tmp_path, log=log)
+    before = files()
+    texts = [succeed(command("show", tmp_path / "data-1", f" {tmp_path}/data-2\r"))]
+    texts.append(run(command("recover", tmp_path / "data-1")).text)
+    assert files() == before
+    assert all("group line\\nend \\x1b[0m" in text and "\x1b" not in text for text in texts)
+
+
+def test_directories_that_do_not_belong_together_are_refused(tmp_path):
+    async def scenario(cluster):
+        await cluster.found({"g": [1, 2, 3]})
+        await stop_all(cluster)
+
+    simulate(scenario, tmp_path)
+    one, two, three = (tmp_path / f"data-{id}" for id in (1, 2, 3))
+    shutil.copytree(one, tmp_path / "copy")
+    refuse(command("show", one, tmp_path / "copy"), one, "are both of node 1")
+    recover(three)
+    refuse(command("show", one, three), one, "different clusters")
+    recover(one, ["g"])
+    recover(two, ["g"])
+    refuse(command("show", one, two), one, "more than one group named g")

@@ -1,0 +1,180 @@
+"""docs/operating-the-store.md and the store's backup, with real processes, while a client writes.
+
+Each section begins just after a drawn node, perhaps the leader, was paused during some writes. Commands that change
+something are killed after a drawn time, and typed again. STORE_SEEDS=20 runs more seeds.
+"""
+
+import http.client
+import os
+import re
+import signal
+import subprocess
+import sys
+import threading
+import time
+from contextlib import closing, suppress
+from itertools import count
+from random import Random
+
+import pytest
+from free_ports import free_row
+from manual import DOCS, blocks, section
+
+PAGE = "operating-the-store.md"
+CHANGING = re.compile(r"^.* ctl (replace|add|upgrade|recover|advance-revision|backup|restore)\b.*$", re.MULTILINE)
+SECONDS = 240
+
+
+def ask(port, method, path, seconds):
+    """Return the status of the answer; 0 if there is none."""
+    with (
+        suppress(OSError, http.client.HTTPException),
+        closing(http.client.HTTPConnection("127.0.0.1", port, timeout=seconds)) as connection,
+    ):
+        connection.request(method, path, b"value" if method == "PUT" else None)
+        return connection.getresponse().status
+    return 0
+
+
+def until(condition):
+    end = time.monotonic() + SECONDS
+    while not condition():
+        assert time.monotonic() < end
+        time.sleep(0.02)
+
+
+class Terminal:
+    """One bash, into which the page is typed."""
+
+    def __init__(self, directory, random):
+        self.directory, self.random = directory, random
+        self.ports = {}
+        """Where each node serves clients."""
+        names = sorted({*re.findall(r"\b9[01]\d\d\b", section(PAGE))})
+        self._free = dict(zip(names, count(free_row(len(names))), strict=False))
+        (directory / "bin").mkdir()
+        for name, module in (("raftexample", "examples.raftexample"), ("pyraft", "pyraft")):
+            (directory / "bin" / name).write_text(f'#!/bin/sh\nexec "{sys.executable}" -m {module} "$@"\n')
+            (directory / "bin" / name).chmod(0o755)
+        with (directory / "log").open("wb") as log:
+            self._shell = subprocess.Popen(
+                ["bash", "-ex"],
+                cwd=directory,
+                env={**os.environ, "PYTHONPATH": str(DOCS.parent), "PATH": f"{directory}/bin:{os.environ['PATH']}"},
+                stdin=subprocess.PIPE,
+                stdout=log,
+                stderr=log,
+                text=True,
+                start_new_session=True,
+            )
+
+    def type(self, text):
+        text = re.sub(r"\b9[01]\d\d\b", lambda found: str(self._free[found[0]]), text)
+        text = CHANGING.sub(lambda line: f"{self._killed(line[0])}\n{line[0]}", text)
+        text = text.replace(".venv/bin/python", sys.executable)
+        text = text.replace(" serve ", " serve --tick-ms 50 ").replace(" ctl ", " ctl --timeout 120 ")
+        text = re.sub(r"^(kill -9 (.*))$", r"\1; wait \2 || true", text, flags=re.MULTILINE)
+        done = self.directory / "done"
+        done.unlink(missing_ok=True)
+        self._shell.stdin.write(f"{{\n{text}\n}} </dev/null\ntouch done\n")
+        self._shell.stdin.flush()
+        until(lambda: done.exists() or self._shell.poll() is not None)
+        assert done.exists(), (self.directory / "log").read_text()[-5000:]
+        ports = self.ports | {int(id): int(port) for id, port in re.findall(r"--id (\d+) .*--port (\d+)", text)}
+        lost = re.findall(r"NODE(\d+)", " ".join(re.findall(r"^kill -9 .*", text, re.MULTILINE)))
+        self.ports = {id: port for id, port in ports.items() if str(id) not in lost}
+
+    def _killed(self, line):
+        return f"{line} & sleep {self.random.uniform(0.2, 1.2):.2f}; kill -KILL $! || true; wait $! || true"
+
+    def close(self):
+        os.killpg(self._shell.pid, signal.SIGKILL)  # the shell, and the nodes that it has started
+        self._shell.communicate()
+
+
+class Writer:
+    """Puts new keys through all nodes, and remembers those that were acknowledged."""
+
+    def __init__(self, terminal):
+        self.keys = []
+        self._terminal = terminal
+        self._numbers = count()
+        self._stop = threading.Event()
+
+    def __enter__(self):
+        self._stop.clear()
+        self._thread = threading.Thread(target=self._run)
+        self._thread.start()
+
+    def __exit__(self, *_):
+        self._stop.set()
+        self._thread.join()
+
+    def _run(self):
+        while not self._stop.wait(0.1):
+            number, ports = next(self._numbers), list(self._terminal.ports.values())
+            if ask(ports[number % len(ports)], "PUT", f"/key-{number}", 1) == 204:
+                self.keys.append(f"key-{number}")
+
+
+def let_one_lag(terminal, writer):
+    id, goal = terminal.random.choice(sorted(terminal.ports)), len(writer.keys) + 3
+    terminal.type(f"kill -STOP $NODE{id}")
+    until(lambda: len(writer.keys) >= goal)
+    terminal.type(f"kill -CONT $NODE{id}")
+
+
+def present(port, keys, query=""):
+    """Return those of the keys that a node has."""
+    answers = {}
+
+    def is_answered():
+        answers.update({key: ask(port, "GET", f"/{key}{query}", 30) for key in keys if answers.get(key) != 200})
+        return {*answers.values()} <= {200, 404}
+
+    until(is_answered)
+    return [key for key in keys if answers[key] == 200]
+
+
+def back_up_and_restore(terminal, writer):
+    backup, restore = (
+        line.partition(" #")[0] for line in blocks(section("raftexample.md", "Backups"), "")[0].splitlines()
+    )
+    with writer:
+        let_one_lag(terminal, writer)
+        required = list(writer.keys)
+        terminal.type(backup)
+    first = free_row(2)
+    new = f"--cluster http://127.0.0.1:{first} --data-dir restored --port {first + 1}"
+    terminal.type(f"raftexample serve --id=1 {new} & RESTORED=$!")  # so spelled, it is not taken for node 1 of the page
+    terminal.type(f"(export RAFTEXAMPLE_ENDPOINTS=http://127.0.0.1:{first + 1}\n{restore}\n)\nkill -0 $RESTORED")
+    assert present(first + 1, required) == required
+    terminal.type("kill $RESTORED")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(int(os.environ.get("STORE_SEEDS", "1"))))
+def test_no_section_loses_a_write(seed, tmp_path):
+    start, *sections, recovery = (blocks(text, "sh") for text in re.split(r"^## ", section(PAGE), flags=re.MULTILINE))
+    with closing(Terminal(tmp_path, Random(seed))) as terminal:
+        terminal.type("".join(start).replace("$STORE ctl status", "until $STORE ctl status; do sleep 1; done"))
+        writer = Writer(terminal)
+        back_up_and_restore(terminal, writer)
+        for typed in filter(None, sections):
+            with writer:
+                let_one_lag(terminal, writer)
+                for block in typed:
+                    terminal.type(block)
+            assert present(terminal.random.choice(sorted(terminal.ports.values())), writer.keys) == writer.keys
+        with writer:
+            let_one_lag(terminal, writer)
+            terminal.type(recovery[0])
+        (survivor,) = terminal.ports.values()
+        required = present(survivor, writer.keys, "?max_age=inf")
+        assert required
+        writer.keys.clear()
+        with writer:
+            for block in recovery[1:]:
+                terminal.type(block)
+        for port in terminal.ports.values():
+            assert present(port, required + writer.keys) == required + writer.keys
