@@ -112,7 +112,7 @@ class SqliteStateMachine(ABC):
 
     def apply(self, requests: Sequence[Request]) -> list[bytes]:
         """As in StateMachine."""
-        self._database.watch.check()
+        self._database.check_files()
         connection = self._database.connection
         connection.hold()
         return [connection.run_request(self.apply_request, request) for request in requests]
@@ -138,7 +138,7 @@ class SqliteStateMachine(ABC):
         self._close(self._unused)
         database = self._database
         path = database.path
-        database.watch.check()
+        database.check_files()
         # A checkpoint syncs nothing if it can copy nothing: as long as somebody reads an older state.
         sync_directory(path.with_name(f"{path.name}-wal"))  # which does the same for a file
         sync_directory(self._directory)
@@ -151,7 +151,7 @@ class SqliteStateMachine(ABC):
                     most = max(_LONG_PAGES, pages // _LONG_SHARE)
                     self._is_long, self._is_too_long = written > most, written > _MOST_TIMES * most
                     break
-        database.watch.check()  # the log is shortened next
+        database.check_files()  # the log is shortened next
 
     def capture(self) -> _Capture:
         """As in FileStateMachine."""
@@ -166,7 +166,7 @@ class SqliteStateMachine(ABC):
         self._close(self._unused)
         arriving = self._directory / "arriving.db"
         path = self._directory / f"state-{self._generation + 1}.db"
-        self._database.watch.check()
+        self._database.check_files()
         self._place.begin()
         _remove(arriving)
         try:
@@ -210,10 +210,10 @@ class _Database:
         self._index = -1
         self._keeps_wal = holds_data(path.with_name(f"{path.name}-wal"))
         """The write-ahead log is that of an earlier process, and nothing was saved since."""
-        self.watch = Watch(path.parent, state_error)
+        self._watch = Watch(path.parent, state_error)
         self.connection = connection = _connect(path, "rwc", StateConnection)
         try:
-            self.watch.add(path.name)
+            self._watch.add(path.name)
             connection.execute("PRAGMA journal_mode=WAL")
             connection.execute("PRAGMA synchronous=NORMAL")
             connection.execute("PRAGMA wal_autocheckpoint=0")
@@ -226,16 +226,21 @@ class _Database:
             # then the next process that looks at the database empties the index under us
             # (sqlite.org/howtocorrupt.html, 2.2).
             self._index = os.open(f"{path}-shm", os.O_RDONLY | os.O_CLOEXEC)
-            self.watch.add(path.name, grows_to=1)
-            self.watch.add(f"{path.name}-wal")
-            self.watch.add(f"{path.name}-shm")  # with another one, two connections would not see each other
+            self._watch.add(path.name, grows_to=1)
+            self._watch.add(f"{path.name}-wal")
+            self._watch.add(f"{path.name}-shm")  # with another one, two connections would not see each other
         except BaseException:
             self.close()
             raise
 
+    def check_files(self) -> None:
+        """Raise DataDirectoryError if its files were deleted, renamed or replaced while it is open."""
+        if self._index >= 0:
+            self._watch.check()
+
     def save(self, saved: bytes) -> None:
         """Commit what was applied, together with `saved`."""
-        self.watch.check()
+        self.check_files()
         self._keeps_wal = False
         self.connection.save(saved)
 
@@ -267,7 +272,7 @@ class _Database:
         with self._checkpointing, ExitStack() as readers:
             is_there = False
             with suppress(DataDirectoryError, OSError, sqlite3.Error):
-                self.watch.check()
+                self._watch.check()
                 is_there = True
                 if self._keeps_wal:
                     # The last connection deletes the write-ahead log, with whatever follows a damaged page, unless it
