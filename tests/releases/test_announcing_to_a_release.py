@@ -1,0 +1,77 @@
+"""A real node of 1069777 tolerates announcements and the new beats, and counts as supporting nothing."""
+
+import asyncio
+import socket
+import subprocess
+
+import pytest
+from released_code import SECOND, start
+
+from pyraft.host import GroupOptions, Host, HostOptions
+
+pytestmark = pytest.mark.long
+
+OLD_NODE = """
+import asyncio, sys
+from pyraft.host import GroupOptions, Host, HostOptions
+
+class Echo:
+    def apply(self, requests): return [request.data for request in requests]
+    def capture(self): return bytes
+    def install(self, data): pass
+
+async def main():
+    founders = dict(enumerate(sys.argv[1:], 1))
+    async with await Host.open(HostOptions(cluster="c", node=2, founders=founders)) as host:
+        await host.open_group("leased", Echo(), options=GroupOptions(promise_lease=True))
+        await host.open_group("quiet", Echo(), options=GroupOptions(idle_ticks=3))
+        await asyncio.to_thread(sys.stdin.read)
+        print("refused", host.peers()[1].refused)
+
+asyncio.run(main())
+"""
+
+
+class Echo:
+    def apply(self, requests):
+        return [request.data for request in requests]
+
+    def capture(self):
+        return bytes
+
+    def install(self, data):
+        pass
+
+
+async def until(condition):
+    while not condition():
+        await asyncio.sleep(0.01)
+
+
+async def beside_the_old_node(founders, old):
+    async with asyncio.timeout(120), await Host.open(HostOptions(cluster="c", node=1, founders=founders)) as host:
+        leased = await host.open_group("leased", Echo(), options=GroupOptions(lease_reads=True, request_seconds=100))
+        quiet = await host.open_group("quiet", Echo(), options=GroupOptions(idle_ticks=3, request_seconds=100))
+        leased.announce("orders", 2)
+        for group in (leased, quiet):
+            assert await group.propose(b"x") == b"x"
+        assert leased.supported("orders") == 0
+        assert leased.announcements()[1]["orders"] == 2
+        assert leased.announcements()[2] == {}
+        await until(lambda: quiet.status().is_resting)
+        assert await quiet.propose(b"y") == b"y"
+        await leased.read()
+        return await asyncio.to_thread(old.communicate, "", 60)
+
+
+def test_a_node_of_the_second_release_ignores_announcements():
+    with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as two:
+        founders = {id: f"127.0.0.1:{held.getsockname()[1]}" for id, held in ((1, one), (2, two))}
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+    with start(SECOND, ["-c", OLD_NODE, *founders.values()], **pipes) as old:
+        try:
+            printed, logged = asyncio.run(beside_the_old_node(founders, old))
+        finally:
+            old.kill()
+    assert printed == "refused 0\n", logged
+    assert "Traceback" not in logged
