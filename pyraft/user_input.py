@@ -91,13 +91,13 @@ def read_text(path: StrPath, limit: int = MAX_TEXT_BYTES) -> str:
     """Return the text of a file, as `decode_text` does. Raises InputError, also if the file cannot be opened or has
     more than `limit` bytes.
     """
-    return "".join(_decode(_blocks(path, limit), os.fspath(path)))
+    return "".join(_decode(_limited(path, limit), os.fspath(path)))
 
 
 def read_lines(path: StrPath) -> Iterator[str]:
     """Yield the lines of a file of any size, without their ends; blank ones too. Raises InputError as `read_text`."""
     begun: list[str] = []
-    for text in _decode(_blocks(path, None), os.fspath(path)):
+    for text in _decode(_blocks(path), os.fspath(path)):
         *whole, rest = text.split("\n")
         if whole:
             whole[0] = "".join([*begun, whole[0]])
@@ -116,14 +116,19 @@ def decode_text(data: bytes, place: str = "") -> str:
     return "".join(_decode(iter([data]), place))
 
 
-def _blocks(path: StrPath, limit: int | None) -> Iterator[bytes]:
+def _limited(path: StrPath, limit: int) -> Iterator[bytes]:
     size = 0
+    for block in _blocks(path):
+        size += len(block)
+        if size > limit:
+            raise InputError(f"larger than {limit:,} bytes", os.fspath(path))
+        yield block
+
+
+def _blocks(path: StrPath) -> Iterator[bytes]:
     try:
         with Path(path).open("rb") as file:
             while block := file.read(_BLOCK_BYTES):
-                size += len(block)
-                if limit is not None and size > limit:
-                    raise InputError(f"larger than {limit:,} bytes", os.fspath(path))
                 yield block
     except OSError as error:
         raise InputError(error.strerror or str(error), os.fspath(path)) from error

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 
+from pyraft.user_input import argument, typed_path
 from rafttest.reference.compare import compare
 from rafttest.reference.compare_generated import compare_generated
 from rafttest.reference.compare_state_traces import compare_state_traces
@@ -13,7 +14,9 @@ from rafttest.reference.compare_state_traces import compare_state_traces
 def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add the subcommand to a command line."""
     parser = parent.add_parser("compare", help="run trace files through the Go reference", description=__doc__)
-    parser.add_argument("paths", nargs="*", metavar="PATH", help="a trace file, or a folder of them")
+    parser.add_argument(
+        "paths", nargs="*", type=argument(typed_path), metavar="PATH", help="a trace file, or a folder of them"
+    )
     parser.add_argument(
         "--generated", type=int, metavar="N", help="instead of files: compare N random scripts with this library"
     )
@@ -27,7 +30,7 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
 
 def run(options: argparse.Namespace) -> int:
     """Run what the command line names; return the exit code."""
-    paths: list[str] = options.paths
+    paths = [str(path) for path in options.paths]
     rewrite: bool = options.rewrite
     state_traces: bool = options.state_traces
     generated: int | None = options.generated

@@ -15,6 +15,8 @@ from itertools import islice
 from queue import Empty, Queue
 from typing import Any, Final, TypeVar
 
+from pyraft.command import what_is_missing
+
 R = TypeVar("R")
 T = TypeVar("T")
 
@@ -34,8 +36,8 @@ def spread_on_cluster(
     """
     try:
         distributed: Any = importlib.import_module("distributed")
-    except ImportError as error:
-        raise RuntimeError("--dask needs the package distributed: pip install distributed") from error
+    except ModuleNotFoundError as error:
+        raise RuntimeError(f"--dask {what_is_missing(error)}") from error
     with distributed.Client(address, set_as_default=False) as client:
         runs: dict[str, tuple[R, Any]] = {}
         ended: Queue[Any] = Queue()

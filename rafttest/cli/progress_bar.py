@@ -5,6 +5,8 @@ from __future__ import annotations
 import time
 from typing import Final, TextIO
 
+from pyraft.user_input import printable
+
 _WIDTH: Final = 30
 _INTERVAL_SECONDS: Final = 0.1
 _LINE_SECONDS: Final = 60.0
@@ -28,11 +30,11 @@ class ProgressBar:
             self._next_seconds = now + _INTERVAL_SECONDS
             filled = _WIDTH * self.done // self.total
             bar = "#" * filled + "." * (_WIDTH - filled)
-            self.stream.write(f"\r\x1b[K[{bar}] {self.done}/{self.total} {text[-40:]}")
+            self.stream.write(f"\r\x1b[K[{bar}] {self.done}/{self.total} {printable(text)[-40:]}")
             self.stream.flush()
         elif not self.shown and now >= self._next_line_seconds:
             self._next_line_seconds = now + _LINE_SECONDS
-            self.stream.write(f"{self.done}/{self.total} {text}\n")
+            self.stream.write(f"{self.done}/{self.total} {printable(text)}\n")
             self.stream.flush()
 
     def advance(self) -> None:

@@ -196,7 +196,7 @@ def _token(path: str) -> str:
         raise argparse.ArgumentTypeError(printable(f"{path}: {error.strerror}")) from None
     except ValueError as error:
         raise argparse.ArgumentTypeError(printable(str(error))) from None
-    if len(token.split()) > 1 or not token.isprintable():
+    if (typed_text(path) and len(token.split()) != 1) or not token.isprintable():
         raise argparse.ArgumentTypeError(printable(f"{path}: expected one token, and nothing else"))
     return token
 
