@@ -69,7 +69,10 @@ class Routing:
             raise GroupNotHereError(f"the group is {state} on node {self._node}")
         if sender in here.members.removed:
             # It was not there when its removal was committed, and nobody sends it the log any more.
-            self._send_note(sender, _REMOVAL_NOTE, _GROUP.pack(group))
+            # If the group was recovered, the other old members may follow it, and would never write to this node.
+            is_recovered = founding not in (0, self.founding_of(group))
+            for id in sorted(here.members.removed) if is_recovered else (sender,):
+                self._send_note(id, _REMOVAL_NOTE, _GROUP.pack(group))
             return None
         if here.driver.suspended:
             raise GroupNotHereError(here.driver.suspended)

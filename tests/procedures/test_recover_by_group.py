@@ -298,3 +298,19 @@ def test_directories_that_do_not_belong_together_are_refused(tmp_path):
     recover(one, ["g"])
     recover(two, ["g"])
     refuse(command("show", one, two), one, "more than one group named g")
+
+
+@pytest.mark.parametrize("seconds", [1, 60])
+def test_the_old_quorum_that_returns_stops_serving(seconds, tmp_path):
+    async def scenario(cluster):
+        await cluster.found({"a": [1, 2, 3], "b": [1, 4, 5]})
+        await stop_all(cluster)
+        recover(place(cluster, 1), ["a"])
+        await cluster.start(1, 4, 5)
+        await asyncio.sleep(seconds)
+        await cluster.start(2, 3)
+        await asyncio.sleep(10)
+        assert [await cluster.begin_write(id, "a") for id in (1, 2, 3)] == [True, False, False]
+        await cluster.check("a", cluster.acks["a"])
+
+    simulate(scenario, tmp_path)
