@@ -40,6 +40,7 @@ FILES: Final = (
     "sampled.toml",
     "shards.toml",
     "store.toml",
+    "operating.toml",
     "stored.toml",
 )
 
