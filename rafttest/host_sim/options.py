@@ -36,15 +36,17 @@ FAULTS: Final[Mapping[str, tuple[float, float]]] = {
     "silence": (3.5, 0.6),
     "no-space": (4.0, 0.3),
     "clocks": (1.0, 0.3),
-    "timings": (1.0, 0.2),
+    "timings": (3.0, 0.2),
     "notes": (1.0, 0.4),
 }
 """By name: seconds between two of a kind, on average, and the share of the seeds that have them.
 
-Six happen once, or not at all. `mistake`: founders get different lists. `durable`: state machines are durable.
+Five happen once, or not at all. `mistake`: founders get different lists. `durable`: state machines are durable.
 `silence`: after so many seconds no client asks for a while, and groups come to rest. `clocks`: those of the machines
-run at different rates. `timings`: the group reads by lease, and each process has a timing and a promise of its own.
-`notes`: notes between hosts are lost.
+run at different rates. `notes`: notes between hosts are lost, and there are two groups from the start.
+
+With `timings` the groups read by lease, each process has a timing and a promise of its own, and now and then the one
+with the longest lease is made the leader and cut off.
 """
 _DRAWN_APART: Final = frozenset({"interrupt", "durable", "silence", "no-space", "clocks", "timings", "notes"})
 """Those that came later: the other draws of a seed stay what they were."""

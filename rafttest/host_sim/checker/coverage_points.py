@@ -59,5 +59,6 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "reads from outside": "over the port for clients",
     "reads by lease": "in groups that answer them without asking a quorum",
     "reads by lease, with clocks that differ": "by up to a fifth",
+    "leaders with the longest lease cut off": "and read, after a write elsewhere",
     "reads with timings that differ": "members promise for longer, for less, or not at all",
 }

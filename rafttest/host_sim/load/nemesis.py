@@ -11,7 +11,9 @@ from random import Random
 from pyraft.host import GroupError, HostError, LogError
 from rafttest.host_sim.cluster.cluster import Cluster
 from rafttest.host_sim.cluster.node import Node, NotUpError, ProcessDiedError
+from rafttest.host_sim.load.clients import Clients
 from rafttest.host_sim.load.operator import Operator
+from rafttest.host_sim.options import draw_timing
 from rafttest.host_sim.simulation import GROUP, SIDE
 
 
@@ -42,6 +44,7 @@ class Nemesis:
             "snapshot": lambda: self._sim.begin(self._make_snapshot()),
             "group": lambda: self._sim.begin(self._change_groups()),
             "lose": self._lose,
+            "timings": lambda: self._sim.begin(self._outlast_lease()),
             "stop": lambda: self._sim.begin(self._stop()),
         }
 
@@ -49,6 +52,10 @@ class Nemesis:
         """Cause faults until they are over."""
         if "mistake" in self._sim.options.faults and len(self._cluster.nodes) >= 3:
             self._mistake_founders()
+        elif "notes" in self._sim.options.faults:  # most notes are about groups that share their hosts
+            self._side = tuple(self._cluster.nodes)
+            for node in self._cluster.nodes.values():
+                node.groups[SIDE] = self._side
         for name, mean in self._sim.options.faults.items():
             if name in self._causes:
                 self._sim.begin(self._go_on(name, mean))
@@ -124,6 +131,34 @@ class Nemesis:
         sim.note(f"cut {sorted(directions)}")
         sim.network.cut |= directions
         sim.later(sim.soon(0.8), lambda: sim.network.open(directions))
+
+    async def _outlast_lease(self) -> None:
+        """Let the voter with the longest lease lead, cut it off, write elsewhere, and read on it."""
+        sim, clients = self._sim, Clients(self._cluster)
+
+        def timeout_of(node: Node) -> float:
+            tick_seconds, options = draw_timing(sim.options, node.id, node.lives)
+            return tick_seconds * options.election_ticks
+
+        voters = sorted((node for node in self._cluster.serving() if node.id in sim.members.voters), key=timeout_of)
+        if len(voters) < 3:
+            return
+        fastest, slowest = voters[0], voters[-1]
+        try:
+            await slowest.ask(lambda host: host.groups[GROUP].transfer(slowest.id))
+        except (HostError, NotUpError, ProcessDiedError, KeyError):
+            return
+        await asyncio.sleep(sim.soon(0.4))
+        if sim.is_calm:
+            return
+        others = sorted(self._cluster.nodes.keys() - {slowest.id})
+        directions = {pair for id in others for pair in ((id, slowest.id), (slowest.id, id))}
+        sim.note(f"cut {sorted(directions)}")
+        sim.count("leaders with the longest lease cut off")
+        sim.network.cut |= directions
+        sim.later(timeout_of(slowest), lambda: sim.network.open(directions))
+        if await clients.propose(fastest):
+            await clients.read(slowest)
 
     def _break(self) -> None:
         broken = self._sim.network.break_some(self._random.choice((0.2, 1.0)))
