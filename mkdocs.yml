@@ -42,6 +42,7 @@ nav:
       - The Ready contract: ready.md
       - Writing a Storage: storage.md
       - Writing a transport: transport.md
+      - Files and values that you give: input.md
       - Questions: questions.md
       - From etcd's raft: guide/from-etcd.md
       - From braft: guide/from-braft.md

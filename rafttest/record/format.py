@@ -49,6 +49,8 @@ from enum import IntEnum
 from pathlib import Path
 from typing import Final
 
+from pyraft.user_input import StrPath, as_path
+
 VERSION: Final = 3
 FIRST_VERSION: Final = 1
 """That of release ae89cbd, which is still read (`first_format`). No release wrote 2."""
@@ -192,11 +194,12 @@ def is_recording(path: Path) -> bool:
         return file.read(len(MAGIC) - 1) == MAGIC[:-1]
 
 
-def read_segment(path: Path) -> Segment:
+def read_segment(path: StrPath) -> Segment:
     """All of a segment's records that are whole.
 
     Raises DamagedRecordingError if the file is no recording, of another version, or damaged before its end; OSError.
     """
+    path = as_path(path)
     if path.stat().st_size > MAX_FILE_BYTES:
         raise DamagedRecordingError(str(path), 0, f"more than {MAX_FILE_BYTES >> 20} MiB are no segment")
     return parse_segment(str(path), path.read_bytes())

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from pathlib import Path
 from typing import Final, TypeVar, TypeVarTuple
 
 from pyraft import (
@@ -26,6 +25,7 @@ from pyraft import (
     Status,
     TransferRefusal,
 )
+from pyraft.user_input import StrPath, as_path
 from raftpb.confchange import AnyConfChange
 from raftpb.message import ConfState, Message
 from rafttest.record import calls
@@ -48,7 +48,7 @@ class RecordingNode:
     def __init__(
         self,
         config: Config,
-        directory: Path,
+        directory: StrPath,
         *,
         state: CoreState | None = None,
         segment_bytes: int = SEGMENT_BYTES,
@@ -74,11 +74,11 @@ class RecordingNode:
             trace_logger=None if config.trace_logger is None else own_logger,
         )
         self._raw = RawNode(recorded) if state is None else RawNode.from_state(recorded, state)
-        ring = Ring(directory, config.id, segment_bytes, total_bytes, clock)
+        ring = Ring(as_path(directory, "directory"), config.id, segment_bytes, total_bytes, clock)
         self._journal = Journal(config, self._raw, answers, ring)
 
     @classmethod
-    def from_state(cls, config: Config, state: CoreState, directory: Path) -> RecordingNode:
+    def from_state(cls, config: Config, state: CoreState, directory: StrPath) -> RecordingNode:
         """As `RawNode.from_state`."""
         return cls(config, directory, state=state)
 

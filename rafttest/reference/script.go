@@ -1,8 +1,10 @@
 package main
 
 import (
+	"encoding/binary"
 	"fmt"
 	"strings"
+	"unicode/utf16"
 
 	"github.com/cockroachdb/datadriven"
 )
@@ -26,9 +28,22 @@ type directive struct {
 	expected string
 }
 
+// decode returns the text of a file in UTF-8, or in UTF-16 with a byte order mark, without that mark and with LF.
+func decode(content string) string {
+	orders := map[string]binary.ByteOrder{"\xff\xfe": binary.LittleEndian, "\xfe\xff": binary.BigEndian}
+	if order, ok := orders[content[:min(2, len(content))]]; ok {
+		units := make([]uint16, len(content)/2)
+		for i := range units {
+			units[i] = order.Uint16([]byte(content[2*i : 2*i+2]))
+		}
+		content = string(utf16.Decode(units))
+	}
+	return strings.ReplaceAll(strings.TrimPrefix(content, "\ufeff"), "\r\n", "\n")
+}
+
 // parse reads a trace. An error begins with the number of its line.
 func parse(content string) (*script, error) {
-	lines := strings.SplitAfter(content, "\n")
+	lines := strings.SplitAfter(decode(content), "\n")
 	if last := len(lines) - 1; lines[last] == "" {
 		lines = lines[:last]
 	} else {
@@ -68,7 +83,7 @@ func parse(content string) (*script, error) {
 }
 
 func isSeparator(line string) bool {
-	return strings.TrimRight(line, "\r\n") == separator
+	return strings.TrimRight(line, " \t\r\n") == separator
 }
 
 // readExpected reads the output that begins at lines[i] and returns where the text after it begins.

@@ -12,7 +12,8 @@ from examples.counter.options import add_client_options, add_server_options, hos
 from examples.raftexample.ctl.output import Output, table
 from examples.shardkv import ctl
 from examples.shardkv.processes import Processes
-from pyraft.host import GroupOptions, Host, HostOptions
+from pyraft.host import DiskFiles, GroupOptions, Host, HostOptions, open_sqlite
+from pyraft.host.log.segments.store import open_segments
 from pyraft.user_input import escape_record
 
 ODD = "a\nERROR b\x1b[31m"
@@ -93,3 +94,10 @@ def test_shardkv_deletes_only_the_data_of_its_nodes(tmp_path):
         (tmp_path / name).mkdir()
     Processes(tmp_path, 3, 0, 0).delete_data()
     assert [path.name for path in tmp_path.iterdir()] == ["letters"]
+
+
+@pytest.mark.parametrize("open_log", [open_sqlite, open_segments])
+def test_a_log_opens_at_a_str(tmp_path, open_log):
+    open_log(str(tmp_path / "data"), cluster="c", cluster_id="", node=1).close()
+    assert any((tmp_path / "data").iterdir())
+    assert DiskFiles(str(tmp_path)).names("") == ["data"]

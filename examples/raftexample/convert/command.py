@@ -20,7 +20,7 @@ from pyraft.command import command_line
 from pyraft.host import DataDirectoryError, LogError
 from pyraft.host.log.directory import sync_directory
 from pyraft.host.log.format_1 import CONVERTED
-from pyraft.user_input import argument, typed_path
+from pyraft.user_input import argument, printable_lines, typed_path
 
 from ..settings import Settings
 from ..settings.checks import is_loopback
@@ -58,7 +58,7 @@ def main(arguments: list[str]) -> int:
     try:
         convert(options.directories, accept_loss=options.accept_loss)
     except (ConversionError, DataDirectoryError, ValueError) as error:
-        print(f"raftexample convert: {error}", file=sys.stderr)
+        print(printable_lines(f"raftexample convert: {error}"), file=sys.stderr)
         return 1
     except (OSError, LogError, sqlite3.Error) as error:
         print(f"raftexample convert: {error}. Check space and permissions, and run this again", file=sys.stderr)
@@ -101,7 +101,7 @@ def convert(directories: Sequence[Path], *, accept_loss: bool = False) -> None:
 
 
 def _say(text: str) -> None:
-    print(text, flush=True)
+    print(printable_lines(text), flush=True)
 
 
 @contextmanager

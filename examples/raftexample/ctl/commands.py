@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import json
 import sys
 from argparse import Namespace
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import aclosing
 from typing import Any, Final
+
+from pyraft.user_input import parse_json
 
 from ..client import (
     Found,
@@ -53,7 +54,7 @@ async def compare_and_set(cluster: Cluster, options: Namespace, output: Output) 
 async def transact(cluster: Cluster, options: Namespace, output: Output) -> bool:
     """Carry out a transaction as it is written."""
     try:
-        transaction = json.loads(options.transaction)
+        transaction = parse_json(options.transaction)
     except ValueError as error:
         raise RefusedError(f"expected a transaction in JSON: {error}") from None
     return await _transact(cluster, output, transaction)

@@ -28,8 +28,9 @@ x-node: &node
       - python
       - -c
       - |
-        import ssl, urllib.request
-        trusted = ssl.create_default_context(cafile="/certs/ca.pem")
+        import urllib.request
+        from pyraft.pem_files import client_context
+        trusted = client_context("/certs/ca.pem")
         urllib.request.urlopen("https://localhost:9121/-/ready", context=trusted, timeout=3)
     interval: 10s
     start_period: 30s

@@ -34,6 +34,7 @@ from pyraft.host.log.pending import Pending
 from pyraft.host.log.rocks_files import RocksFiles
 from pyraft.host.log.tail import Memory, TailStorage
 from pyraft.host.log.transaction import CheckedStore, Contents, LogSummary, Transaction, View
+from pyraft.user_input import StrPath, as_path
 from raftpb import DecodeError, Entry, EntryType, HardState, Snapshot
 
 MEMTABLE_BYTES: Final = 16 << 20
@@ -47,7 +48,7 @@ _FORMAT_KEY: Final = b"v"
 
 
 def open_rocksdb(
-    directory: Path,
+    directory: StrPath,
     *,
     cluster: str,
     cluster_id: str,
@@ -55,7 +56,7 @@ def open_rocksdb(
     random: Callable[[int], int] = secrets.randbits,
 ) -> RocksLog:
     """Open the data directory of `node`, or create it, and check all that is in it: as `open_sqlite`."""
-    return _open(directory, Identity.of_new_directory(cluster, cluster_id, node, random))
+    return _open(as_path(directory, "directory"), Identity.of_new_directory(cluster, cluster_id, node, random))
 
 
 def open_offline(directory: Path) -> RocksLog:

@@ -29,6 +29,7 @@ from pyraft.host.log.directory import DataDirectory, DataDirectoryError, damaged
 from pyraft.host.log.owner import check_owner, started
 from pyraft.host.log.tables import FORMAT, TABLES, Found, Reader, cannot_open, checksum
 from pyraft.host.log.transaction import CheckedStore, Contents, Transaction, View
+from pyraft.user_input import StrPath, as_path
 from raftpb import Entry, Snapshot, encode_conf_state
 
 WAL_LIMIT_BYTES: Final = 4 << 20
@@ -52,7 +53,7 @@ _FRAME_HEADER_BYTES: Final = 24
 
 
 def open_sqlite(
-    directory: Path,
+    directory: StrPath,
     *,
     cluster: str,
     cluster_id: str,
@@ -67,7 +68,7 @@ def open_sqlite(
 
     Raises DataDirectoryError: in use, somebody else's, damaged, incomplete, of another format, or not accessible.
     """
-    return _open(directory, Identity.of_new_directory(cluster, cluster_id, node, random))
+    return _open(as_path(directory, "directory"), Identity.of_new_directory(cluster, cluster_id, node, random))
 
 
 def open_offline(directory: Path) -> SqliteLog:

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from pyraft.host.log.directory import make_directory, sync_directory
+from pyraft.user_input import StrPath, as_path
 
 PLENTY: Final = 1 << 62
 
@@ -65,9 +66,9 @@ class Files(Protocol):
 class DiskFiles:
     """Files in a directory of the system."""
 
-    def __init__(self, place: Path) -> None:
+    def __init__(self, place: StrPath) -> None:
         """Use `place`, which is made when something is written."""
-        self.place = place
+        self.place = as_path(place, "place")
 
     def names(self, directory: str) -> list[str]:
         """As in Files."""

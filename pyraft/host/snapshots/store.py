@@ -43,6 +43,7 @@ from pyraft.host.snapshots.manifest import (
     check_name,
 )
 from pyraft.host.snapshots.partial import Partial
+from pyraft.user_input import StrPath, as_path
 from raftpb import Snapshot, SnapshotMetadata
 
 MANIFEST_FILE: Final = "manifest.json"
@@ -335,10 +336,11 @@ class SnapshotWriter:
         """
         return self._open(MACHINE + name)
 
-    def move(self, name: str, path: Path) -> None:
+    def move(self, name: str, path: StrPath) -> None:
         """Take a finished file of the system out of its place into the snapshot, as `name`; it is not copied if it lies
         on the same disk. Raises ValueError, OSError.
         """
+        path = as_path(path)
         self._take_name(MACHINE + name)
         place = f"{self._directory}/{MACHINE}{name}"
         try:
@@ -449,9 +451,9 @@ class SnapshotReader:
         """Return all of a file. Raises KeyError, SnapshotDamagedError."""
         return b"".join(self.blocks(self.manifest.file(MACHINE + name)))
 
-    def copy(self, name: str, path: Path) -> None:
+    def copy(self, name: str, path: StrPath) -> None:
         """Copy a file to `path`, and make it durable there. Raises KeyError, OSError, SnapshotDamagedError."""
-        with path.open("wb") as target:
+        with as_path(path).open("wb") as target:
             for block in self.blocks(self.manifest.file(MACHINE + name)):
                 target.write(block)
             target.flush()

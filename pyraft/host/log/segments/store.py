@@ -35,6 +35,7 @@ from pyraft.host.log.segments.frames import Item
 from pyraft.host.log.segments.logs import Logs
 from pyraft.host.log.segments.reading import Found, read_segments
 from pyraft.host.log.transaction import CheckedStore, Contents, Transaction, View
+from pyraft.user_input import StrPath, as_path
 
 SEGMENT_BYTES: Final = 64 << 20
 """The length at which a segment is full. It is shorter if less is needed: a quarter of that."""
@@ -49,7 +50,7 @@ _LEAST_COPIED: Final = 64 << 10
 
 
 def open_segments(
-    directory: Path,
+    directory: StrPath,
     *,
     cluster: str,
     cluster_id: str,
@@ -58,7 +59,7 @@ def open_segments(
 ) -> SegmentLog:
     """Open the data directory of `node`, or create it, and check all that is in it: as `open_sqlite`."""
     identity = Identity.of_new_directory(cluster, cluster_id, node, random)
-    return _open(directory, identity, random)
+    return _open(as_path(directory, "directory"), identity, random)
 
 
 def open_offline(directory: Path) -> SegmentLog:
