@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
 from random import Random
 from typing import Any, Final, TypeVar, cast
 
@@ -245,8 +244,14 @@ class Node:
 
     def _make_core(self, config: Config) -> NodeProxy:
         observer = self.sim.observer
-        steps = None if observer is None else partial(observer.received, self.id)
-        return watch_core(config, self.sim.ask_to_read, steps)
+
+        def show(message: Message) -> None:
+            main = self.host.groups.get(GROUP) if self.host is not None else None
+            if observer is not None and main is not None and main.driver.node is core:
+                observer.received(self.id, message)
+
+        core = watch_core(config, self.sim.ask_to_read, None if observer is None else show)
+        return core
 
     def _watch_messages(self, host: Host, observer: HostObserver) -> None:
         """Let `observer` see what members of the main group send."""
