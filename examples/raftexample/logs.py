@@ -40,7 +40,8 @@ def begin(level: str, format: str, node: int) -> None:
     """Have all of the process log to stderr. At `info`, the core keeps its own steps to itself."""
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(JsonLines(node) if format == "json" else logging.Formatter(_TEXT))
-    handler.addFilter(escape_record)
+    if format != "json":
+        handler.addFilter(escape_record)
     number = logging.getLevelNamesMapping()[level.upper()]
     logging.basicConfig(handlers=[handler], level=number)
     logging.getLogger("pyraft").setLevel(number if level == "debug" else max(number, logging.WARNING))

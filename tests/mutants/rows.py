@@ -41,6 +41,7 @@ FILES: Final = (
     "shards.toml",
     "store.toml",
     "operating.toml",
+    "input.toml",
     "stored.toml",
 )
 
