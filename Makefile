@@ -65,8 +65,9 @@ coverage: $(VENV)/.ready  ## the branches that the quick tests in one process do
 replay: $(VENV)/.runs  ## traces against the core: make replay TRACES=path
 	@$(PY) -m rafttest replay $(TRACES)
 
-reference: $(VENV)/.ready  ## the project's traces against the Go reference (needs Go): make reference TRACES=path
+reference: $(VENV)/.ready  ## the project's traces and generated scripts against the Go reference (needs Go): make reference TRACES=path
 	@$(PY) -m rafttest compare $(TRACES)
+	@$(PY) -m rafttest compare --generated 500
 
 interop: $(VENV)/.ready  ## groups of this library and Go's, 400 of each release (needs Go)
 	@$(PY) -m rafttest mixed --runs 400 --jobs $(JOBS)
