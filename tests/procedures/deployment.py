@@ -16,7 +16,7 @@ from pyraft.host import GroupOptions, Host, HostError, HostOptions, SqliteStateM
 from pyraft.host.system import System
 from rafttest.host_sim.system.loop import VirtualLoop
 from rafttest.host_sim.system.network import VirtualNetwork
-from rafttest.host_sim.system.process import Process
+from rafttest.host_sim.system.process import PROCESS, Process
 
 PATIENCE = 120
 """Virtual seconds after which something that should happen never will."""
@@ -304,10 +304,16 @@ class Deployment:
                 await asyncio.sleep(0.1)
 
 
+class Loop(VirtualLoop):
+    def run_in_executor(self, executor, func, *args):
+        """Give each process its own default threads: a job of one that was killed never ends."""
+        return super().run_in_executor(executor or PROCESS.get(), func, *args)
+
+
 def simulate(scenario, root, seed=0, kind=Deployment, **options):
     """Run `scenario(deployment)`, and return its result."""
     random = Random(seed)
-    loop = VirtualLoop(lambda: random.uniform(0.0002, 0.004))
+    loop = Loop(lambda: random.uniform(0.0002, 0.004))
     loop.network = VirtualNetwork(loop, random, lambda *_: random.uniform(0.0005, 0.01), lambda _: None)
     root.mkdir(exist_ok=True)
     deployment = kind(root, random, loop.network, **options)

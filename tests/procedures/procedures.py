@@ -81,7 +81,9 @@ async def make_backup(cluster, name, file):
     """Back up on the members in a drawn order, until one succeeds; return what was acknowledged before it began."""
     (line,) = re.findall(r"await save\(.*\)", section("guide/backup.md"))
     random = cluster.random
-    for id in random.sample(sorted(cluster.nodes), len(cluster.nodes)) * 3:
+    for attempt, id in enumerate(random.sample(sorted(cluster.nodes), len(cluster.nodes)) * 4):
+        if attempt == len(cluster.nodes):  # a change may have left the group without a quorum
+            await heal(cluster)
         if name not in cluster.nodes[id].groups:
             continue
         await cluster.start(id)
