@@ -33,25 +33,38 @@ def step(r: Raft, m: Message) -> None:
     if r.tracer is not None:
         r.tracer.receive(r, m)
     t = m.type
-    is_vote_request = t is MSG_VOTE or t is MSG_PRE_VOTE
-    if is_vote_request and election.refuses_by_lease(r, m):
-        r.logger.info("%x: ignores %s from %x: a lease may be running", r.id, t, m.from_)
+    if t is MSG_VOTE or t is MSG_PRE_VOTE:
+        _step_vote_request(r, m)
         return
-    if is_vote_request or (m.reject and (t is MSG_VOTE_RESP or t is MSG_PRE_VOTE_RESP)):
+    if m.reject and (t is MSG_VOTE_RESP or t is MSG_PRE_VOTE_RESP):
         election.learn_commit(r, m)
-    if m.term > r.term:
-        _enter_higher_term(r, m)
-    elif m.term < r.term:
-        _answer_lower_term(r, m)
+    if m.term != r.term and not _passes_term_gate(r, m):
         return
-    if is_vote_request:
-        election.handle_vote_request(r, m)
-    elif r.role is LEADER:
+    if r.role is LEADER:
         roles.step_leader(r, m)
     elif r.role is FOLLOWER:
         roles.step_follower(r, m)
     else:
         roles.step_candidate(r, m)
+
+
+def _step_vote_request(r: Raft, m: Message) -> None:
+    if election.refuses_by_lease(r, m):
+        r.logger.info("%x: ignores %s from %x: a lease may be running", r.id, m.type, m.from_)
+        return
+    election.learn_commit(r, m)
+    if _passes_term_gate(r, m):
+        election.handle_vote_request(r, m)
+
+
+def _passes_term_gate(r: Raft, m: Message) -> bool:
+    """Enter a higher term, or answer a lower one; False if nothing more is to be done about `m`."""
+    if m.term > r.term:
+        _enter_higher_term(r, m)
+    elif m.term < r.term:
+        _answer_lower_term(r, m)
+        return False
+    return True
 
 
 def _enter_higher_term(r: Raft, m: Message) -> None:

@@ -101,7 +101,7 @@ def test_a_deposed_leader(role: Role, m: Message, pre_vote: bool, check_quorum: 
 def test_a_pre_candidate_of_an_old_term_is_told(role: Role) -> None:
     node = in_role(role)
     assert node.step(vote_for(TERM - 1, (9, 9), pre=True)) == [
-        Message(MSG_PRE_VOTE_RESP, 2, 1, TERM, reject=True),
+        Message(MSG_PRE_VOTE_RESP, 2, 1, TERM, commit=3, reject=True, reject_hint=2),
     ]
 
 
