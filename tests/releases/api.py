@@ -171,10 +171,10 @@ def _is_parameter(value: object) -> bool:
     return isinstance(value, griffe.Parameter)
 
 
-def _flags(tree: Path, commands: list[str]) -> dict[str, list[str]]:
+def _flags(tree: Path, commands: dict[str, list[str]]) -> dict[str, list[str]]:
     script = Path(__file__).with_name("flags.py")
-    done = subprocess.run([sys.executable, "-B", script, *commands], cwd=tree, stdout=subprocess.PIPE, check=True)
-    return json.loads(done.stdout)
+    said = subprocess.check_output([sys.executable, "-B", script], cwd=tree, input=json.dumps(commands), text=True)
+    return json.loads(said)
 
 
 def command_breaks(old: Path, new: Path) -> Iterator[tuple[str, str]]:
@@ -182,8 +182,9 @@ def command_breaks(old: Path, new: Path) -> Iterator[tuple[str, str]]:
     mains = [path for package in PACKAGES for path in (old / package).rglob("__main__.py")]
     text = "\n".join([manual(old), *(path.read_text() for path in mains)])
     named = {module + word.replace("[", "") for module, word in _COMMAND.findall(text)}
-    before = _flags(old, sorted(named | {".".join(path.parent.relative_to(old).parts) for path in mains}))
-    now = _flags(new, sorted(before))
+    named |= {".".join(path.parent.relative_to(old).parts) for path in mains}
+    before = _flags(old, {command: [] for command in sorted(named)})
+    now = _flags(new, before)
     for command, flags in before.items():
         if command not in now:
             yield command, "command removed"

@@ -1,6 +1,8 @@
-"""Print as JSON the flags of commands of the current directory, and of their subcommands: `flags.py "MODULE WORD"...`.
+"""Print as JSON the flags of commands of the current directory, and of their subcommands. Hidden flags count too.
 
-Each is run with --help up to where it parses its arguments. Hidden flags count too.
+Standard input has the commands ("MODULE WORD...") as JSON, each with the flags that it had before, if any. A
+`FLAG=CHOICE` among them is tried, since a flag may check its value without a list of choices. Each command is run
+with --help, up to where it parses its arguments.
 """
 
 from __future__ import annotations
@@ -46,7 +48,23 @@ def actions_of(command: str) -> list[argparse.Action] | None:
     return [] if exists else None
 
 
-def main(waiting: list[str]) -> None:
+def _choices(action: argparse.Action, before: list[str]) -> list[str]:
+    names = [f"{flag}=" for flag in action.option_strings] or ["="]
+    if action.choices is not None:
+        return [f"{name}{one}" for name in names for one in action.choices]
+    return [one for one in before if one.startswith(tuple(names)) and _takes(action, one.partition("=")[2])]
+
+
+def _takes(action: argparse.Action, value: str) -> bool:
+    try:
+        (action.type or str)(value)
+    except (argparse.ArgumentTypeError, ValueError):
+        return False
+    return True
+
+
+def main(before: dict[str, list[str]]) -> None:
+    waiting = list(before)
     sys.path.insert(0, str(Path.cwd()))
     warnings.simplefilter("ignore")
     argparse.ArgumentParser.print_help = _hand_over
@@ -61,9 +79,9 @@ def main(waiting: list[str]) -> None:
             if isinstance(action, argparse._SubParsersAction):
                 waiting += [f"{command} {word}" for word in action.choices]
             else:
-                found[command] += [f"{'/'.join(action.option_strings[-1:])}={one}" for one in action.choices or ()]
+                found[command] += _choices(action, before.get(command, []))
     print(json.dumps(found))
 
 
 if __name__ == "__main__":
-    main(sys.argv[1:])
+    main(json.load(sys.stdin))
