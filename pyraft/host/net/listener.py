@@ -52,7 +52,7 @@ class Listener:
         log: QuietLog,
         met: Callable[[int], None],
         refused: Callable[[Refusal], None],
-        verdict: Callable[[int, Refusal], None] = lambda id, code: None,
+        verdict: Callable[[int, Refusal], None] = lambda node, code: None,
         open_ones: dict[Connection, None],
         make_socket: Callable[[socket.AddressFamily], socket.socket],
     ) -> None:
