@@ -383,6 +383,7 @@ class Client:
             self.group.cut = {self.random.randint(1, 3)} if self.random.random() < 0.5 else set()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(10))
 def test_many_tasks_call_everything_at_once(seed: int) -> None:
     async def scenario() -> None:

@@ -184,6 +184,7 @@ class Repeating(RandomCluster):
         self.overtaken += handed_out != waits
 
 
+@pytest.mark.long
 @pytest.mark.histories
 @pytest.mark.parametrize("rebuilt", [False, True], ids=["the node itself", "built from its export"])
 @pytest.mark.parametrize("setting", ["asynchronous", "batching and asynchronous", "tight and asynchronous", "tight"])
@@ -425,6 +426,7 @@ class Schedule:
         assert not node.applied or node.applied[-1].index == len(node.applied)
 
 
+@pytest.mark.long
 @MODES
 def test_no_order_of_disks_applications_and_messages_loses_what_was_applied(async_storage_writes: bool) -> None:
     reached = 0

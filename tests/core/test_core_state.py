@@ -102,6 +102,7 @@ class Witness(RandomCluster):
 REBUILT = pytest.mark.parametrize("rebuilt", [False, True], ids=["the node itself", "a node built from the export"])
 
 
+@pytest.mark.long
 @pytest.mark.histories
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("setting", SETTINGS)
@@ -117,6 +118,7 @@ def test_what_was_exported_does_not_change_and_nodes_built_from_it_go_on_alike(s
     assert said[0] == said[1]
 
 
+@pytest.mark.long
 @settings(max_examples=5 * settings().max_examples)
 @given(st.sampled_from(sorted(SETTINGS)), st.integers(0, 3), st.booleans(), moves)
 def test_nor_in_a_short_history(setting: str, seed: int, rebuilt: bool, history: list[Move]) -> None:
@@ -139,6 +141,7 @@ def test_an_append_that_waits_is_exported_as_it_is(rebuilt: bool) -> None:
     assert {len(m.entries) for m in goes_on.export_state().msgs} == {2}
 
 
+@pytest.mark.long
 def test_those_histories_leave_no_field_untouched() -> None:
     """A field that never changes would prove nothing."""
     first = plain_values(of_a_node_that_lost_its_log())
@@ -198,6 +201,7 @@ def interaction_traces() -> list[Path]:
     return found
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not interaction_traces(), reason="neither the project's nor the reference's traces are here")
 @pytest.mark.histories
 @pytest.mark.parametrize("path", interaction_traces(), ids=lambda path: f"{path.parent.name}/{path.name}")
@@ -278,6 +282,7 @@ def test_a_state_belongs_to_one_node() -> None:
 # -- determinism
 
 
+@pytest.mark.long
 def test_the_order_of_sets_and_dicts_is_in_nothing_that_is_said() -> None:
     """Two processes that hash differently say the same in the same histories."""
     digests = {digest_with_hash_seed(seed) for seed in ("1", "4711")}

@@ -284,6 +284,7 @@ def test_no_message_makes_a_node_fail(role: Role, async_storage_writes: bool, ra
     bombard(in_role(role, async_storage_writes=async_storage_writes), random, count)
 
 
+@pytest.mark.long
 @pytest.mark.histories
 @MODES
 @pytest.mark.parametrize("role", ROLES)

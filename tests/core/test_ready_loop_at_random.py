@@ -126,6 +126,7 @@ class RandomGroup:
                     self.processes[m.to].driven.receive([m])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_async", [False, True], ids=["advance", "asynchronous writes"])
 @pytest.mark.parametrize("seed", range(6))
 def test_what_was_applied_anywhere_survives(seed: int, is_async: bool) -> None:

@@ -147,6 +147,7 @@ class TestLoad:
         assert asyncio.run(work()).violations
 
 
+@pytest.mark.long
 def test_faults_of_all_kinds_under_load_lose_nothing(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -165,6 +166,7 @@ def test_faults_of_all_kinds_under_load_lose_nothing(
 
 
 class TestBookkeeping:
+    @pytest.mark.long
     @pytest.mark.parametrize(
         ("fault", "found"),
         [

@@ -107,6 +107,7 @@ def test_a_forgotten_session_is_replaced_and_nothing_is_applied_twice(tmp_path: 
     run(scenario())
 
 
+@pytest.mark.long
 def test_additions_count_once_while_nodes_are_killed(tmp_path: Path) -> None:
     """Two clients have 200 additions under way at any time; each node is killed, so the leader is too."""
 

@@ -71,6 +71,7 @@ def test_nonsense_is_refused(servers: Servers, line: str, answer: str) -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.long
 def test_increments_count_once_while_leaders_are_killed(tmp_path: Path) -> None:
     """Eight clients add; whoever leads is killed three times, and comes back."""
 
@@ -173,6 +174,7 @@ def test_the_value_survives_a_snapshot_and_nonsense_changes_nothing() -> None:
     assert copy.answer(b"") == b"-2"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("module", ["examples.counter", "examples.lock"])
 def test_a_node_that_cannot_start_says_why_in_a_line(module: str) -> None:
     command = [sys.executable, "-m", module, "server", "--id", "9"]

@@ -183,6 +183,7 @@ def test_what_cannot_be_done_has_an_exit_code(ctl: Shell) -> None:
     assert ctl("get", "key", "--ca-file", "/nothing") == (3, "ctl: /nothing: No such file or directory\n")
 
 
+@pytest.mark.long
 def test_a_node_whose_port_is_taken_is_not_among_those_that_serve(tmp_path: Path) -> None:
     first, peers = free_row(3), free_row(3)
     command = [sys.executable, "-m", "examples.raftexample", "local", "--port", str(first), "--peer-port", str(peers)]
@@ -204,6 +205,7 @@ def test_a_node_whose_port_is_taken_is_not_among_those_that_serve(tmp_path: Path
             os.killpg(process.pid, signal.SIGKILL)
 
 
+@pytest.mark.long
 def test_a_cluster_on_this_machine_may_have_certificates_and_tokens(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

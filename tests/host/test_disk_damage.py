@@ -344,6 +344,7 @@ def test_a_transaction_torn_before_it_was_acknowledged_is_dropped_whole(tmp_path
         assert reopened(directory) == before, kept
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("state", "file"),
     [

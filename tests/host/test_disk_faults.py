@@ -83,6 +83,7 @@ FAILURES = {
 PLACES = {"sqlite": "raft.db", "segments": "raft.segments"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("kind", "mode", "number", "problem"), FAILURES.values(), ids=FAILURES)
 def test_after_a_failure_nothing_is_acknowledged(
     faults: FaultyDisk, servers: list[Server], kind: str, mode: str, number: int, problem: str
@@ -111,6 +112,7 @@ LIVES = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("kind", "limit"), LIVES.values(), ids=LIVES)
 def test_no_single_failed_call_loses_anything(library: Path, tmp_path: Path, kind: str, limit: int) -> None:
     """Each write and each sync of a short life fails in turn, from the first start to the close."""

@@ -46,12 +46,14 @@ def test_the_loop_of_the_go_documentation_commits_what_it_is_told(capsys: pytest
     assert capsys.readouterr().out == "".join(f"node {id} applied: one two three\n" for id in (1, 2, 3))
 
 
+@pytest.mark.long
 def test_a_large_state_is_kept_while_it_goes_on(capsys: pytest.CaptureFixture[str]) -> None:
     asyncio.run(large_state.main())
     lines = [f"{life} 50002 words; w1 came 2 times\n" for life in ("first life: ", "second life:")]
     assert capsys.readouterr().out == "".join(lines)
 
 
+@pytest.mark.long
 def test_a_durable_state_goes_on_where_it_was(capsys: pytest.CaptureFixture[str]) -> None:
     asyncio.run(durable_state.main())
     lines = capsys.readouterr().out.splitlines()
@@ -61,6 +63,7 @@ def test_a_durable_state_goes_on_where_it_was(capsys: pytest.CaptureFixture[str]
     ]
 
 
+@pytest.mark.long
 def test_a_state_in_rocksdb_goes_on_where_it_was(capsys: pytest.CaptureFixture[str]) -> None:
     pytest.importorskip("rocksdict", reason="the extra rocksdb is not installed")
     runpy.run_module("examples.durable_rocksdb", run_name="__main__")

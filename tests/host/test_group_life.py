@@ -99,6 +99,7 @@ def test_a_group_is_closed_while_its_snapshot_is_made() -> None:
     run(scenario())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("first", "second"), list(product(["open", "close", "destroy"], repeat=2)))
 def test_who_comes_at_the_same_time_is_refused_or_served(first: str, second: str) -> None:
     """Two drivers of one log, or a log that is deleted while it is read, would end the host."""

@@ -412,6 +412,7 @@ def test_calls_from_other_threads_end_while_the_host_is_closed() -> None:
         assert {type(call.exception()) for call in calls} <= {type(None), NotServedError}
 
 
+@pytest.mark.long
 def test_a_loop_that_was_held_up_takes_messages_before_it_concludes_anything(tmp_path: Path) -> None:
     """Groups enough, and time-outs short enough, that some follower would campaign at once if time passed first."""
     names = tuple(f"group {number}" for number in range(12))

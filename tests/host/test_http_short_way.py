@@ -97,6 +97,7 @@ DANGEROUS: Final[dict[str, Stream]] = {
 }
 
 
+@pytest.mark.long
 def test_a_request_is_neither_hidden_in_another_one_nor_the_end_of_a_node(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with two_ways(tmp_path) as ways:

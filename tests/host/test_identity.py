@@ -106,6 +106,7 @@ def _other_name(nodes: Cluster, _: list[str]) -> dict[str, Any]:
     return {"cluster": "another"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("prepare", "reason"),
     [
@@ -157,6 +158,7 @@ def test_spelling_makes_no_difference(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.long
 def test_a_joiner_that_was_started_as_a_founder(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, "main", spare=1) as nodes:

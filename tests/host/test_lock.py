@@ -110,6 +110,7 @@ def test_a_leader_that_was_replaced_counts_no_more() -> None:
     run(scenario())
 
 
+@pytest.mark.long
 @pytest.mark.histories
 @pytest.mark.parametrize("seed", range(8))
 def test_owners_never_overlap_whatever_happens_to_leaders(seed: int) -> None:
@@ -201,6 +202,7 @@ def test_nonsense_has_an_answer_and_no_effect(request_: bytes) -> None:
     assert not locks.held
 
 
+@pytest.mark.long
 def test_processes_take_turns_and_a_dead_one_loses_its_lock(tmp_path: Path) -> None:
     """The holder is killed together with the leader of the locks; a third waits until the lease has ended."""
 

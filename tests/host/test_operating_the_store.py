@@ -9,6 +9,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from free_ports import free_row
 
 ROOT = Path(__file__).parents[2]
@@ -28,6 +29,7 @@ def script() -> str:
     return re.sub(r"^(kill -9 (.*))$", r"\1; wait \2 || true", text, flags=re.MULTILINE)
 
 
+@pytest.mark.long
 def test_the_guides_do_what_they_say(tmp_path: Path) -> None:
     with (tmp_path / "output").open("wb") as output, (tmp_path / "log").open("wb") as log:
         shell = subprocess.Popen(

@@ -41,6 +41,7 @@ def test_any_node_takes_any_request_and_nothing_is_lost_when_all_are_killed(tmp_
     run(scenario())
 
 
+@pytest.mark.long
 def test_a_fourth_node_joins_and_another_leaves(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path) as at:
@@ -73,6 +74,7 @@ def test_a_fourth_node_joins_and_another_leaves(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.long
 def test_members_as_in_the_go_app(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path, 3, "--go-compat") as at:
@@ -87,6 +89,7 @@ def test_members_as_in_the_go_app(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.long
 def test_without_a_quorum_requests_end_with_what_is_known(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path) as at:
@@ -109,6 +112,7 @@ def test_without_a_quorum_requests_end_with_what_is_known(tmp_path: Path) -> Non
     run(scenario())
 
 
+@pytest.mark.long
 def test_endless_writes_to_few_keys_need_little_room(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path, 3, "--snapshot-count", "100") as at:
@@ -146,6 +150,7 @@ async def put_at_last(client: Client, node: int, key: str, value: bytes) -> None
             await asyncio.sleep(0.1)
 
 
+@pytest.mark.long
 def test_a_leader_that_is_asked_to_stop_hands_over(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path, 3, "--tick-ms", "500") as at:  # an election would take 5 to 10 s
@@ -168,6 +173,7 @@ def refused(directory: Path, *arguments: str) -> str:
     return ended.stderr
 
 
+@pytest.mark.long
 def test_a_directory_that_is_not_this_nodes_is_refused(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path, 1) as at:
@@ -182,6 +188,7 @@ def test_a_directory_that_is_not_this_nodes_is_refused(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("option", ["--port", "--listen"])
 def test_a_port_that_is_taken_is_told(tmp_path: Path, option: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
@@ -204,6 +211,7 @@ def test_programs_use_the_store_by_its_stream(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.long
 def test_watches_and_retries_go_on_when_their_node_dies(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path) as at:

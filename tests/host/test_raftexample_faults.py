@@ -81,6 +81,7 @@ FAILURES = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("mode", "number", "problem"), FAILURES.values(), ids=FAILURES)
 def test_a_node_stops_at_the_first_error_and_acknowledges_nothing_after_it(
     library: Path, cluster: ClusterProcesses, mode: str, number: int, problem: str
@@ -115,6 +116,7 @@ def test_a_node_stops_at_the_first_error_and_acknowledges_nothing_after_it(
     complete(run())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("cluster", [3], indirect=True)
 def test_the_others_go_on_when_the_leaders_disk_fails(library: Path, cluster: ClusterProcesses) -> None:
     disks = {
@@ -142,6 +144,7 @@ def test_the_others_go_on_when_the_leaders_disk_fails(library: Path, cluster: Cl
     complete(run())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("cluster", [3], indirect=True)
 def test_a_leader_whose_disk_hangs_goes_on_thinking_and_is_replaced(library: Path, cluster: ClusterProcesses) -> None:
     disks = {
@@ -171,6 +174,7 @@ def test_a_leader_whose_disk_hangs_goes_on_thinking_and_is_replaced(library: Pat
     complete(run())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("mode", "number"), [("sync", 0), ("full", 0), ("full", 20)])
 def test_a_node_that_cannot_create_its_directory_says_so_and_can_be_started_later(
     library: Path, cluster: ClusterProcesses, mode: str, number: int
@@ -258,6 +262,7 @@ DAMAGES: dict[str, tuple[bool, str, Callable[[Path], None]]] = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("stopped", "problem", "damage"), DAMAGES.values(), ids=DAMAGES)
 def test_a_damaged_disk_is_refused_with_the_files_name_and_the_way_out(
     cluster: ClusterProcesses,
@@ -277,6 +282,7 @@ def test_a_damaged_disk_is_refused_with_the_files_name_and_the_way_out(
     assert "remove this member from its cluster and add it again under a new id" in line
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("torn", [False, True], ids=["whole", "with a torn write at its end"])
 def test_what_a_killed_node_acknowledged_is_there_again(
     cluster: ClusterProcesses, left_behind: dict[bool, Path], torn: bool

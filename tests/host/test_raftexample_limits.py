@@ -41,6 +41,7 @@ socket.getaddrinfo = getaddrinfo
 """
 
 
+@pytest.mark.long
 def test_names_that_take_long_to_look_up_hold_up_nothing_else(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "sitecustomize.py").write_text(SLOW_NAMES)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
@@ -103,6 +104,7 @@ async def slow_link(to: int, bytes_per_second: int) -> AsyncIterator[int]:
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
+@pytest.mark.long
 def test_a_follower_behind_a_slow_link_catches_up_while_writes_go_on(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path, 1, "--snapshot-count", "40") as at:

@@ -23,6 +23,7 @@ def founding(cluster: ClusterProcesses, id: int, urls: list[str], *more: str) ->
     return [*command, *more]
 
 
+@pytest.mark.long
 def test_all_nodes_come_back_at_other_addresses(tmp_path: Path) -> None:
     """By `--cluster`; the guide of tests/host/test_operating_the_store.py has `--join`."""
 
@@ -44,6 +45,7 @@ def test_all_nodes_come_back_at_other_addresses(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.long
 def test_founders_may_spell_the_addresses_differently(tmp_path: Path) -> None:
     async def scenario() -> None:
         with ClusterProcesses(tmp_path, 3, ["--tick-ms", "50"]) as cluster:
@@ -61,6 +63,7 @@ def test_founders_may_spell_the_addresses_differently(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.long
 def test_a_founder_with_another_list_stays_out_and_says_why(tmp_path: Path) -> None:
     async def scenario() -> None:
         with ClusterProcesses(tmp_path, 3, ["--tick-ms", "50"]) as cluster:
@@ -79,6 +82,7 @@ def test_a_founder_with_another_list_stays_out_and_says_why(tmp_path: Path) -> N
     run(scenario())
 
 
+@pytest.mark.long
 def test_a_joiner_that_was_started_as_a_founder_is_told_what_to_do(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path, 1) as at:
@@ -104,6 +108,7 @@ def test_a_joiner_that_was_started_as_a_founder_is_told_what_to_do(tmp_path: Pat
     run(scenario())
 
 
+@pytest.mark.long
 def test_a_member_that_was_away_and_a_newcomer_follow_a_leader_they_have_not_heard_of(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path) as at:
@@ -129,6 +134,7 @@ def test_a_member_that_was_away_and_a_newcomer_follow_a_leader_they_have_not_hea
     run(scenario())
 
 
+@pytest.mark.long
 def test_a_new_id_at_the_address_of_a_node_whose_disk_was_lost(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path) as at:
@@ -150,6 +156,7 @@ def test_a_new_id_at_the_address_of_a_node_whose_disk_was_lost(tmp_path: Path) -
     run(scenario())
 
 
+@pytest.mark.long
 def test_roles_change_or_the_change_is_refused(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path, 1) as at:
@@ -175,6 +182,7 @@ def test_roles_change_or_the_change_is_refused(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.long
 def test_several_members_are_replaced_at_once(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path) as at:
@@ -190,6 +198,7 @@ def test_several_members_are_replaced_at_once(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.long
 def test_the_wrong_node_names_the_leader_to_clients_that_ask_for_it(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path) as at:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
 from real_hosts import free_addresses
 from snapshot_process import PIECE_BYTES, Nodes, has_all
 
 PIECES = 64
 
 
+@pytest.mark.long
 def test_a_snapshot_survives_the_follower_and_the_sender(tmp_path: Path) -> None:
     addresses = dict(enumerate(free_addresses(3), 1))
     nodes = Nodes(tmp_path, addresses, pieces=PIECES, entries=20, rate=8 << 20, writers=1)

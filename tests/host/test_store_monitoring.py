@@ -139,6 +139,7 @@ def test_a_node_is_ready_while_it_serves(tmp_path: Path, monkeypatch: pytest.Mon
         assert get(cluster, 1, "/-/health")[0] == 200
 
 
+@pytest.mark.long
 def test_no_request_is_lost_when_the_leader_stops(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Clients that go elsewhere when they are sent away get an answer to everything."""
     monkeypatch.setattr(clients, "_NEXT_REQUEST_SECONDS", 0.5)  # they are slow on a busy machine
@@ -188,6 +189,7 @@ def test_a_node_that_is_stopping_asks_no_others(tmp_path: Path) -> None:
         assert (status, json.loads(text)["error"]) == (503, "this node is shutting down")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("address", ["http://[::1]@", "http://xn--a", "http://a:b", "http://127.0.0.1:9"])
 def test_an_address_that_is_none_ends_no_overview(tmp_path: Path, address: str) -> None:
     """What a member says of itself reaches the library that is to ask it."""

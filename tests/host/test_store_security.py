@@ -419,6 +419,7 @@ def exchange(port: int, data: bytes) -> bytes:
                 return answer
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", HOSTILE)
 def test_hostile_clients_get_nothing(plain: StoreCluster, name: str) -> None:
     data, status = HOSTILE[name]

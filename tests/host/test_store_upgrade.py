@@ -128,6 +128,7 @@ def test_a_format_is_raised_only_when_all_members_have_announced_it(tmp_path):
     run(scenario())
 
 
+@pytest.mark.long
 def test_a_cluster_is_upgraded_node_by_node_while_clients_write(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -24,6 +24,7 @@ pytestmark = pytest.mark.filterwarnings("default")  # the cluster's own
 SEEDS = 12
 
 
+@pytest.mark.long
 def test_the_seeds_of_a_worker_that_is_killed_are_run_again(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -48,6 +48,7 @@ def test_processes_die_while_they_make_snapshots(results: list[HostResult]) -> N
     assert sum(result.counts.get("crashes while a snapshot was made", 0) for result in results) > 0
 
 
+@pytest.mark.long
 def test_a_seed_is_one_history_in_every_process() -> None:
     def hashes(hash_seed: str) -> str:
         environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
@@ -63,6 +64,7 @@ def test_every_fault_is_drawn_and_left_out_by_some_seed() -> None:
         assert {name in options.faults for options in drawn} == {True, False}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("case", HOST_CORPUS, ids=lambda case: case.run.arguments())
 def test_what_once_failed_does_not_fail_again(case: HostCase) -> None:
     assert simulate(case.run).violation is None

@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Callable, Sequence
 from random import Random
 
+import pytest
+
 from pyraft.host import Group, GroupOptions, Host, HostOptions, MemoryLog, Request, SnapshotStore, cluster_id
 from pyraft.host.system import System
 from rafttest.host_sim.system.loop import VirtualLoop
@@ -52,6 +54,7 @@ async def start(id: int, loop: VirtualLoop, values: Values) -> Group:
     return await host.open_group("values", values, options=OPTIONS)
 
 
+@pytest.mark.long
 def test_a_follower_behind_a_slow_link_catches_up_while_writes_go_on() -> None:
     """It is offered a snapshot that takes longer than the leader needs for the next one, and gets what follows it."""
     loop = VirtualLoop()

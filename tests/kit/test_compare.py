@@ -139,6 +139,7 @@ def write(folder: Path, text: str, name: str = "trace.txt") -> Path:
     return path
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("go")
 @pytest.mark.parametrize(
     ("trace", "commands"),

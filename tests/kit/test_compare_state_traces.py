@@ -149,6 +149,7 @@ def go(program: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("rafttest.reference.compare_state_traces.build_reference", lambda folder, *tags: program)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("has_go")
 def test_the_reference_tells_the_same_of_all_traces(capfd: pytest.CaptureFixture[str]) -> None:
     """Arithmetic, which is among them, is left out."""

@@ -114,6 +114,7 @@ def test_every_feature_appears(many: str, feature: str) -> None:
     assert feature in many
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["v", "l", "r", "u"])
 def test_every_kind_of_membership_change_appears(kind: str) -> None:
     changes = {
@@ -137,6 +138,7 @@ def outputs(script: str) -> Iterator[str]:
         return
 
 
+@pytest.mark.long
 def test_most_scripts_make_progress() -> None:
     """A leader, its entries, some of them committed, a membership change: not everywhere, but in most."""
     seen = {"StateLeader": 0, 'EntryNormal "p': 0, "CommittedEntries": 0, "EntryConfChange": 0}

@@ -233,6 +233,7 @@ def test_the_command_tells_what_it_searched(capsys: pytest.CaptureFixture[str]) 
     assert "0 found a broken lease" in capsys.readouterr().out
 
 
+@pytest.mark.long
 def test_the_command_shows_the_schedule_and_fails(capsys: pytest.CaptureFixture[str]) -> None:
     arguments = ["--states", "60000", "--election-tick", "3", "--variant", "defaults", "--start", "quiet"]
     code = main(

@@ -63,6 +63,7 @@ def process(request: pytest.FixtureRequest, programs: dict[str, str]) -> Iterato
 # Real groups
 
 
+@pytest.mark.long
 @needs_go
 def test_groups_of_both_break_no_law(process: GoProcess) -> None:
     results = [run(process, seed) for seed in range(1, 6)]
@@ -71,6 +72,7 @@ def test_groups_of_both_break_no_law(process: GoProcess) -> None:
     assert won == {"elections won by pyraft", f"elections won by etcd raft {process.release}"}
 
 
+@pytest.mark.long
 @needs_go
 def test_the_same_seed_gives_the_same_run(process: GoProcess, programs: dict[str, str]) -> None:
     with GoProcess(programs[process.release], process.release) as other:
@@ -78,6 +80,7 @@ def test_the_same_seed_gives_the_same_run(process: GoProcess, programs: dict[str
     assert run(process, 7).trace_hash != run(process, 8).trace_hash
 
 
+@pytest.mark.long
 @needs_go
 def test_another_python_hash_seed_changes_nothing() -> None:
     line = [sys.executable, "-m", "rafttest", "mixed", "--library", "v3.7.0", "--runs", "2", "--jobs", "1"]
@@ -95,6 +98,7 @@ def _path() -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if name != "PYTHONHASHSEED"}
 
 
+@pytest.mark.long
 @needs_go
 def test_a_panic_of_the_other_library_is_told(process: GoProcess) -> None:
     node = GoNode(process)
@@ -102,6 +106,7 @@ def test_a_panic_of_the_other_library_is_told(process: GoProcess) -> None:
     assert "index out of range" in node.append().panic  # there is no such work
 
 
+@pytest.mark.long
 @needs_go
 def test_a_program_that_ends_is_an_error_with_its_last_words(process: GoProcess) -> None:
     process._process.kill()
@@ -114,6 +119,7 @@ def test_a_program_that_ends_is_an_error_with_its_last_words(process: GoProcess)
 # The command
 
 
+@pytest.mark.long
 @needs_go
 def test_the_command_tells_what_was_reached(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["mixed", "--library", "v3.7.0", "--runs", "3", "--jobs", "1"]) == 0
@@ -122,6 +128,7 @@ def test_the_command_tells_what_was_reached(capsys: pytest.CaptureFixture[str]) 
     assert "0 failures" in told
 
 
+@pytest.mark.long
 @needs_go
 def test_a_law_that_falls_is_shown_with_the_way_to_see_it_again(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, programs: dict[str, str]
@@ -136,6 +143,7 @@ def test_a_law_that_falls_is_shown_with_the_way_to_see_it_again(
     assert "again: python -m rafttest mixed --library v3.7.0 --seed 1 --runs 1" in told
 
 
+@pytest.mark.long
 @needs_go
 def test_groups_that_miss_what_they_should_see_fail(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, programs: dict[str, str]

@@ -21,7 +21,10 @@ from rafttest.mixed.peer import CANDIDATE, FOLLOWER, LEADER, Answer, MixedSettin
 from rafttest.mixed.python_node import PythonNode
 
 HAS_GO = shutil.which("go") is not None and (go_process.SOURCES / "go.mod").is_file()
-pytestmark = pytest.mark.skipif(not HAS_GO, reason="needs Go and the Go program of a source checkout")
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(not HAS_GO, reason="needs Go and the Go program of a source checkout"),
+]
 
 START = Snapshot(b"", SnapshotMetadata(ConfState((1, 2, 3)), 2, 1))
 SETTINGS = MixedSettings(

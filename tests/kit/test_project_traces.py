@@ -110,6 +110,7 @@ def test_every_reason_to_refuse_a_change_occurs() -> None:
     assert refused >= REFUSED_CHANGES
 
 
+@pytest.mark.long
 def test_the_reference_gives_the_same_outputs(capfd: pytest.CaptureFixture[str]) -> None:
     go = shutil.which("go")
     if go is None:

@@ -60,6 +60,7 @@ def copied(path: Path, directory: Path, data: bytes | None = None) -> Path:
 # -- the same comes out
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("setting", SETTINGS)
 def test_every_segment_replays_alone_and_leads_to_the_next(
@@ -515,6 +516,7 @@ def test_command_lines_that_make_no_sense(
 # -- real processes
 
 
+@pytest.mark.long
 def test_a_cluster_of_processes_that_are_killed_replays(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Three nodes under load; the leader is killed with SIGKILL, comes back, and in the end all are killed."""
     recording = tmp_path / "recording"

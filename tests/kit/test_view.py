@@ -198,6 +198,7 @@ def simulated(watched: tuple[Timeline, SimResult]) -> Timeline:
     return watched[0]
 
 
+@pytest.mark.long
 def test_watching_changes_nothing(chosen: SimResult, watched: tuple[Timeline, SimResult]) -> None:
     assert watched[1] == chosen
 
@@ -428,6 +429,7 @@ def test_a_page_loads_nothing(election: Timeline) -> None:
     assert "url(" not in text
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("hash_seed", ["0", "1"])
 def test_the_same_input_is_the_same_page_in_every_process(tmp_path: Path, hash_seed: str) -> None:
     trace = tmp_path / "trace.txt"

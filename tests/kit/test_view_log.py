@@ -165,6 +165,7 @@ def steps_of(work: Callable[[], object]) -> int:
     return count
 
 
+@pytest.mark.long
 def test_the_work_grows_as_the_recording_does(tmp_path: Path) -> None:
     """It once grew with the square: 21 seconds for 1.6 MB."""
     counts = []

@@ -8,6 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from free_ports import free_ports
 
 ROOT = Path(__file__).parents[2]
@@ -18,6 +19,7 @@ COUNTS = re.compile(r"index \d+, \d+ bytes")
 """Another election makes them others."""
 
 
+@pytest.mark.long
 def test_the_commands_do_what_the_guide_says(tmp_path: Path) -> None:
     page = GUIDE.read_text().replace("127.0.0.1:9021", f"127.0.0.1:{free_ports(1)[0]}")
     program = re.search(r"^```python\n(.*?)^```", page, re.MULTILINE | re.DOTALL)

@@ -302,10 +302,12 @@ class TestTheCommand:
         made = [told("I", digest=digest, **times[0]), told("go37", **times[1])]
         monkeypatch.setattr(command, "build", lambda *_: made[:count])
 
+    @pytest.mark.long
     def test_publishes_a_whole_run(self, results: Path) -> None:
         assert command.main([]) == 0
         assert json.loads((results / "last.json").read_text())["effort"]["rounds"] == command.FULL.rounds
 
+    @pytest.mark.long
     @pytest.mark.parametrize(
         "arguments",
         [

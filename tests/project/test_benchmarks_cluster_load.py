@@ -111,6 +111,7 @@ class TestLatencies:
         assert latencies.corrected().percentile(99) == pytest.approx(900, rel=0.03)
         assert latencies.corrected().percentile(50) == pytest.approx(1, rel=0.03)
 
+    @pytest.mark.long
     def test_of_requests_that_the_end_overtakes_count(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """The server stops half a second before the end, and for two seconds."""
         monkeypatch.setattr(sys.modules[__name__], "STALL", (10.5, 12.5))
@@ -263,6 +264,7 @@ class TestAMeasurement:
                 assert sample.resident_bytes > 1 << 20
                 assert sample.cpu_microseconds["client"] > 0
 
+    @pytest.mark.long
     @pytest.mark.parametrize(
         ("fault", "failure"), [("forgets", "expected the value last written"), ("dies", "node 2 ended with code 3")]
     )
@@ -272,6 +274,7 @@ class TestAMeasurement:
         assert [results[load]["I"].samples for load in loads] == [[], []]
         assert all(failure in results[load]["I"].failures[0] for load in loads)
 
+    @pytest.mark.long
     def test_finds_syncs_that_wait_for_each_other(self) -> None:
         assert round(syncs_on_critical_path(Store(), SHORT, lambda _: None)) == 2
 
@@ -282,6 +285,7 @@ _INTERPRETED = pytest.mark.skipif(COMPILED, reason="system P is a checkout with 
 class TestOurNodes:
     """The real ones: what the benchmark asks of them is there."""
 
+    @pytest.mark.long
     @_INTERPRETED
     def test_say_what_a_write_takes(self) -> None:
         load = Load("put", 4)
@@ -294,6 +298,7 @@ class TestOurNodes:
         assert 0 < sample.figures["sent_frames"] <= sample.figures["sent_messages"]
         assert result.lag() is not None
 
+    @pytest.mark.long
     @_INTERPRETED
     def test_are_idle(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(idle_groups, "_REST_SECONDS", 0.0)
@@ -418,6 +423,7 @@ class TestTheCommand:
         monkeypatch.setattr(command, "measure_all", lambda *_: made_run())
         return tmp_path / "results"
 
+    @pytest.mark.long
     def test_publishes_a_whole_run(self, results: Path, capsys: pytest.CaptureFixture[str]) -> None:
         assert command.main([]) == 0
         written = json.loads((results / "cluster_load.json").read_text())
@@ -451,6 +457,7 @@ class TestTheCommand:
         assert "put 1: etcd: no leader" in capsys.readouterr().out
         assert not results.exists()
 
+    @pytest.mark.long
     def test_measures_what_it_is_asked_for(
         self, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
     ) -> None:

@@ -76,6 +76,7 @@ def test_a_counter_is_judged(answers: list[tuple[float, float, int]], unknown: i
     assert bool(found) == bool(problem)
 
 
+@pytest.mark.long
 def test_processes_are_killed_and_nothing_is_lost(tmp_path: Path) -> None:
     port, peer_port = free_ports(2)
     command = ["chaos", "--hosts", "1", "--groups", "2", "--seconds", "2", "--kill-every", "1", "--clients", "2"]

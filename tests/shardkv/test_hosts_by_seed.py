@@ -7,6 +7,7 @@ from hosts_by_seed import FAULTS
 from run_seeds import POINTS, SeededShards, main, simulate
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [1, 2, 4, 6])
 def test_nothing_is_lost_when_processes_die_while_slots_move(seed: int) -> None:
     outcome = simulate(SeededShards(seed))

@@ -11,6 +11,7 @@ SEEDS = 240
 PORTIONS = 4
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("portion", range(PORTIONS))
 def test_slots_move_under_load_and_nothing_is_lost_or_done_twice(portion: int) -> None:
     seen: Counter[str] = Counter()

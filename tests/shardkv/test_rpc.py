@@ -72,6 +72,7 @@ def test_groups_join_and_keys_are_written_and_scanned(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.long
 def test_a_write_with_a_token_counts_once_also_after_a_move(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with served(tmp_path) as (stub, routes):
@@ -90,6 +91,7 @@ def test_a_write_with_a_token_counts_once_also_after_a_move(tmp_path: Path) -> N
     run(scenario())
 
 
+@pytest.mark.long
 def test_the_status_says_what_is_known(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with served(tmp_path) as (stub, routes):

@@ -83,6 +83,7 @@ def run(scenario: Coroutine[Any, Any, None]) -> None:
     asyncio.run(bounded())
 
 
+@pytest.mark.long
 def test_slots_move_between_groups_under_load(tmp_path: Path) -> None:
     async def write(routes: Routes, sums: dict[bytes, int], stop: asyncio.Event) -> None:
         client = ShardClient(routes)
@@ -116,6 +117,7 @@ def test_slots_move_between_groups_under_load(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.long
 def test_a_client_with_an_old_map_does_not_wait_for_a_group_that_has_ended(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with store(tmp_path, 1) as (nodes, routes), Routes([nodes[1].server.address], 100.0) as old_routes:
@@ -133,6 +135,7 @@ def test_a_client_with_an_old_map_does_not_wait_for_a_group_that_has_ended(tmp_p
     run(scenario())
 
 
+@pytest.mark.long
 def test_moves_go_on_when_the_node_that_drives_them_is_lost(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with store(tmp_path, 3) as (nodes, routes):
@@ -155,6 +158,7 @@ def test_moves_go_on_when_the_node_that_drives_them_is_lost(tmp_path: Path) -> N
     run(scenario())
 
 
+@pytest.mark.long
 def test_a_node_that_starts_again_serves_its_groups_without_the_meta_group(tmp_path: Path) -> None:
     """It has the map on its disk. A group may need it for its quorum."""
 
@@ -188,6 +192,7 @@ def test_a_node_that_starts_again_serves_its_groups_without_the_meta_group(tmp_p
     run(scenario())
 
 
+@pytest.mark.long
 def test_a_group_moves_to_other_nodes_while_it_is_used(tmp_path: Path) -> None:
     """Node 4 is no founder of the cluster. In the end the group has none of the members that it began with."""
 
@@ -213,6 +218,7 @@ def test_a_group_moves_to_other_nodes_while_it_is_used(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.long
 def test_a_group_begins_with_a_node_that_is_in_no_other(tmp_path: Path) -> None:
     """The others did not let it in, and none of them could open the group."""
 

@@ -148,6 +148,7 @@ def quiet() -> Options:
     return replace(options, drop=0.0, late=0.0, duplicate=0.0, misdirect=0.0, corrupt=0.0, older_nodes=())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("moments", [1080, 1120, 1200])
 def test_an_invitation_from_before_changes_the_leader_before_reads_are_judged(moments: int) -> None:
     assert run(1, options=quiet(), observer=LateInvitation(moments)).violation is None

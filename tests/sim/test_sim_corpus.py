@@ -8,6 +8,7 @@ from rafttest.sim.corpus import CORPUS, Case
 from rafttest.sim.run import run
 
 
+@pytest.mark.long
 @pytest.mark.histories
 @pytest.mark.parametrize("case", CORPUS, ids=lambda case: case.run.arguments())
 def test_what_once_failed_does_not_fail_again(case: Case) -> None:

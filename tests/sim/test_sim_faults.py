@@ -241,6 +241,7 @@ def played(options: Options, ticks: int) -> Simulation:
     return sim
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("is_asynchronous", "ticks"), [(False, 14), (True, 11)])
 def test_whichever_access_to_a_disk_fails_nothing_is_lost(is_asynchronous: bool, ticks: int) -> None:
     """D9: the first, the second, and so on, until there is none of that number."""

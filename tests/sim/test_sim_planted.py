@@ -17,6 +17,7 @@ def laws_broken() -> set[str]:
     return next(({result.violation.law} for seed in SEEDS if (result := run(seed)).violation is not None), set())
 
 
+@pytest.mark.long
 def test_a_read_of_what_happens_to_be_there_is_not_linearizable(monkeypatch: pytest.MonkeyPatch) -> None:
     """It does not ask for a read index, while faults go on."""
     ask = Clients._try_read

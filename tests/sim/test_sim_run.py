@@ -45,6 +45,7 @@ def total(results: list[SimResult], name: str) -> int:
     return sum(result.counts.get(name, 0) for result in results)
 
 
+@pytest.mark.long
 def test_nothing_is_violated(results: list[SimResult]) -> None:
     assert [str(result.violation) for result in results if result.violation is not None] == []
 
@@ -93,6 +94,7 @@ def test_what_a_few_seeds_reach(results: list[SimResult], reached: str) -> None:
     assert total(results, reached) > 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("hash_seed", ["0", "1"])
 def test_the_same_seed_is_the_same_history_in_another_process(results: list[SimResult], hash_seed: str) -> None:
     root = Path(__file__).parents[2]
@@ -107,6 +109,7 @@ def test_the_same_seed_is_the_same_history_in_another_process(results: list[SimR
     assert ran.stdout.strip() == str([results[2].trace_hash, results[3].trace_hash])
 
 
+@pytest.mark.long
 def test_the_same_seed_gives_the_same_events() -> None:
     check_repeats(5, lambda seed: run(seed, keeps_all=True).last_events)
 
@@ -121,6 +124,7 @@ def test_seeds_differ_in_what_exists() -> None:
     assert {options.is_asynchronous for options in drawn} == {True, False}
 
 
+@pytest.mark.long
 def test_the_whole_trace_can_be_kept() -> None:
     whole = run(3, keeps_all=True)
     assert len(whole.last_events) == whole.events
@@ -162,6 +166,7 @@ def test_the_command_counts(capsys: pytest.CaptureFixture[str]) -> None:
     assert last.endswith(" events/s")
 
 
+@pytest.mark.long
 def test_several_processes_give_the_same(capsys: pytest.CaptureFixture[str]) -> None:
     main(["sim", "--seed", "3", "--runs", "2"])
     alone = capsys.readouterr().out.rpartition(";")[0]
@@ -169,6 +174,7 @@ def test_several_processes_give_the_same(capsys: pytest.CaptureFixture[str]) -> 
     assert capsys.readouterr().out.rpartition(";")[0] == alone
 
 
+@pytest.mark.long
 def test_runs_may_be_given_as_a_time_and_then_must_see_every_marker(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -183,6 +189,7 @@ def test_runs_may_be_given_as_a_time_and_then_must_see_every_marker(
     assert "; 0 violations; " in said
 
 
+@pytest.mark.long
 def test_what_never_failed_is_told_with_its_confidence(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["sim", "--seed", "3", "--runs", "2", "--until", "20"]) == 0
     said = capsys.readouterr().out
@@ -191,6 +198,7 @@ def test_what_never_failed_is_told_with_its_confidence(capsys: pytest.CaptureFix
         assert f"  {name}: {meaning}\n" in said
 
 
+@pytest.mark.long
 def test_the_hash_of_all_traces_tells_two_builds_apart(capsys: pytest.CaptureFixture[str]) -> None:
     def trace(*arguments: str) -> str:
         main(["sim", "--until", "20", *arguments])

@@ -168,6 +168,7 @@ class Buffered(OneFileLog):
         libc.fclose(file)
 
 
+@pytest.mark.long
 @needs_recorder
 @pytest.mark.parametrize("store", [Mapped, Vectored])
 def test_whatever_writes_is_seen(store: type[OneFileLog]) -> None:

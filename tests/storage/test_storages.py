@@ -85,11 +85,13 @@ def _short_segments(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(files, "ZEROED_BYTES", 300)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("open_store", LOG_STORES.values(), ids=LOG_STORES)
 def test_our_log_stores_keep_every_law(open_store: OpenStore) -> None:
     check_log_store(open_store, FEW)
 
 
+@pytest.mark.long
 @needs_recorder
 @pytest.mark.parametrize("name", ON_DISK)
 def test_our_log_stores_survive_power_failures(name: str) -> None:
@@ -106,6 +108,7 @@ def test_a_wrong_log_store_is_refused_by_the_law_that_it_breaks(store: type[OneF
     assert caught.value.law == law
 
 
+@pytest.mark.long
 @needs_recorder
 @pytest.mark.parametrize(("store", "law"), WRONG_IN_CRASHES.items(), ids=lambda one: getattr(one, "__name__", ""))
 def test_a_log_store_that_loses_data_is_refused_by_the_law_that_it_breaks(store: type[OneFileLog], law: str) -> None:
@@ -146,6 +149,7 @@ def test_the_command_prints_a_line_for_each_law(capsys: pytest.CaptureFixture[st
     assert [line.split("  ")[0] for line in lines] == ["holds"] * len(LOG_LAWS)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("states", "code"), [("0", 0), ("40", 2)], ids=["not asked for", "no compiler"])
 def test_the_command_does_not_praise_what_it_has_not_tried(
     states: str, code: int, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
@@ -159,6 +163,7 @@ def test_the_command_does_not_praise_what_it_has_not_tried(
     assert ("no crash states were tried: crash states need 64-bit Linux" in output.err) == (code == 2)
 
 
+@pytest.mark.long
 @needs_recorder
 def test_the_command_tells_what_was_lost(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["storage", "wrong_stores:BatchInParts", "--states", "500", "--examples", "1"]) == 1

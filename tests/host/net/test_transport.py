@@ -193,6 +193,7 @@ class TestDelivery:
 
         run(test())
 
+    @pytest.mark.long
     def test_a_snapshot_on_its_way_holds_nothing_up(self) -> None:
         async def test() -> None:
             heard: list[Message] = []
