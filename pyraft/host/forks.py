@@ -1,0 +1,123 @@
+"""What a forked child does with the hosts of its parent: it gives up their descriptors, and never closes their objects.
+
+A child inherits all descriptors, so it would keep ports bound, connections open and directories locked. It also
+inherits the objects, but not their threads. If it closed them, or the interpreter did at its exit, SQLite would delete
+the parent's write-ahead log, RocksDB would write a table, and the event loop would change the parent's selector.
+
+    hold(holder, fd)    in a child, `fd` leads to /dev/null. The number stays taken, so whoever closes it does no harm
+    hold_directory      the same for a directory's lock, and on Linux for the files that are open in it
+    own(thing)          in a child, `thing` is never finalized, `is_inherited` is true, and `check` raises
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+from weakref import WeakKeyDictionary, WeakValueDictionary
+
+from pyraft.host.errors import NotServedError
+
+INHERITED: Final = (
+    "it belongs to the process from which this one was forked; open it after the fork, or start this process with the "
+    "method `spawn` of multiprocessing"
+)
+
+NO_FORK: Final = threading.RLock()
+"""A fork waits for this lock. Hold it from the opening of a descriptor until `hold`, and do not block meanwhile."""
+
+
+class _Held(NamedTuple):
+    fd: int
+    inode: tuple[int, int]
+    directory: Path | None
+    names: tuple[str, ...]
+
+
+_held: Final[WeakKeyDictionary[object, _Held]] = WeakKeyDictionary()
+_owned: Final[WeakValueDictionary[int, object]] = WeakValueDictionary()
+_inherited: Final[dict[int, object]] = {}
+_inherited_directories: Final[set[Path]] = set()
+
+
+def hold(holder: object, fd: int) -> None:
+    """Keep `fd` from forked children, as long as `holder` lives and `release` was not called."""
+    _held[holder] = _Held(fd, _inode(fd), None, ())
+
+
+def hold_directory(holder: object, lock: int, directory: Path, names: tuple[str, ...]) -> None:
+    """As `hold` for the `lock` of `directory`, and for the open files in it whose paths begin with one of `names`."""
+    _held[holder] = _Held(lock, _inode(lock), directory.resolve(), names)
+
+
+def release(holder: object) -> None:
+    """Forget the descriptor of `holder`, which is closed."""
+    _held.pop(holder, None)
+
+
+def own(thing: object) -> None:
+    """Take note that `thing`, and all that it refers to, belongs to this process."""
+    _owned[id(thing)] = thing
+
+
+def is_inherited(thing: object) -> bool:
+    """Return True if another process has called `own(thing)`, and this one was forked from it."""
+    return id(thing) in _inherited
+
+
+def is_inherited_directory(directory: Path) -> bool:
+    """Return True if `directory` was open at the fork. SQLite and RocksDB then believe that this process has it."""
+    return directory.resolve() in _inherited_directories
+
+
+def check(thing: object) -> None:
+    """Raise NotServedError if `thing` is inherited."""
+    if id(thing) in _inherited:
+        raise NotServedError(f"this {type(thing).__name__} cannot be used: {INHERITED}", may_still_happen=False)
+
+
+def _inode(fd: int) -> tuple[int, int]:
+    found = os.fstat(fd)
+    return found.st_dev, found.st_ino
+
+
+def _open_files(beginnings: tuple[str, ...]) -> list[int]:
+    """Return the descriptors of files whose paths begin so. A child would keep the space of those that are deleted."""
+    found = []
+    for name in os.listdir("/proc/self/fd") if beginnings and os.path.isdir("/proc/self/fd") else ():
+        with suppress(OSError):
+            if os.readlink(f"/proc/self/fd/{name}").startswith(beginnings):
+                found.append(int(name))
+    return found
+
+
+def _give_up_descriptors() -> None:
+    held = list(_held.values())
+    _held.clear()
+    _inherited_directories.update(one.directory for one in held if one.directory is not None)
+    fds = _open_files(tuple(f"{one.directory}/{name}" for one in held for name in one.names))
+    for one in held:
+        with suppress(OSError):
+            if _inode(one.fd) == one.inode:  # an event loop closes sockets without telling
+                fds.append(one.fd)
+    nothing = os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)
+    for fd in fds:
+        os.dup2(nothing, fd, inheritable=False)
+    os.close(nothing)
+
+
+def _in_child() -> None:
+    NO_FORK.release()
+    if _owned:
+        import ctypes
+
+        _inherited.update(_owned)
+        _owned.clear()
+        ctypes.pythonapi.Py_IncRef(ctypes.py_object(_inherited))  # it outlives the interpreter
+    if _held:
+        _give_up_descriptors()
+
+
+os.register_at_fork(before=NO_FORK.acquire, after_in_parent=NO_FORK.release, after_in_child=_in_child)

@@ -1,0 +1,79 @@
+"""Checks of the application's state machine, listener and callbacks, before the host relies on them.
+
+A method that is missing, or that returns a coroutine, would otherwise show at the first snapshot or restart, or never.
+Only what the host will call is looked at: any object with these methods is taken.
+"""
+
+from __future__ import annotations
+
+import inspect
+from typing import Final
+
+from pyraft.host.machine import DurableStateMachine, FileStateMachine, HasDigest, Listener, StateMachine
+
+_ARGUMENTS: Final = {
+    "apply": ("requests",),
+    "capture": (),
+    "install": ("data",),
+    "install_files": ("reader",),
+    "saved": (),
+    "save": ("saved",),
+    "sync": (),
+    "digest": (),
+}
+_EMPTY_METHODS: Final = (
+    *(StateMachine.apply, StateMachine.capture, StateMachine.install),
+    *(FileStateMachine.apply, FileStateMachine.capture, FileStateMachine.install_files),
+)
+"""What a class inherits if it derives from a protocol and does not define the method."""
+_EVENTS: Final = tuple(name for name in vars(Listener) if not name.startswith("_"))
+
+
+def check_machine(machine: object, listener: object = None) -> None:
+    """Raise TypeError if a group cannot work with `machine`, or if a method of `listener` would never run."""
+    names = ["apply", "capture", "install_files" if isinstance(machine, FileStateMachine) else "install"]
+    if isinstance(machine, DurableStateMachine):
+        names += ["saved", "save", "sync"]
+    if isinstance(machine, HasDigest):
+        names.append("digest")
+    for name in names:
+        _check_method(machine, name)
+    if isinstance(listener, type) and issubclass(listener, Listener):
+        raise TypeError(f"the listener is the class {listener.__name__}; expected an instance of it")
+    for name in _EVENTS:
+        check_plain(getattr(listener, name, None), f"{type(listener).__name__}.{name}")
+
+
+def check_plain(function: object, name: str) -> None:
+    """Raise TypeError if a call of `function` does not run its body."""
+    for one in (function, type(function).__call__):
+        if inspect.iscoroutinefunction(one) or inspect.isasyncgenfunction(one):
+            raise TypeError(f"{name} is `async def`, but the host calls it and does not await it; write `def`")
+        if inspect.isgeneratorfunction(one):
+            raise TypeError(f"{name} is a generator, but the host only calls it; use `return` in place of `yield`")
+
+
+def check_done(result: object, name: str) -> None:
+    """Raise TypeError if `name` has returned a coroutine: a decorator can hide an `async def` from `check_plain`."""
+    if inspect.iscoroutine(result):
+        result.close()
+        raise TypeError(f"{name} has returned a coroutine, but the host does not await it; write `def`")
+
+
+def _check_method(machine: object, name: str) -> None:
+    kind = machine.__name__ if isinstance(machine, type) else type(machine).__name__
+    wanted = f"{name}({', '.join(_ARGUMENTS[name])})"
+    method = getattr(machine, name, None)
+    if not callable(method) or getattr(method, "__func__", None) in _EMPTY_METHODS:
+        raise TypeError(f"the state machine {kind} has no method {wanted}")
+    check_plain(method, f"{kind}.{name}")
+    try:
+        signature = inspect.signature(method, follow_wrapped=False)
+    except (TypeError, ValueError):  # it is not written in Python
+        return
+    try:
+        signature.bind(*_ARGUMENTS[name])
+    except TypeError as error:
+        if isinstance(machine, type):
+            raise TypeError(f"the state machine is the class {kind}; expected an instance of it") from None
+        raise TypeError(f"{kind}.{name} cannot be called as {wanted}: {error}") from None
