@@ -17,6 +17,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from functools import partial
 
 from pyraft import (
     AbortedRead,
@@ -51,6 +52,7 @@ from pyraft.host.options import GroupOptions
 from pyraft.host.outbox import Outbox
 from pyraft.host.promises import Promises
 from pyraft.host.reads import Reads
+from pyraft.host.replica.lifecycle import Lifecycle, Phase
 from pyraft.host.requests import Kind
 from pyraft.host.saving import Saving
 from pyraft.host.snapshots.loading import Loaded
@@ -59,14 +61,14 @@ from pyraft.host.snapshots.saved import SavedState
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotReader, SnapshotStore
 from pyraft.host.state import Registered
 from pyraft.host.steps import Steps, best_voter, needed_from
-from pyraft.host.turns import Turns
-from pyraft.host.workers import Workers
+from pyraft.host.turns import ApplyError, Turns
 from raftpb import ConfChangeV2, ConfState, Entry, EntryType, Message, Snapshot
 from raftpb.enums import MSG_SNAP
 
 logger = logging.getLogger(__name__)
 
 REMOVED = "this node has been removed from the group"
+_REPLAYING = Phase.REPLAYING  # looked up once
 _REFUSED = "group %s: a membership change was refused: %s"
 
 
@@ -84,7 +86,7 @@ class Driver(Duties):
         snapshots: SnapshotStore,
         log: Log,
         network: Network,
-        workers: Workers,
+        life: Lifecycle,
         turns: Turns,
         options: GroupOptions,
         tick_seconds: float,
@@ -105,7 +107,8 @@ class Driver(Duties):
         self.leadership = Leadership(id, name, listener if listener is not None else Listener())
         self.digests = Digests()
         self.members_changed = asyncio.Event()
-        self.replayed = asyncio.Event()
+        self.life = life
+        self.replayed = life.settled
         self.dropped_proposals = 0
         self.is_removed = self.is_resting = False
         """`is_resting`: no time passes for the group (`pyraft.host.rest`)."""
@@ -113,7 +116,6 @@ class Driver(Duties):
         """The reason why this node neither votes nor serves (`pyraft.host.doubts`); empty if it does."""
         self.max_request_bytes = options.max_request_bytes
         """The longest request that this node proposes and every member takes."""
-        self._is_closed = False
         self._options = options
         self._network = network
         self._turns = turns
@@ -134,10 +136,20 @@ class Driver(Duties):
         if founders is not None:
             self.node.bootstrap([Peer(peer, context) for peer, context in founding_contexts(founders).items()])
         self._driven = turns.add(self.node, storage, self)
-        self.saving = Saving(self.state, self._driven.pause_applying, self._resume)
-        self.snapshots = Snapshots(group, self.saving, storage, log, snapshots, workers, options, self._needed_from)
+        self.saving = Saving(self.state, life.scope, self._driven.pause_applying, self._resume)
+        self.snapshots = Snapshots(group, self.saving, storage, log, snapshots, life, options, self._needed_from)
         self.leadership.term = hard_state.term
-        network.announce(group, self._levels)
+        self._start()
+
+    def _start(self) -> None:
+        """Register what to do at the end, and begin to replay the log."""
+        life = self.life
+        life.on_failure(partial(self.leadership.notify, "failed"))
+        life.on_stop(self._stop)
+        life.on_release(self._release)
+        life.on_closed(partial(self.leadership.notify, "closed"))
+        life.advance(Phase.REPLAYING)
+        self._network.announce(self.group, self._levels)
         self._follow(Members())
         self._note_replayed()
         self.wake()
@@ -156,7 +168,7 @@ class Driver(Duties):
 
     def prepare(self) -> None:
         """Give the node the requests and reads that wait for it, and see to snapshots; part of a turn."""
-        if self._is_closed:
+        if self.life.reason:
             return
         while (entry := self.outbox.next_entry()) is not None:
             try:
@@ -193,7 +205,7 @@ class Driver(Duties):
             self._do_step(count)
         self.snapshots.on_ticks(count)
         if self.saving.is_due(count):
-            self._turns.watch(self.saving.save())
+            self.life.scope.spawn(self.saving.save())
         if self._driven.wants_snapshot:
             self._driven.wants_snapshot = False
             self.snapshots.wanted = True
@@ -281,29 +293,29 @@ class Driver(Duties):
         own = self._options.max_request_bytes
         self.max_request_bytes = min([own, *(self.announced(id).get(REQUEST_BYTES, own) for id in members.ids)])
 
-    async def close(self, reason: str) -> None:
-        """Serve nobody any more, and put the last of it on the disk."""
-        if self._is_closed:
-            return
-        self._is_closed = True
+    def _stop(self) -> None:
+        """Take no more Readys, and tell the callers that wait and the listener."""
         self._turns.remove(self._driven)
         self._kept.clear()
-        self.fail_waiters(reason)
-        self.replayed.set()
-        if self._installing is not None:
-            self._installing.cancel()
+        self.is_resting = False
+        self.fail_waiters(self.life.reason)
+        self.leadership.end()
+
+    async def _release(self) -> None:
+        """Save the state and the commit index, unless the group has failed. Raises LogError, RuntimeError."""
+        self.snapshots.close()
         try:
-            await self.snapshots.close()
-            await self.saving.save()
-            await self.log.close()
+            if self.life.cause is None:
+                await self.saving.flush()
+            if self.life.cause is None:
+                await self.log.close()
         finally:
             self.saving.close()
-            self.leadership.close()
 
     def fail_waiters(self, reason: str) -> None:
         """Give an error to everybody who waits."""
-        self.outbox.fail_all(reason)
-        self.reads.fail_all(reason)
+        self.outbox.fail_all(reason, self.life.cause)
+        self.reads.fail_all(reason, self.life.cause)
         for changed in (self.members_changed, self.leadership.changed, self.snapshots.made):
             changed.set()
 
@@ -320,7 +332,7 @@ class Driver(Duties):
         else:
             self.snapshots.begin_install()
             written = self.log.write_snapshot(write)
-            self._installing = self._turns.watch(self._install(write, write.snapshot, written, self._installing))
+            self._installing = self.life.scope.spawn(self._install(write, write.snapshot, written, self._installing))
 
     async def _install(
         self, write: LogWrite, snapshot: Snapshot, written: Work, before: asyncio.Task[None] | None
@@ -341,7 +353,7 @@ class Driver(Duties):
         before, index = self.state.members, snapshot.metadata.index
         self.state.install_snapshot(restored)
         self.snapshots.end_install()
-        self._turns.watch(self.snapshots.sweep())
+        self.life.scope.spawn(self.snapshots.sweep())
         self.digests.restart()
         self.outbox.take_session(self.state.processes.find(self.outbox.session))
         self._follow(before)
@@ -368,7 +380,7 @@ class Driver(Duties):
 
         Source: etcd server createMergedSnapshotMessage.
         """
-        self._turns.watch(self._send_files(message))
+        self.life.scope.spawn(self._send_files(message))
         return None
 
     async def _send_files(self, message: Message) -> None:
@@ -452,7 +464,11 @@ class Driver(Duties):
         before = self.state.members
         for entry in entries:
             self.snapshots.note_applied(entry)
-        for decided in self.state.apply_requests(entries):
+        try:
+            decisions = self.state.apply_requests(entries)
+        except Exception as error:
+            raise self._apply_error(entries, error) from error
+        for decided in decisions:
             if isinstance(decided, Registered):
                 self.outbox.take_registration(decided.nonce, decided.session)
             elif decided.number == self.outbox.session and decided.session is not None:
@@ -462,6 +478,14 @@ class Driver(Duties):
         self.leadership.applied(entries[-1].term)
         if self.state.members is not before:
             self._follow(before)
+
+    def _apply_error(self, entries: Sequence[Entry], error: Exception) -> ApplyError:
+        """Add the group and the indexes to an exception of the state machine, and wrap it for `Turns`."""
+        first, last = entries[0].index, entries[-1].index
+        where = f"the entry at index {first}" if first == last else f"the entries at indexes {first} to {last}"
+        error.add_note(f"raised while group {self.name} applied {where}")
+        text = f"the state machine of group {self.name} raised {type(error).__name__} when it applied {where}"
+        return ApplyError(text, self.group, error)
 
     # -- what follows from it
 
@@ -498,8 +522,8 @@ class Driver(Duties):
         )
 
     def _note_replayed(self) -> None:
-        if self.state.index >= self._replay_to:
-            self.replayed.set()
+        if self.life.phase is _REPLAYING and self.state.index >= self._replay_to:
+            self.life.advance(Phase.SERVING)
 
     def _make_snapshot(self) -> None:
         if index := self.snapshots.end():

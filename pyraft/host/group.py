@@ -87,10 +87,14 @@ class Group:
         self._reachable = reachable
         self._addresses = addresses
         self._cluster = cluster
-        self.closed = ""
-        """The reason why the group is closed; empty while it is open."""
+        self._life = driver.life
 
     # -- insight
+
+    @property
+    def closed(self) -> str:
+        """The reason why the group is closed, or has failed; empty while it serves."""
+        return self._life.reason
 
     @property
     def name(self) -> str:
@@ -333,7 +337,7 @@ class Group:
             await self._request((0).to_bytes(8), Kind.END_GOAL)
         except NotServedError as error:
             reason = f"the members have changed, but do not switch off yet those who left: {error.reason}"
-            raise NotServedError(reason, may_still_happen=True) from None
+            raise NotServedError(reason, may_still_happen=True) from error.__cause__
 
     async def _reach(self, wish: Wish, number: int, seconds: float) -> None:
         """Return once `wish`, for which goal `number` was set, holds. Raises as `change`."""
@@ -474,14 +478,13 @@ class Group:
             raise NotServedError("no backup: this node has received nothing of the group", may_still_happen=False)
         snapshots = self.driver.snapshots
         try:
-            opened = await snapshots.open_files()
-        except OSError:
+            with await snapshots.open_files() as reader:
+                pieces = pack(reader, About(self._cluster, self.name))
+                while piece := await snapshots.run(lambda: next(pieces, b"")):
+                    yield piece
+        except (OSError, RuntimeError):  # a closed host has no threads
             self._check_open()
             raise
-        with opened as reader:
-            pieces = pack(reader, About(self._cluster, self.name))
-            while piece := await snapshots.run(lambda: next(pieces, b"")):
-                yield piece
 
     async def _until(self, condition: Callable[[], bool], changed: asyncio.Event, seconds: float, reason: str) -> None:
         try:
@@ -494,15 +497,13 @@ class Group:
             raise NotServedError(reason, may_still_happen=True) from None
 
     async def close(self, reason: str = "this node is shutting down") -> None:
-        """Serve nothing any more; called by the host."""
-        self.closed = reason
-        await self.driver.close(reason)
+        """Close the group, and wait without a time limit. Prefer `Host.close_group`."""
+        self._life.close(reason)
+        await self._life.wait_closed()
 
     def abandon(self) -> None:
-        """Inform those who wait, and the listener, when a host that has failed is closed."""
-        self.driver.fail_waiters(self.closed)
-        self.driver.snapshots.abandon()
-        self.driver.leadership.close()
+        """Begin to close the group, and do not wait."""
+        self._life.close(f"group {self.name} is closed here")
 
     def _check(self, data: bytes, forward: bool = True) -> None:
         """Refuse a request that could not be encoded later, when it would be the host's failure, or is not served."""
@@ -525,7 +526,7 @@ class Group:
         driver = self.driver
         if driver.is_removed:
             raise RemovedError(REMOVED)
-        if self.closed:
+        if self._life.reason:
             self._check_open()
         if driver.suspended:
             raise NotServedError(driver.suspended, may_still_happen=False)
@@ -537,7 +538,7 @@ class Group:
 
     def _check_open(self, *, may_still_happen: bool = False) -> None:
         if self.closed:
-            raise NotServedError(self.closed, may_still_happen=may_still_happen)
+            raise NotServedError(self.closed, may_still_happen=may_still_happen) from self._life.cause
 
 
 def _normalized(addresses: Mapping[int, str] | None) -> dict[int, str]:

@@ -1,7 +1,10 @@
 """Host: one process that takes part in any number of groups, with one log store, one port and one clock.
 
 Invariant: whatever goes wrong inside ends all of it. `failure` says what it was, and the process is to stop without
-sending or answering anything more; a group that has silently stopped would be worse than none.
+sending or answering anything more; a group that has silently stopped would be worse than none. The one exception is
+asked for by `GroupOptions.isolate_apply_errors`.
+
+The host and each group have a `pyraft.host.replica.lifecycle`; `pyraft.host.runtime.groups` has the table of groups.
 """
 
 from __future__ import annotations
@@ -9,13 +12,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Coroutine, Mapping
+from contextlib import suppress
 from functools import partial
 from random import Random
 from types import TracebackType
 
 from pyraft import Config, NodeProxy, RawNode
 from pyraft.host.announcements import NOTHING, REQUEST_BYTES, Announcements, Levels
-from pyraft.host.busy_groups import BusyGroups
 from pyraft.host.complaints import Complaints
 from pyraft.host.doubts import Doubts
 from pyraft.host.driver import Driver
@@ -27,7 +30,7 @@ from pyraft.host.identity import MAX_ID, cluster_id, founding_number
 from pyraft.host.log.interface import Admission, GroupRecord, LogStore, NodesRecord
 from pyraft.host.log.memory import MemoryLog
 from pyraft.host.log.opening import open_store
-from pyraft.host.log.writer import LogWriter
+from pyraft.host.log.writer import LogError, LogWriter
 from pyraft.host.lost_leaders import LostLeaders
 from pyraft.host.machine import Listener
 from pyraft.host.net.snapshot_frames import Ask
@@ -37,17 +40,23 @@ from pyraft.host.options import GroupOptions, HostOptions
 from pyraft.host.peers import GroupPeers
 from pyraft.host.promises import promise_of, record_promise
 from pyraft.host.repair import Opening
+from pyraft.host.replica.lifecycle import Lifecycle, Phase
+from pyraft.host.replica.scope import Scope
 from pyraft.host.routing import Routing
+from pyraft.host.runtime.groups import Entry, GroupTable
 from pyraft.host.snapshots.store import SnapshotStore, snapshots_in
 from pyraft.host.state import Machine
 from pyraft.host.system import System
-from pyraft.host.turns import Turns
+from pyraft.host.turns import ApplyError, Turns
 from pyraft.host.workers import Workers
 from raftpb import Message, Snapshot
 from raftpb.enums import MSG_HEARTBEAT_RESP
 
 logger = logging.getLogger(__name__)
 
+_JOBS_NAMED = 5
+_PORT_SECONDS = 1.0
+"""At the end, the port stays open for at most so long while the groups close."""
 _TURNS_TO_TAKE_MESSAGES = 3
 """Turns of the loop from a socket that can be read to a message that was taken."""
 
@@ -70,20 +79,17 @@ class Host:
         self._failure: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
         self._make_node = make_node
         self._nonce = self.system.random.getrandbits(63) or 1
-        self._groups: dict[int, Group] = {}
-        self._turns = Turns(self.fail)
-        self._services: list[asyncio.Task[None]] = []
-        self._busy = BusyGroups()
-        self._fetches: set[asyncio.Future[Snapshot]] = set()
-        """States that come from other nodes, of groups that are being opened."""
-        self._closing = asyncio.Lock()
-        self._stopped = ""
-        """The reason why nothing is served any more."""
+        self._turns = Turns(self.fail, self._on_apply_error)
+        self._workers = Workers()
+        self._life = Lifecycle(f"node {self.node}", self._make_scope())
+        self._life.on_stop(self._turns.stop)
+        self._life.on_release(self._release)
+        self._table = GroupTable(self._make_scope, self._forget_group)
+        self._groups = self._table.running
         self._store = store
         self._snapshots = snapshots
         self._figures = Figures()
         self._log = LogWriter(store, figures=self._figures, failed=self.fail)
-        self._workers = Workers()
         self._nodes = NodeTable(
             store.identity,
             nonce=self._nonce,
@@ -98,7 +104,7 @@ class Host:
         self._doubts = Doubts(self._nodes, self._suspend)
         self._announcements = announcements = Announcements(self.node, self._send_note_to_all, self._note_announcement)
         self._routing = routing = Routing(
-            self.node, self._groups, self._log, self._send_note, self.fail, complaints, announcements
+            self.node, self._life, self._groups, self._log, self._send_note, self.fail, complaints, announcements
         )
         self._transport = Transport(
             self._nodes,
@@ -172,10 +178,14 @@ class Host:
             self._nodes.hint(id, address)
         self._nodes.watch(self._save_nodes)
         self._serve(self._remove_destroyed(), "removal of destroyed groups")
-        await self._transport.start(self.options.listen or self.options.own_address())
+        bound = await self._transport.start(self.options.listen or self.options.own_address())
+        name, _, port = self.address.rpartition(":")
+        if port == "0":
+            self._nodes.advertise(f"{name}:{bound.rpartition(':')[2]}")
         others = [address for id, address in self.options.founders.items() if id != self.node]
         self._transport.introduce(self.options.join or others)
         self._serve(self._tick(), "clock")
+        self._life.advance(Phase.SERVING)
 
     async def __aenter__(self) -> Host:
         return self
@@ -194,13 +204,13 @@ class Host:
 
     @property
     def address(self) -> str:
-        """The address at which other nodes reach this one."""
+        """The address at which other nodes reach this one. For port 0 it has the port that the system chose."""
         return self._nodes.me.address
 
     @property
     def groups(self) -> Mapping[str, Group]:
         """The open groups, by name."""
-        return {group.name: group for group in self._groups.values()}
+        return self._table.handles()
 
     def peers(self) -> dict[int, PeerStatus]:
         """Return the state of the connections to the other nodes, by id."""
@@ -228,7 +238,8 @@ class Host:
         make the same call. The default is the founders of the cluster. A node that is not among them waits until a
         member adds it (`Group.change`).
 
-        `machine`: a new state machine, also if the group was open before.
+        `machine`: a new state machine, also if the group was open before. If the call is cancelled, the group is closed
+        again; while a thread still loads the state, other calls for it raise GroupBusyError.
 
         Raises GroupError if the group is open, was destroyed here, has unknown founders, or is closed during the call;
         ValueError if `machine` cannot read its snapshot, or if the options do not fit those of the host.
@@ -236,36 +247,48 @@ class Host:
         (options := options or GroupOptions()).check_fit(self.options.limits)
         if len(name.encode()) > MAX_NAME_BYTES:
             raise ValueError(f"expected a group's name of at most {MAX_NAME_BYTES} bytes, got {name[:60]!a}...")
-        with self._busy.alone_with(name) as number:
-            if number in self._groups:
-                raise GroupError(f"group {name} is open already")
-            self._check_running()
-            group = await self._load_group(number, name, machine, founders, options, listener)
+        self._check_running()
+        entry = self._table.add(name)
+        life = entry.life
+        loading = life.scope.start(self._load_group(entry, machine, founders, options, listener))
         try:
-            await group.driver.replayed.wait()
-        except asyncio.CancelledError:  # nobody will use it: it must not be in the way of who opens it next
-            if self._groups.get(number) is group and number not in self._busy and not self._stopped:
-                await self.close_group(name)
+            await asyncio.wait([loading])
+            if not loading.cancelled():
+                group = loading.result()
+                await life.settled.wait()
+                if not life.reason:
+                    return group
+            elif isinstance(life.cause, LogError):
+                raise life.cause
+            raise GroupError(f"group {name} was not opened: {life.reason}") from life.cause
+        except (Exception, asyncio.CancelledError):
+            await self._undo_opening(entry)
             raise
-        if group.closed:
-            cause = self.failure.result() if self.failure.done() else None
-            raise GroupError(f"group {name} was not opened: {group.closed}") from cause
-        return group
+
+    async def _undo_opening(self, entry: Entry) -> None:
+        """Close a group that no caller will get, so that it can be opened again."""
+        life = entry.life
+        is_loading_state = entry.handle is None and bool(life.scope.jobs)  # that may take minutes
+        life.close(f"group {entry.name} is closed here")
+        if not is_loading_state:
+            with suppress(Exception):  # the caller gets the reason why it was not opened
+                await life.wait_closed(self.options.close_seconds)
 
     def _check_running(self) -> None:
-        if self._stopped:
-            raise GroupError(f"no group can be opened or destroyed: {self._stopped}")
+        if self._life.reason:
+            raise GroupError(f"no group can be opened or destroyed: {self._life.reason}") from self._life.cause
 
     async def _load_group(
         self,
-        number: int,
-        name: str,
+        entry: Entry,
         machine: Machine,
         founders: Collection[int] | None,
         options: GroupOptions,
         listener: Listener | None,
     ) -> Group:
-        """Find the group's log, or begin one, and drive it."""
+        """Find the group's log, or begin one, and drive it. Runs as a task of the group."""
+        number, name = entry.number, entry.name
+        await self._log.write()  # a record from the last opening may still be on its way
         record = self._store.groups.get(number)
         if record is not None and record.is_destroyed:
             raise GroupError(f"group {name} was destroyed here and cannot be opened again; choose another name")
@@ -279,11 +302,10 @@ class Host:
             group_founding = founding_number(cluster, name, founding) if founding else 0
             await self._log.write(GroupRecord(number, name, group_founding))
         promise = promise_of(self.options.tick_seconds, options)
-        await record_promise(number, promise, self._nodes, self._log, self._check_running)
+        await record_promise(number, promise, self._nodes, self._log)
         send = partial(self.send, number)
-        opening = Opening(number, name, machine, self._snapshots, self._log, self._workers, self._busy, send)
+        opening = Opening(number, name, machine, self._snapshots, self._log, entry.life.scope, send)
         loaded = await opening.load(storage, self._others, partial(self._fetch_snapshot, number))
-        self._check_running()
         driver = Driver(
             number,
             name,
@@ -293,7 +315,7 @@ class Host:
             snapshots=self._snapshots,
             log=self._log,
             network=self,
-            workers=self._workers,
+            life=entry.life,
             turns=self._turns,
             options=options,
             tick_seconds=self.options.tick_seconds,
@@ -305,7 +327,7 @@ class Host:
         group = Group(
             driver, options, self.options.tick_seconds, self.reachable, self.addresses_of, self.options.cluster
         )
-        self._groups[number] = group
+        self._table.run(entry, group)
         driver.suspend(self._doubts.reason)
         return group
 
@@ -321,100 +343,130 @@ class Host:
         self._nodes.hint(id, address)
 
     async def close_group(self, name: str) -> None:
-        """Close the group on this node. Its log stays, and it can be opened again. Raises GroupError if it is not
-        open.
-        """
-        with self._busy.alone_with(name) as number:
-            if number not in self._groups:
-                raise GroupError(f"group {name} is not open here")
-            await self._busy.finish(number, self._close_group(number))
+        """Close the group on this node. Its log stays, and it can be opened again. After the call no thread uses its
+        state machine. If the call is cancelled, closing goes on.
 
-    async def _close_group(self, number: int) -> None:
-        if number not in self._groups:  # the host was closed just now
-            return
-        self._routing.rest.forget(number)
-        group = self._groups.pop(number)
-        self._complaints.forget(number)
-        self._announcements.announce(number, NOTHING)
-        self._peers.forget_group(number)
-        await group.close(f"group {group.name} is closed here")
+        Raises GroupError if it is not open; TimeoutError after `HostOptions.close_seconds`.
+        """
+        entry = self._table.find(name)
+        if entry is None:
+            raise GroupError(f"group {name} is not open here")
+        await self._close(entry.life, f"group {name} is closed here")
 
     async def destroy_group(self, name: str) -> None:
         """Close the group, and delete its log on this node for ever. First remove this node from the group
-        (`Group.change`), unless you delete the group on all nodes. Raises GroupError if this node has no such group.
+        (`Group.change`), unless you delete the group on all nodes. If the call is cancelled, the deletion goes on.
+
+        Raises GroupError if this node has no such group; TimeoutError after `HostOptions.close_seconds`.
         """
-        with self._busy.alone_with(name) as number:
-            self._check_running()
-            if number in self._groups:
-                await self._busy.finish(number, self._close_group(number))
-            await self._log.write()  # a joiner may have learned just now which group it is
-            record = self._store.groups.get(number)
-            if record is None:
-                raise GroupError(f"there is no group {name} here")
-            await self._log.write(GroupRecord(number, name, record.founding, is_destroyed=True))
-            await self._remove_snapshots(number, name)
+        self._check_running()
+        entry = self._table.find(name) or self._table.add(name)
+        entry.life.on_release(partial(self._delete_group, entry))
+        await self._close(entry.life, f"group {name} is closed here")
+
+    async def _delete_group(self, entry: Entry) -> None:
+        await self._log.write()  # a joiner may have learned just now which group it is
+        record = self._store.groups.get(entry.number)
+        if record is None:
+            raise GroupError(f"there is no group {entry.name} here")
+        await self._log.write(GroupRecord(entry.number, entry.name, record.founding, is_destroyed=True))
+        await self._remove_snapshots(record, entry.life.scope)
 
     async def _remove_destroyed(self) -> None:
         """Remove the snapshots of destroyed groups, if that was not done before the process ended."""
         for record in self._store.groups.values():
             if record.is_destroyed:
-                await self._remove_snapshots(record.group, record.name)
+                await self._remove_snapshots(record, self._life.scope)
 
-    async def _remove_snapshots(self, group: int, name: str) -> None:
+    async def _remove_snapshots(self, record: GroupRecord, scope: Scope) -> None:
         try:
-            await self._workers.run(partial(self._snapshots.remove, group))
+            await scope.run("removing snapshots", partial(self._snapshots.remove, record.group))
         except OSError as error:
-            logger.warning("the snapshots of group %s stay until the next start: %s", name, error)
+            logger.warning("the snapshots of group %s stay until the next start: %s", record.name, error)
+
+    def _forget_group(self, number: int) -> None:
+        """Tell the other nodes that a group has stopped here, unless the whole host has."""
+        if not self._life.reason:
+            self._routing.rest.forget(number)
+            self._complaints.forget(number)
+            self._announcements.announce(number, NOTHING)
+            self._peers.forget_group(number)
 
     # -- the end
 
     async def close(self) -> None:
-        """Close all groups and stop the node. Raises LogError if the last writes fail."""
-        async with self._closing:  # whoever comes second returns when it is done
-            await self._close()
+        """Close all groups and stop the node. After the call no thread uses a state machine or the data directory, also
+        if the host has failed. If the call is cancelled, closing goes on; call it again to wait for the end.
 
-    async def _close(self) -> None:
-        self._stopped = self._stopped or "this node is shutting down"
-        self._routing.is_stopped = True
-        for task in self._services:
-            task.cancel()
-        await asyncio.gather(*self._services, return_exceptions=True)
+        Raises LogError if the last writes fail; TimeoutError after `HostOptions.close_seconds`.
+        """
+        await self._close(self._life, "this node is shutting down")
+
+    async def _close(self, life: Lifecycle, reason: str) -> None:
+        """Shut down the host or a group, and wait for a limited time."""
+        life.close(reason)
+        if life is self._life:
+            for entry in self._table:  # all at once: nobody waits for the disk of another, and one commit has all of it
+                entry.life.close(reason)
+        if await life.wait_closed(self.options.close_seconds):
+            return
+        parts = [life, *(entry.life for entry in self._table)] if life is self._life else [life]
+        jobs = [f"{part.name} is {purpose}" for part in parts for purpose in part.scope.jobs]
+        text = (
+            f"{life.name} is not closed after {self.options.close_seconds:g} s: "
+            f"{', '.join(jobs[:_JOBS_NAMED]) or 'the log is being written'}. The disk or a state machine hangs, or "
+            "close_seconds is too short. Closing goes on; do not close the state machine before it has ended"
+        )
+        logger.error("%s", text)
+        raise TimeoutError(text)
+
+    async def _release(self) -> None:
+        """Wait for the groups, and close the port and the log. The port does not wait for a disk that hangs."""
         self._peers.close()
-        for fetch in self._fetches:
-            fetch.cancel()
-        await self._busy.wait()
+        groups = asyncio.ensure_future(self._table.wait_closed())
         try:
-            if self.failure.done():
-                for group in self._groups.values():
-                    group.abandon()
-            else:  # all at once: nobody waits for the disk of another, and one commit has all of it
-                closing = (group.close(self._stopped) for group in self._groups.values())
-                ended = await asyncio.gather(*closing, return_exceptions=True)
-                if errors := [one for one in ended if isinstance(one, BaseException)]:
-                    raise errors[0]
-        finally:
-            self._turns.stop()
-            self._groups.clear()
+            await asyncio.wait([groups], timeout=min(_PORT_SECONDS, self.options.close_seconds / 2))
             await self._transport.close()
-            self._workers.close()
-            await self._log.close()
+        finally:
+            try:
+                await groups
+            finally:
+                self._workers.close()
+                await self._log.close()
 
     def fail(self, error: BaseException) -> None:
         """Stop everything, because of an error that cannot be mended."""
-        if self.failure.done():
-            return
+        if not self.failure.done():
+            logger.error(
+                "this node has stopped; end the process and start it again: %s: %s",
+                type(error).__name__,
+                error,
+                exc_info=None if isinstance(error, LogError | OSError) else error,  # these are no bugs
+            )
+            self._fail("this node has failed", error)
+
+    def _fail(self, reason: str, error: BaseException) -> None:
         self.failure.set_result(error)
-        logger.error("this node has stopped; end the process and start it again: %s: %s", type(error).__name__, error)
-        self._stopped = "this node has failed"
-        self._routing.is_stopped = True
-        self._turns.stop()
-        for task in self._services:
-            task.cancel()
-        for group in self._groups.values():
-            group.closed = self._stopped
-            group.driver.replayed.set()
-            asyncio.get_running_loop().call_soon(group.driver.fail_waiters, self._stopped)
-            group.driver.leadership.notify("failed", error)
+        self._life.fail(reason, error)
+        for entry in self._table:
+            entry.life.fail(reason, error)
+
+    def _on_apply_error(self, failure: ApplyError) -> None:
+        """Stop the group whose state machine has raised, and the host unless the group's options say otherwise."""
+        entry = self._table[failure.group]
+        is_alone = entry.handle is not None and entry.handle.options.isolate_apply_errors
+        logger.error(
+            "%s has stopped: %s: %s. The same entries are applied at the next start, so correct `apply` first: it must "
+            "answer a bad request with a reply",
+            entry.life.name if is_alone else "this node",
+            failure,
+            failure.error,
+            exc_info=failure.error,
+        )
+        if is_alone:
+            entry.life.fail(f"group {entry.name} has failed here: {failure}", failure.error)
+        elif not self.failure.done():
+            self._fail(f"this node has failed: {failure}", failure.error)
 
     # -- the network, as the groups see it
 
@@ -462,22 +514,12 @@ class Host:
         self._transport.send_note_to_all(kind, data)
 
     def _others(self) -> list[int]:
-        """Return the other nodes that are known. Raises GroupError if this one has stopped."""
-        self._check_running()
+        """Return the other nodes that are known."""
         return [node.id for node in self._nodes if node.id != self.node and node.address]
 
     async def _fetch_snapshot(self, group: int, peer: int, index: int) -> Snapshot:
-        """Return a snapshot of node `peer`. Raises NoSnapshotError; GroupError as soon as this node stops."""
-        self._check_running()
-        ask = Ask(group, self._routing.founding_of(group), index)
-        fetch = asyncio.ensure_future(self._transport.fetch_snapshot(peer, ask))
-        self._fetches.add(fetch)
-        fetch.add_done_callback(self._fetches.discard)
-        try:
-            return await fetch
-        except asyncio.CancelledError:
-            self._check_running()
-            raise
+        """Return a snapshot of node `peer`. Raises NoSnapshotError."""
+        return await self._transport.fetch_snapshot(peer, Ask(group, self._routing.founding_of(group), index))
 
     def reachable(self) -> set[int]:
         """Return the nodes that a message would reach now, this one among them."""
@@ -503,13 +545,13 @@ class Host:
             group.driver.suspend(reason)
 
     def _note_announcement(self, group: int) -> None:
-        if group in self._groups and not self._stopped:
+        if group in self._groups:
             self._groups[group].driver.note_announcements()
 
     def _save_nodes(self) -> None:
         """Write down where the nodes are; losing the last of it does no harm."""
         self._is_changed = True
-        if not self._is_saving and not self._stopped:
+        if not self._is_saving and not self._life.reason:
             self._is_saving = True
             self._serve(self._write_nodes(), "table of nodes")
 
@@ -539,6 +581,7 @@ class Host:
 
     def _serve(self, work: Coroutine[None, None, None], name: str) -> None:
         """Run `work` as a task that ends with the host."""
-        self._services = [task for task in self._services if not task.done()]
-        self._services.append(self._turns.watch(work))
-        self._services[-1].set_name(name)
+        self._life.scope.spawn(work).set_name(name)
+
+    def _make_scope(self) -> Scope:
+        return Scope(self._workers, self._turns.fail)

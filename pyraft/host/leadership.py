@@ -24,23 +24,23 @@ class Leadership:
         self._listener = listener
         self._leading = 0
         """The term for which `leader_started` was called; 0: none."""
+        self._following = 0
+        """The leader for which `following_started` was called; 0: none."""
         self._applied_term = 0
         """The term of the last entry that was applied."""
-        self._is_closed = False
+        self._has_ended = False
 
     def note(self, term: int, soft_state: SoftState | None) -> bool:
         """Take the state of a Ready; return True if there is a new leader, or the same in another term."""
         leader = self.leader
         if soft_state is not None:
             leader = soft_state.leader if soft_state.role is not Role.StateLeader else self._node
-        if (leader, term) == (self.leader, self.term):
+        if (leader, term) == (self.leader, self.term) or self._has_ended:
             return False
-        before, before_term = self.leader, self.term
-        if self._leading:
-            self._leading = 0
-            self.notify("leader_stopped", before_term)
-        if before not in (0, self._node):
-            self.notify("following_stopped", before)
+        before = self.leader
+        self._stop_role()
+        if self._has_ended:  # the listener has stopped the host
+            return False
         self.leader, self.term = leader, term
         self.changed.set()
         if leader == 0:
@@ -49,6 +49,7 @@ class Leadership:
             return False
         logger.info("group %s: node %d leads term %d", self._name, leader, term)
         if leader != self._node:
+            self._following = leader
             self.notify("following_started", leader, term)
         self._start_leading()
         return True
@@ -72,14 +73,17 @@ class Leadership:
         except Exception:
             logger.exception("group %s: the listener failed at %s%r", self._name, event, arguments)
 
-    def close(self) -> None:
-        """Report that the group is closed here."""
-        if self._is_closed:
-            return
-        self._is_closed = True
-        if self._leading:
-            self._leading = 0
-            self.notify("leader_stopped", self.term)
-        elif self.leader not in (0, self._node):
-            self.notify("following_stopped", self.leader)
-        self.notify("closed")
+    def end(self) -> None:
+        """Neither lead nor follow from now on: the group has stopped here."""
+        self._has_ended = True
+        self.leader = 0
+        self._stop_role()
+
+    def _stop_role(self) -> None:
+        """Tell the listener that what it was last told has started is over."""
+        leading, self._leading = self._leading, 0
+        following, self._following = self._following, 0
+        if leading:
+            self.notify("leader_stopped", leading)
+        if following:
+            self.notify("following_stopped", following)

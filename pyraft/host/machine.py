@@ -157,7 +157,7 @@ class Listener:
         """Called when the state was replaced by the leader's, as of `index`."""
 
     def failed(self, error: BaseException) -> None:
-        """Called after an unrecoverable error of the host. The group serves no more requests."""
+        """Called after an unrecoverable error of the host, or of this group alone. It serves no more requests."""
 
     def closed(self) -> None:
         """Called when the group was closed here, or the host was."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -75,6 +76,10 @@ class HostOptions:
     limits: Limits = field(default_factory=Limits)
     """Limits for connections: sizes and times."""
 
+    close_seconds: float = 60.0
+    """Seconds for which `close`, `close_group` and `destroy_group` wait for the disk and the state machines. Then they
+    raise TimeoutError, and closing goes on in the background. `math.inf`: no limit."""
+
     def __post_init__(self) -> None:
         if self.data_dir is not None:
             object.__setattr__(self, "data_dir", as_path(self.data_dir, "data_dir"))
@@ -96,6 +101,8 @@ class HostOptions:
             )
         if not 0 < self.tick_seconds <= 60:
             raise ValueError(f"tick_seconds is {self.tick_seconds}; expected a time of up to a minute")
+        if not (0 < self.close_seconds <= _LONGEST_SECONDS or self.close_seconds == math.inf):
+            raise ValueError(f"close_seconds is {self.close_seconds}; expected more than 0, up to a year, or math.inf")
         addresses = {id: normalize_address(address) for id, address in self.founders.items()}
         for id, address in addresses.items():
             if not 0 < id <= MAX_ID:
@@ -179,6 +186,10 @@ class GroupOptions:
     promise_lease: bool = False
     """Do not vote while another node may have a lease. After a start, the node does not vote for one election
     timeout."""
+
+    isolate_apply_errors: bool = False
+    """An exception in the state machine's `apply` stops this group alone, and not the host. `Listener.failed` and the
+    group's calls report it; `Host.failure` does not. Close the group, and open it with a corrected state machine."""
 
     def __post_init__(self) -> None:
         _check_counts(self, "election_ticks", "max_request_bytes", "max_requests", "max_waiting_bytes", "max_reads")

@@ -249,10 +249,12 @@ class Outbox:
                 self._fail(pending, NotServedError(reason, may_still_happen=pending.is_sent))
         self._end_session()
 
-    def fail_all(self, reason: str) -> None:
+    def fail_all(self, reason: str, cause: BaseException | None = None) -> None:
         """Give an error to everything that waits."""
         for pending in list(self._waiting.values()):
-            self._fail(pending, NotServedError(reason, may_still_happen=pending.is_sent))
+            error = NotServedError(reason, may_still_happen=pending.is_sent)
+            error.__cause__ = cause
+            self._fail(pending, error)
 
     def _end_session(self) -> None:
         """Register again before the next request. The new session knows nothing of what was decided in the old one."""

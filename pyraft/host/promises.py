@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Final
 
 from pyraft import NodeProxy, RawNode
@@ -30,7 +30,6 @@ logger = logging.getLogger(__name__)
 
 _MICROSECONDS: Final = 1_000_000
 _COMPLAINT_SECONDS: Final = 10.0
-_LOOK_SECONDS: Final = 0.1
 
 
 def promise_of(tick_seconds: float, options: GroupOptions) -> int:
@@ -38,18 +37,15 @@ def promise_of(tick_seconds: float, options: GroupOptions) -> int:
     return round(promise_seconds(tick_seconds, options) * _MICROSECONDS)
 
 
-async def record_promise(group: int, length: int, nodes: NodeTable, log: LogWriter, check: Callable[[], None]) -> None:
+async def record_promise(group: int, length: int, nodes: NodeTable, log: LogWriter) -> None:
     """Return once `group` may be opened with promises of `length` microseconds: a longer one of its last opening has
-    ended by the time that the first new one does, and the new length is durable. `check` raises to end the wait.
+    ended by the time that the first new one does, and the new length is durable.
     """
     before = nodes.promise(group)
     if length == before:
         return
-    loop = asyncio.get_running_loop()
-    end = loop.time() + (before - length) / _MICROSECONDS
-    while loop.time() < end:
-        await asyncio.sleep(_LOOK_SECONDS)
-        check()
+    if before > length:
+        await asyncio.sleep((before - length) / _MICROSECONDS)
     nodes.set_promise(group, length)
     await log.write(NodesRecord(nodes.encode()), log.store.groups[group])  # the second record makes it a synced write
 

@@ -116,14 +116,16 @@ class Reads:
             if not reader.done():
                 reader.set_exception(NotServedError(self.why_waiting, may_still_happen=False))
 
-    def fail_all(self, reason: str) -> None:
+    def fail_all(self, reason: str, cause: BaseException | None = None) -> None:
         """Give an error to everybody who waits."""
         waiting = self._waiting + self._asked
         self._waiting, self._asked, self._context = [], [], b""
         self._deadlines.clear()
         for reader in waiting:
             if not reader.done():
-                reader.set_exception(NotServedError(reason, may_still_happen=False))
+                error = NotServedError(reason, may_still_happen=False)
+                error.__cause__ = cause
+                reader.set_exception(error)
 
     def _forget(self, _: asyncio.Future[None]) -> None:
         self._count -= 1

@@ -12,27 +12,25 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from pyraft import Config, MemoryStorage, NullLogger, RawNode, StorageError, WritableStorage
-from pyraft.host.busy_groups import BusyGroups
 from pyraft.host.errors import GroupError
 from pyraft.host.log.interface import Write
 from pyraft.host.log.writer import LogWriter
 from pyraft.host.machine import DurableStateMachine
 from pyraft.host.net.asking import NoSnapshotError
+from pyraft.host.replica.scope import Scope
 from pyraft.host.snapshots.loading import Loaded, load
 from pyraft.host.snapshots.manifest import Reference
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotStore
 from pyraft.host.state import Machine, ReplicaState
-from pyraft.host.workers import Workers
 from raftpb import HardState, Message, Snapshot
 from raftpb.enums import MSG_PRE_VOTE_RESP
 
-T = TypeVar("T")
-
 logger = logging.getLogger(__name__)
 
+_LOADING: Final = "loading its state"
 _PAUSE_SECONDS: Final = 1.0
 _MOST_TERMS: Final = 2**32
 """No group has so many elections while a node is down."""
@@ -51,8 +49,7 @@ class Opening:
         machine: Machine,
         snapshots: SnapshotStore,
         log: LogWriter,
-        workers: Workers,
-        busy: BusyGroups,
+        scope: Scope,
         send: Callable[[Message], None] = lambda _: None,
     ) -> None:
         self._group = group
@@ -60,8 +57,7 @@ class Opening:
         self._machine = machine
         self._snapshots = snapshots
         self._log = log
-        self._workers = workers
-        self._busy = busy
+        self._scope = scope
         self._send = send
         if isinstance(machine, DurableStateMachine):
             snapshots.copied.add(group)
@@ -72,7 +68,7 @@ class Opening:
         Raises GroupError if there are none; ValueError, OSError.
         """
         try:
-            return await self._run(lambda: load(self._group, storage, self._machine, self._snapshots))
+            return await self._scope.run(_LOADING, lambda: load(self._group, storage, self._machine, self._snapshots))
         except SnapshotDamagedError as error:
             logger.error(
                 "group %s: its state is lost here, and another member is asked for it: %s; if no member that has it "
@@ -139,26 +135,11 @@ class Opening:
             return state
 
         try:
-            loaded = Loaded(storage, await self._run(install))
+            loaded = Loaded(storage, await self._scope.run(_LOADING, install))
         finally:
             self._snapshots.end_copy(self._group)
         logger.warning("group %s: has its state again, as of index %d", self._name, index)
         return loaded
-
-    async def _run(self, work: Callable[[], T]) -> T:
-        """Do it in a thread; the group is busy until that ends, also if nobody waits for it any more."""
-        is_wanted = True
-
-        def work_if_wanted() -> T:
-            if not is_wanted:  # it has waited for a thread until now
-                raise GroupError(f"group {self._name} was not opened: nobody waits for it any more")
-            return work()
-
-        try:
-            return await self._busy.finish(self._group, self._workers.run(work_if_wanted))
-        except asyncio.CancelledError:
-            is_wanted = False
-            raise
 
 
 def _problem_of(snapshot: Snapshot, storage: WritableStorage) -> str:

@@ -19,6 +19,7 @@ from pyraft.host.log.interface import GroupRecord
 from pyraft.host.log.writer import LogError, LogWriter
 from pyraft.host.net.incoming import GroupNotHereError, Offered
 from pyraft.host.net.snapshot_frames import Ask
+from pyraft.host.replica.lifecycle import Lifecycle
 from pyraft.host.rest import Rest
 from raftpb import Message
 
@@ -34,6 +35,7 @@ class Routing:
     def __init__(
         self,
         node: int,
+        host: Lifecycle,
         groups: Mapping[int, Group],
         log: LogWriter,
         send_note: Callable[[int, int, bytes], None],
@@ -41,9 +43,8 @@ class Routing:
         complaints: Complaints,
         announcements: Announcements,
     ) -> None:
-        """Look for open groups in `groups`; give `fail` what ends the host."""
-        self.is_stopped = False
-        """Nothing is taken any more."""
+        """Look for running groups in `groups`, until `host` has stopped; give `fail` what ends the host."""
+        self._host = host
         self._node = node
         self._groups = groups
         self._log = log
@@ -107,7 +108,7 @@ class Routing:
 
     def receive(self, sender: int, group: int, founding: int, message: Message) -> None:
         """Take a message. Raises GroupNotHereError, StepError."""
-        here = None if self.is_stopped else self._find(sender, group, founding)
+        here = None if self._host.reason else self._find(sender, group, founding)
         if here is None:
             return
         self._complaints.note_message(group, sender)
@@ -120,7 +121,7 @@ class Routing:
 
     def take_offer(self, sender: int, group: int, founding: int, message: Message) -> None:
         """Let a snapshot come, or go on coming. Raises GroupNotHereError, StepError if it need not."""
-        here = None if self.is_stopped else self._find(sender, group, founding)
+        here = None if self._host.reason else self._find(sender, group, founding)
         if here is None:
             raise StepError("not now; ask again")
         try:
@@ -133,14 +134,14 @@ class Routing:
 
     async def take_ask(self, sender: int, ask: Ask) -> Offered:
         """Return a snapshot for a node that has lost its state. Raises GroupNotHereError, StepError, OSError."""
-        here = None if self.is_stopped else self._find(sender, ask.group, ask.founding)
+        here = None if self._host.reason else self._find(sender, ask.group, ask.founding)
         if here is None or sender not in here.members.ids:
             raise StepError("it is for members alone")
         return await here.driver.offer_files(sender, ask.index)
 
     def note_damaged_snapshot(self, group: int) -> None:
         """Take note that the snapshot of a group cannot be read."""
-        if group in self._groups and not self.is_stopped:
+        if group in self._groups:
             self._groups[group].driver.snapshots.note_damage()
 
     def take_note(self, sender: int, kind: int, data: bytes) -> None:
@@ -156,7 +157,7 @@ class Routing:
                 group.driver.note_removal()
         elif kind == ANNOUNCE:
             self._announcements.take_note(sender, data)
-        elif not self.is_stopped:  # a host that has failed answers nobody
+        elif not self._host.reason:  # a host that has failed answers nobody
             self.rest.take_note(sender, kind, data)
 
     def note_refusal(self, peer: int, group: int, founding: int, text: str) -> None:
@@ -166,12 +167,12 @@ class Routing:
 
     def note_unreachable(self, group: int, peer: int) -> None:
         """Take note that messages to `peer` were lost."""
-        if group in self._groups and not self.is_stopped:
+        if group in self._groups:
             self._groups[group].driver.report_unreachable(peer)
 
     def note_snapshot(self, group: int, peer: int, ok: bool) -> None:
         """Take note of what became of a snapshot for `peer`."""
-        if group in self._groups and not self.is_stopped:
+        if group in self._groups:
             self._groups[group].driver.report_snapshot(peer, ok)
 
     # -- what goes out

@@ -12,6 +12,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, TypeVar
 
+from pyraft.host.replica.scope import Scope
 from pyraft.host.snapshots.capture import Captured
 from pyraft.host.state import ReplicaState
 from pyraft.host.workers import Workers, or_close, outlive
@@ -28,11 +29,14 @@ _STEPS: Final = 2
 class Saving:
     """Commits the state of one group. For a state machine that is not durable, it does nothing."""
 
-    def __init__(self, state: ReplicaState, pause: Callable[[], None], resume: Callable[[], None]) -> None:
+    def __init__(
+        self, state: ReplicaState, scope: Scope, pause: Callable[[], None], resume: Callable[[], None]
+    ) -> None:
         """Call `pause`, and nothing is applied or read until `resume`."""
         self.is_replaced = False
         """A snapshot of the leader is about to take the place of the state: do not touch it."""
         self.state = state
+        self._scope = scope
         self._pause = pause
         self._resume = resume
         self._ticks = 0
@@ -65,13 +69,17 @@ class Saving:
         the state on the disk is unknown then.
         """
         # A task of its own: the thread goes on although the caller may be cancelled.
-        await outlive(self._save())
+        await outlive(self._scope.start(self._save()))
+
+    async def flush(self) -> None:
+        """As `save`, after the group's tasks and jobs have ended."""
+        await self._save()
 
     async def capture(self, term: Callable[[], int]) -> Captured:
         """Commit what is applied, and keep that state for another thread to write. `term` returns the term of the last
         entry that is applied, and may raise OSError.
         """
-        return await or_close(asyncio.ensure_future(self._capture(term)))
+        return await or_close(self._scope.start(self._capture(term)))
 
     async def _save(self) -> None:
         async with self._one:
@@ -83,16 +91,18 @@ class Saving:
             known = term()
             if self.state.durable is None:
                 return self.state.capture(known)
-            return await self._use(lambda: self.state.capture(known))
+            return await self._use(lambda: self.state.capture(known), Captured.close)
 
-    async def _use(self, work: Callable[[], T]) -> T:
+    async def _use(self, work: Callable[[], T], discard: Callable[[T], None] = lambda _: None) -> T:
         """Commit, and do `work` in the same thread, before anything else is applied."""
         self._pause()
         for _ in range(_STEPS):
             await asyncio.sleep(0)
-        await self._worker.run(self._commit)  # if it fails, nothing is applied any more
+        await self._scope.run(
+            "saving its state", self._commit, workers=self._worker
+        )  # if it fails, applying stays paused
         try:
-            return await self._worker.run(work)
+            return await self._scope.run("capturing its state", work, workers=self._worker, discard=discard)
         finally:
             self._resume()
 

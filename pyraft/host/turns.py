@@ -4,7 +4,7 @@
 
 Whatever happens marks its group and asks for a turn; many things that happen together share one. So no group has a
 task, a group at rest costs nothing, and what a turn sends to a node or writes to the log leaves together. An exception
-ends all groups of the host: nothing is sent or answered after it.
+ends all groups of the host: nothing is sent or answered after it. Only an ApplyError may be confined to its group.
 
 Source: pyraft.ReadyLoop.
 """
@@ -12,7 +12,7 @@ Source: pyraft.ReadyLoop.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from typing import Final, Protocol
 
 from pyraft import DrivenNode, Duties, NodeProxy, RawNode, ReadyLoop, WritableStorage
@@ -21,6 +21,15 @@ _READYS: Final = 256
 """Readys that a turn takes at most; then those who were answered, and the network, come first."""
 _TURN_SECONDS: Final = 0.005
 """After so long they come first as well: a node that catches up has much to apply."""
+
+
+class ApplyError(Exception):
+    """Carries `error`, which the state machine of `group` has raised, out of a turn. The text says at which entries."""
+
+    def __init__(self, text: str, group: int, error: Exception) -> None:
+        super().__init__(text)
+        self.group = group
+        self.error = error
 
 
 class Group(Protocol):
@@ -34,9 +43,14 @@ class Group(Protocol):
 class Turns:
     """The groups of a host that have something to do."""
 
-    def __init__(self, fail: Callable[[BaseException], None]) -> None:
-        """Give `fail` the exception that ends the host."""
+    def __init__(
+        self, fail: Callable[[BaseException], None], apply_failed: Callable[[ApplyError], None] | None = None
+    ) -> None:
+        """Give `fail` the exception that ends the host. `apply_failed` stops a group or the host; without it, an error
+        of a state machine is like any other.
+        """
         self._fail = fail
+        self._apply_failed = apply_failed or (lambda failure: self.fail(failure.error))
         self._loop = ReadyLoop()
         self._marked: dict[Group, None] = {}
         self._is_due = False
@@ -71,16 +85,6 @@ class Turns:
             self._has_ended = True
             self._fail(error)
 
-    def watch(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
-        """Run `work` as a task whose failure is the host's."""
-        task = asyncio.get_running_loop().create_task(work)
-        task.add_done_callback(self._note_end)
-        return task
-
-    def _note_end(self, task: asyncio.Task[None]) -> None:
-        if not task.cancelled() and (error := task.exception()) is not None:
-            self.fail(error)
-
     def _turn(self) -> None:
         self._is_due = False
         if self._has_ended:
@@ -97,6 +101,9 @@ class Turns:
                 if clock() >= end:
                     break
             self.ask()
+        except ApplyError as failure:
+            self.ask()  # for the other groups
+            self._apply_failed(failure)
         except BaseException as error:
             self.fail(error)
             if not isinstance(error, Exception):

@@ -36,8 +36,11 @@ class Workers:
         """Do `work` in a thread, and return or raise what it does. `is_long`: it may take hours, and has threads that
         nothing else waits for.
         """
-        executor = self._long if is_long else self._executor
-        return await asyncio.get_running_loop().run_in_executor(executor, work)
+        return await self.start(work, is_long=is_long)
+
+    def start(self, work: Callable[[], T], *, is_long: bool = False) -> asyncio.Future[T]:
+        """As `run`, but return a future."""
+        return asyncio.get_running_loop().run_in_executor(self._long if is_long else self._executor, work)
 
     async def open(
         self, work: Callable[[], C], ended: Callable[[], None] = lambda: None, *, is_long: bool = False

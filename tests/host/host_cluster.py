@@ -17,6 +17,8 @@ from pyraft.host.log.writer import Done, LogError
 from pyraft.host.machine import Listener, Request
 from pyraft.host.membership import Members
 from pyraft.host.options import GroupOptions
+from pyraft.host.replica.lifecycle import Lifecycle
+from pyraft.host.replica.scope import Scope
 from pyraft.host.snapshots.loading import load
 from pyraft.host.snapshots.manifest import Blocks
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotReader, SnapshotStore
@@ -179,6 +181,15 @@ class FakeNetwork:
             self._cluster.carry_digest(self._id, id, index, digest)
 
 
+def life_of(workers: Workers | None = None) -> Lifecycle:
+    """The lifecycle of a group whose parts are tested without a driver."""
+
+    def fail(error: BaseException) -> None:
+        raise error
+
+    return Lifecycle("group notebook", Scope(workers or Workers(), fail))
+
+
 class Node:
     """A member that runs, and its collaborators. The disk survives a crash; nothing else does."""
 
@@ -204,7 +215,7 @@ class Node:
             snapshots=disk.snapshots,
             log=self,
             network=self.network,
-            workers=Workers(),
+            life=Lifecycle("group notebook", Scope(Workers(), self.turns.fail)),
             turns=self.turns,
             options=options,
             tick_seconds=TICK_SECONDS,

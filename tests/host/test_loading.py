@@ -15,7 +15,6 @@ from real_hosts import Cluster, cluster, run, until
 
 from pyraft import MemoryStorage
 from pyraft.host import GroupError, GroupOptions, Host, HostOptions
-from pyraft.host.busy_groups import BusyGroups
 from pyraft.host.log.interface import GroupRecord, Write
 from pyraft.host.log.memory import MemoryLog
 from pyraft.host.log.writer import LogWriter
@@ -23,6 +22,7 @@ from pyraft.host.membership import Members
 from pyraft.host.net.asking import NoSnapshotError
 from pyraft.host.net.limits import Limits
 from pyraft.host.repair import Opening
+from pyraft.host.replica.scope import Scope
 from pyraft.host.sessions import Sessions
 from pyraft.host.snapshots.inline import with_files
 from pyraft.host.snapshots.loading import load
@@ -138,7 +138,7 @@ def take(log: MemoryLog, store: SnapshotStore, snapshot: Snapshot) -> None:
 
     async def scenario() -> None:
         writer, workers = LogWriter(log), Workers()
-        opening = Opening(GROUP, "main", Notebook(), store, writer, workers, BusyGroups())
+        opening = Opening(GROUP, "main", Notebook(), store, writer, Scope(workers, print))
         await opening._take(log.load(GROUP), snapshot)
         workers.close()
 

@@ -201,9 +201,9 @@ def test_only_who_has_everything_rests(tmp_path: Path) -> None:
             assert not is_taken(leader, number), "too short"
             routing.take_note(leader, RESTS, b"".join(value.to_bytes(8) for value in (number, term)))
             routing.take_note(leader, WAKE, (number + 1).to_bytes(8))
-            routing.is_stopped = True
+            routing._host.reason = "this node has failed"
             assert not is_taken(leader, number, term, last), "the host has failed"
-            routing.is_stopped = False
+            routing._host.reason = ""
             await until(lambda: is_taken(leader, number, term, follower.status().applied))
 
     run(scenario())

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from durable_sums import Sums
+from host_cluster import life_of
 from real_hosts import TICK, free_addresses, run, until
 
 from pyraft.host import Group, GroupOptions, Host, HostOptions, NotServedError, Request
@@ -199,8 +200,10 @@ def test_a_commit_that_has_failed_is_not_forgotten_when_more_is_applied(tmp_path
 class AtOnce:
     """The fastest of all threads."""
 
-    async def run(self, work: Callable[[], None]) -> None:
-        work()
+    def start(self, work: Callable[[], None], is_long: bool) -> asyncio.Future[None]:
+        done = asyncio.get_running_loop().create_future()
+        done.set_result(work())
+        return done
 
 
 def test_whoever_was_answered_reads_before_the_commit(tmp_path: Path) -> None:
@@ -225,7 +228,7 @@ def test_whoever_was_answered_reads_before_the_commit(tmp_path: Path) -> None:
         for _ in range(2):
             await asyncio.sleep(0)
         answered.set_result(None)
-        saving = Saving(state, lambda: None, lambda: None)
+        saving = Saving(state, life_of().scope, lambda: None, lambda: None)
         saving._worker = AtOnce()  # type: ignore[assignment]
         await saving.save()
         await reading
@@ -249,7 +252,7 @@ def test_a_capture_has_what_was_committed_and_nothing_later(tmp_path: Path) -> N
             asyncio.get_running_loop().call_soon(apply)
 
         apply()
-        saving = Saving(state, lambda: None, resume)
+        saving = Saving(state, life_of().scope, lambda: None, resume)
         captured = await saving.capture(lambda: 1)
         await asyncio.sleep(0.1)
         assert (captured.index, state.index, sums.sum("a")) == (1, 2, 2)

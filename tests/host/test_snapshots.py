@@ -7,7 +7,7 @@ import threading
 from typing import Any, cast
 
 import pytest
-from host_cluster import Cluster, FakeDisk, Notebook
+from host_cluster import Cluster, FakeDisk, Notebook, life_of
 from hypothesis import given
 from hypothesis import strategies as st
 from virtual_time import run
@@ -17,6 +17,7 @@ from pyraft.host.log.interface import Write
 from pyraft.host.log.writer import LogError
 from pyraft.host.membership import Members
 from pyraft.host.options import GroupOptions
+from pyraft.host.replica.lifecycle import Lifecycle
 from pyraft.host.requests import Batch, Item, Registration
 from pyraft.host.saving import Saving
 from pyraft.host.sessions import Refusal, Sessions
@@ -104,8 +105,23 @@ def stored_copy(disk: FakeDisk, count: int) -> MemoryStorage:
     return log_of(count)
 
 
-def saving_of(state: ReplicaState) -> Saving:
-    return Saving(state, pause=lambda: None, resume=lambda: None)
+def snapshots_of(
+    state: ReplicaState,
+    storage: MemoryStorage,
+    disk: FakeDisk,
+    life: Lifecycle,
+    options: GroupOptions | None = None,
+    needed: int = 99,
+) -> Snapshots:
+    saving = Saving(state, life.scope, pause=lambda: None, resume=lambda: None)
+    snapshots = Snapshots(GROUP, saving, storage, disk, disk.snapshots, life, options or GroupOptions(), lambda: needed)
+    life.on_closed(snapshots.close)
+    return snapshots
+
+
+async def close(life: Lifecycle) -> None:
+    life.close("closed")
+    await life.wait_closed()
 
 
 class Made:
@@ -116,9 +132,8 @@ class Made:
         self.disk = disk
         self.state = ReplicaState(Notebook())
         self.state.index, self.state.members = 10, MEMBERS
-        self.snapshots = Snapshots(
-            GROUP, saving_of(self.state), storage, disk, disk.snapshots, Workers(), options, lambda: needed
-        )
+        self.life = life_of()
+        self.snapshots = snapshots_of(self.state, storage, disk, self.life, options, needed)
         self.ended: list[None] = []
 
     def begin(self) -> None:
@@ -275,9 +290,9 @@ def test_closing_gives_up() -> None:
     async def scenario() -> None:
         disk = FakeDisk()
         made = Made(stored_copy(disk, 20), disk, GroupOptions())
-        await made.snapshots.close()
+        await close(made.life)
         made.begin()
-        await made.snapshots.close()
+        await close(made.life)
         await asyncio.sleep(1)
         assert not disk.writes
 
@@ -316,13 +331,11 @@ def test_a_process_that_ends_does_not_wait_for_a_snapshot() -> None:
         disk, machine, workers = FakeDisk(), Slow(), Workers()
         state = ReplicaState(machine)
         state.index, state.members = 10, MEMBERS
-        store = SnapshotStore(bytes_per_second=20 * BLOCK_BYTES)
-        snapshots = Snapshots(
-            GROUP, saving_of(state), stored_copy(disk, 20), disk, store, workers, GroupOptions(), lambda: 99
-        )
+        store = disk.snapshots = SnapshotStore(bytes_per_second=20 * BLOCK_BYTES)
+        snapshots = snapshots_of(state, stored_copy(disk, 20), disk, life := life_of(workers))
         snapshots.begin(lambda: None)
         assert await asyncio.to_thread(machine.has_begun.wait, 10)
-        await snapshots.close()
+        await close(life)
         await asyncio.to_thread(workers._long.shutdown)
         assert not machine.is_written
         assert not store._busy
@@ -339,9 +352,7 @@ def test_files_for_others_are_not_removed_before_they_are_opened() -> None:
         state = ReplicaState(Notebook())
         state.index, state.members = 10, MEMBERS
         storage = stored_copy(disk, 20)
-        snapshots = Snapshots(
-            GROUP, saving_of(state), storage, disk, disk.snapshots, workers, GroupOptions(), lambda: 99
-        )
+        snapshots = snapshots_of(state, storage, disk, life := life_of(workers))
         go_on = threading.Event()
         busy = asyncio.create_task(workers.run(go_on.wait, is_long=True))
         opening = asyncio.create_task(snapshots.open_files())
@@ -354,7 +365,7 @@ def test_files_for_others_are_not_removed_before_they_are_opened() -> None:
         await asyncio.gather(busy, sweeping)
         with await opening as reader:
             assert reader.manifest.metadata.index == 10
-        await snapshots.close()
+        await close(life)
         assert not disk.snapshots._held
 
     asyncio.run(scenario())
@@ -365,9 +376,7 @@ def test_copies_for_others_are_shared_and_removed() -> None:
         disk, workers = FakeDisk(), Workers(threads=1)
         state = ReplicaState(Notebook())
         state.index, state.members = 10, MEMBERS
-        snapshots = Snapshots(
-            GROUP, saving_of(state), stored_copy(disk, 20), disk, disk.snapshots, workers, GroupOptions(), lambda: 99
-        )
+        snapshots = snapshots_of(state, stored_copy(disk, 20), disk, life := life_of(workers))
         for index in range(11, 16):
             state.index = index
             readers = await asyncio.gather(*(snapshots.open_files() for _ in range(3)))
@@ -375,7 +384,7 @@ def test_copies_for_others_are_shared_and_removed() -> None:
             for reader in readers:
                 reader.close()
             assert len(disk.snapshots._files.names(str(GROUP))) <= 2
-        await snapshots.close()
+        await close(life)
         assert not disk.snapshots._held
 
     asyncio.run(scenario())

@@ -238,7 +238,9 @@ def snapshots_are_not_synced(patch: pytest.MonkeyPatch) -> tuple[Application, Op
 
 def a_state_is_used_while_it_is_written(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
     make = Saving.__init__
-    patch.setattr(Saving, "__init__", lambda self, state, pause, resume: make(self, state, lambda: None, resume))
+    patch.setattr(
+        Saving, "__init__", lambda self, state, scope, _, resume: make(self, state, scope, lambda: None, resume)
+    )
     return Ledger(), replace(CALM, faults={"durable": 1.0, "slow-disk": 0.2}, seconds=5.0)
 
 

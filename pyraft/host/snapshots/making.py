@@ -17,6 +17,7 @@ from pyraft import NO_LIMIT, WritableStorage
 from pyraft.host.log.interface import Record, Write
 from pyraft.host.machine import DurableStateMachine
 from pyraft.host.options import GroupOptions
+from pyraft.host.replica.lifecycle import Lifecycle
 from pyraft.host.saving import Saving
 from pyraft.host.snapshots.begun import BegunSnapshots
 from pyraft.host.snapshots.capture import Captured
@@ -24,12 +25,14 @@ from pyraft.host.snapshots.inline import is_inline
 from pyraft.host.snapshots.manifest import Reference
 from pyraft.host.snapshots.saved import SavedState
 from pyraft.host.snapshots.store import SnapshotReader, SnapshotStore
-from pyraft.host.workers import Workers, outlive
 from raftpb import Entry, Snapshot
 
 logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
+_WRITING: Final = "writing a snapshot"
+_READING: Final = "reading a snapshot"
+_REMOVING: Final = "removing snapshots"
 _LEAST_PAGE: Final = 16
 _MOST_PAGE: Final = 2048
 _PAGE_BYTES: Final = 256 << 10
@@ -64,7 +67,7 @@ class Snapshots:
         storage: WritableStorage,
         log: Log,
         store: SnapshotStore,
-        workers: Workers,
+        life: Lifecycle,
         options: GroupOptions,
         needed_from: Callable[[], int],
     ) -> None:
@@ -82,7 +85,8 @@ class Snapshots:
         self._storage = storage
         self._log = log
         self._store = store
-        self._workers = workers
+        self._life = life
+        self._scope = life.scope
         self._needed_from = needed_from
         self._saving = saving
         self._options = options
@@ -91,16 +95,15 @@ class Snapshots:
         self._pause_ticks = 0
         """Ticks until the next try, after the disk did not take one."""
         self._task: asyncio.Task[int] | None = None
+        self._unwritten: Captured | None = None
+        """What `_task` has not handed to a thread yet; it may be cancelled before it does."""
         self._installing = 0
         """Snapshots of the leader that have not become the state yet."""
-        self._restoring: asyncio.Future[SavedState] | None = None
-        """The last one that a thread puts, or has put, into the state machine."""
         self._files: SnapshotReader | None = None
         """The last one that was made for followers, of a durable state machine."""
         self._making_files: asyncio.Task[None] | None = None
         self._is_clearing = False
         """One that was made for followers is being removed. None is begun meanwhile: it could be equal."""
-        self._is_closed = False
 
     @property
     def is_making(self) -> bool:
@@ -140,8 +143,9 @@ class Snapshots:
         self._restart()
         term = self._storage.term(self._state.index)
         captured = self._state.capture(term, with_machine=self._state.durable is None)
-        self._task = asyncio.create_task(self._make(captured))
+        self._task = self._scope.start(self._make(captured))
         self._task.add_done_callback(lambda _: ended())
+        self._unwritten = captured
 
     def end(self) -> int:
         """Return the index of the one that was being made, if it is ready; 0 otherwise. Raises what went wrong."""
@@ -151,20 +155,11 @@ class Snapshots:
         self.made.set()
         return task.result()
 
-    def abandon(self) -> None:
-        """Let the threads that write one end soon: the host has failed."""
-        self._is_closed = True
-
-    async def close(self) -> None:
-        """Give up the one that is being made, also its thread, which may have long to go; return when nobody writes to
-        the state machine any more.
-        """
-        self._is_closed = True
-        tasks = [task for task in (self._task, self._making_files) if task is not None]
-        for task in tasks:
-            task.cancel()
-        restoring = [] if self._restoring is None else [self._restoring]
-        await asyncio.gather(*tasks, *restoring, return_exceptions=True)
+    def close(self) -> None:
+        """Release files and reserved space. Call it after the group's tasks and jobs have ended."""
+        if self._unwritten is not None:
+            self._unwritten.close()
+            self._unwritten = None
         self.begun.clear()
         self._drop_files()
         self._store.end_copy(self._group)
@@ -215,24 +210,23 @@ class Snapshots:
                 _sync(self._state.durable)
             return captured.write(self._store, self._group, self._is_open)
 
-        def end(written: asyncio.Future[Snapshot]) -> None:
-            captured.close()
-            if not written.cancelled():
-                written.exception()  # whoever waits has it too
-
-        written = asyncio.ensure_future(self._workers.run(work, is_long=True))
-        written.add_done_callback(end)
-        return await outlive(written)
+        self._unwritten = None
+        return await self._scope.run(_WRITING, work, is_long=True, ended=captured.close)
 
     def _is_open(self) -> bool:
-        return not self._is_closed
+        """Return False once the group has stopped. Threads ask between two blocks, and give up."""
+        return not self._life.reason
+
+    def _check_open(self) -> None:
+        if self._life.reason:
+            raise OSError("the group was closed meanwhile")
 
     async def sweep(self) -> None:
         """Remove the snapshots that nobody needs any more."""
         named = self._storage.snapshot()
         keep = 1 if self._state.durable is not None else self._options.keep_snapshots
         try:
-            await self._workers.run(lambda: self._store.sweep(self._group, named, keep))
+            await self._scope.run(_REMOVING, lambda: self._store.sweep(self._group, named, keep))
         except OSError as error:
             logger.warning("group %d: old snapshots cannot be removed: %s", self._group, error)
 
@@ -275,9 +269,6 @@ class Snapshots:
                 reader = await self._open(snapshot)
             else:
                 reader = await self.open_files(snapshot.metadata.index)
-            if self._is_closed:
-                reader.close()
-                raise OSError("the group was closed meanwhile")
             self.begun.add(to, reader)
         return reader
 
@@ -292,21 +283,20 @@ class Snapshots:
 
         Raises OSError, SnapshotDamagedError.
         """
+        self._check_open()
         wanted = max(index or self._state.index, self._storage.first_index() - 1)
         while self._files is None or self._files.manifest.metadata.index < wanted:
             making = self._making_files
             if making is None or making.done():
-                making = self._making_files = asyncio.create_task(self._make_files())
-                making.add_done_callback(lambda done: done.cancelled() or done.exception())  # all may have given up
+                making = self._making_files = self._scope.start(self._make_files())
             await asyncio.wait([making])  # others may wait for it too, and want a newer one
-            if self._is_closed:
-                raise OSError("the group was closed meanwhile")
+            self._check_open()
             making.result()
         return self._files.again()
 
     async def run(self, work: Callable[[], T]) -> T:
-        """Do something with a snapshot in a thread."""
-        return await self._workers.run(work)
+        """Run `work`, which only reads an open snapshot, in a thread. The group may close meanwhile."""
+        return await self._scope.workers.run(work)
 
     async def _make_files(self) -> None:
         await self._clear_files()  # first: the disk may have no space for both
@@ -315,7 +305,7 @@ class Snapshots:
         def work() -> SnapshotReader:  # in one go: the log may name a newer one, and a sweep would remove this
             return self._store.open(self._group, captured.write(self._store, self._group, self._is_open))
 
-        self._files = await self._workers.open(work, captured.close, is_long=True)
+        self._files = await self._scope.open(_WRITING, work, is_long=True, ended=captured.close)
 
     async def _clear_files(self) -> None:
         """Remove the files that were made last for others, unless somebody reads them."""
@@ -325,7 +315,7 @@ class Snapshots:
             named = self._storage.snapshot()
             self._is_clearing = True
             try:
-                await self._workers.run(lambda: self._store.clear(older, named))
+                await self._scope.run(_REMOVING, lambda: self._store.clear(older, named))
             except OSError as error:
                 logger.warning("group %d: an old snapshot cannot be removed: %s", self._group, error)
             finally:
@@ -338,7 +328,7 @@ class Snapshots:
         return self._storage.term(self._state.index)
 
     async def _open(self, snapshot: Snapshot) -> SnapshotReader:
-        return await self._workers.open(lambda: self._store.open(self._group, snapshot))
+        return await self._scope.open(_READING, lambda: self._store.open(self._group, snapshot))
 
     def _drop_files(self) -> None:
         if self._files is not None:
@@ -375,8 +365,7 @@ class Snapshots:
             finally:
                 self._store.end_copy(self._group)
 
-        self._restoring = asyncio.ensure_future(self._workers.run(work))
-        return await outlive(self._restoring)
+        return await self._scope.run("installing a snapshot", work)
 
     def end_install(self) -> None:
         """Note that it has become the state."""
