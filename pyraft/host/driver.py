@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from functools import partial
@@ -44,7 +43,7 @@ from pyraft.host.errors import NotServedError
 from pyraft.host.group_log import GroupLog, Log
 from pyraft.host.leadership import Leadership
 from pyraft.host.lease_clock import LeaseClock
-from pyraft.host.log.writer import LogError, Work
+from pyraft.host.log.writer import LogError
 from pyraft.host.machine import Listener
 from pyraft.host.membership import Members, founding_contexts
 from pyraft.host.network import Network
@@ -52,12 +51,12 @@ from pyraft.host.options import GroupOptions
 from pyraft.host.outbox import Outbox
 from pyraft.host.promises import Promises
 from pyraft.host.reads import Reads
+from pyraft.host.replica.access import Mode
 from pyraft.host.replica.lifecycle import Lifecycle, Phase
+from pyraft.host.replica.machine_owner import MachineOwner
 from pyraft.host.requests import Kind
-from pyraft.host.saving import Saving
 from pyraft.host.snapshots.loading import Loaded
 from pyraft.host.snapshots.making import Snapshots
-from pyraft.host.snapshots.saved import SavedState
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotReader, SnapshotStore
 from pyraft.host.state import Registered
 from pyraft.host.steps import Steps, best_voter, needed_from
@@ -69,6 +68,7 @@ logger = logging.getLogger(__name__)
 
 REMOVED = "this node has been removed from the group"
 _REPLAYING = Phase.REPLAYING  # looked up once
+_APPLYING = Mode.APPLYING
 _REFUSED = "group %s: a membership change was refused: %s"
 
 
@@ -119,10 +119,8 @@ class Driver(Duties):
         self._options = options
         self._network = network
         self._turns = turns
-        self._restored: deque[SavedState] = deque()
-        """The states of snapshots that are about to replace the present one, in their order."""
-        self._installing: asyncio.Task[None] | None = None
-        """Installs the last snapshot that came."""
+        self._held_reads: list[ReadState] = []
+        """Reads that the core has answered while a snapshot is being installed."""
         self._lease_clock = LeaseClock(tick_seconds, options)
         self._kept: list[Message] = []
         """Messages that wait until a membership change is durable."""
@@ -136,8 +134,8 @@ class Driver(Duties):
         if founders is not None:
             self.node.bootstrap([Peer(peer, context) for peer, context in founding_contexts(founders).items()])
         self._driven = turns.add(self.node, storage, self)
-        self.saving = Saving(self.state, life.scope, self._driven.pause_applying, self._resume)
-        self.snapshots = Snapshots(group, self.saving, storage, log, snapshots, life, options, self._needed_from)
+        self.machine_owner = MachineOwner(self.state, life.scope, self._driven.pause_applying, self._resume)
+        self.snapshots = Snapshots(group, self.machine_owner, storage, log, snapshots, life, options, self._needed_from)
         self.leadership.term = hard_state.term
         self._start()
 
@@ -204,11 +202,10 @@ class Driver(Duties):
         if self.state.members.goal is not None:
             self._do_step(count)
         self.snapshots.on_ticks(count)
-        if self.saving.is_due(count):
-            self.life.scope.spawn(self.saving.save())
+        self.machine_owner.on_ticks(count)
         if self._driven.wants_snapshot:
             self._driven.wants_snapshot = False
-            self.snapshots.wanted = True
+            self.snapshots.request()
         if self.snapshots.is_due():
             self.wake()
         self._go_on()
@@ -296,6 +293,7 @@ class Driver(Duties):
     def _stop(self) -> None:
         """Take no more Readys, and tell the callers that wait and the listener."""
         self._turns.remove(self._driven)
+        self.machine_owner.stop()
         self._kept.clear()
         self.is_resting = False
         self.fail_waiters(self.life.reason)
@@ -304,19 +302,15 @@ class Driver(Duties):
     async def _release(self) -> None:
         """Save the state and the commit index, unless the group has failed. Raises LogError, RuntimeError."""
         self.snapshots.close()
-        try:
-            if self.life.cause is None:
-                await self.saving.flush()
-            if self.life.cause is None:
-                await self.log.close()
-        finally:
-            self.saving.close()
+        await self.machine_owner.close(flush=self.life.cause is None)
+        if self.life.cause is None:
+            await self.log.close()
 
     def fail_waiters(self, reason: str) -> None:
         """Give an error to everybody who waits."""
         self.outbox.fail_all(reason, self.life.cause)
         self.reads.fail_all(reason, self.life.cause)
-        for changed in (self.members_changed, self.leadership.changed, self.snapshots.made):
+        for changed in (self.members_changed, self.leadership.changed, self.snapshots.made, self.machine_owner.changed):
             changed.set()
 
     def _resume(self) -> None:
@@ -329,30 +323,22 @@ class Driver(Duties):
         """Write it in the log's thread."""
         if write.snapshot is None:
             self.log.persist(write)
-        else:
-            self.snapshots.begin_install()
-            written = self.log.write_snapshot(write)
-            self._installing = self.life.scope.spawn(self._install(write, write.snapshot, written, self._installing))
+            return
 
-    async def _install(
-        self, write: LogWrite, snapshot: Snapshot, written: Work, before: asyncio.Task[None] | None
-    ) -> None:
-        """Install a snapshot of the leader in a thread, once it is `written` and the one `before` it is installed;
-        `restore` does the rest.
-        """
-        if before is not None:
-            await before
-        await written
-        self._restored.append(await self.snapshots.restore(snapshot))
-        write.finish()
-        self._turns.ask()
+        def finish() -> None:
+            write.finish()
+            self._turns.ask()
+
+        written = self.log.write_snapshot(write)
+        self.machine_owner.install(written, partial(self.snapshots.restore, write.snapshot), finish)
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Take the leader's state, which `_install` has decoded."""
-        restored = self._restored.popleft()
+        """Go on from a snapshot of the leader, which a thread has put into the state machine."""
         before, index = self.state.members, snapshot.metadata.index
-        self.state.install_snapshot(restored)
-        self.snapshots.end_install()
+        self.machine_owner.finish_install()
+        self.snapshots.note_installed()
+        held, self._held_reads = self._held_reads, []
+        self.answer_reads(held)
         self.life.scope.spawn(self.snapshots.sweep())
         self.digests.restart()
         self.outbox.take_session(self.state.processes.find(self.outbox.session))
@@ -405,7 +391,10 @@ class Driver(Duties):
             self.wake()
 
     def answer_reads(self, reads: Sequence[ReadState]) -> None:
-        """Release the readers whose question is answered."""
+        """Release the readers whose question is answered, unless a thread has the state machine."""
+        if self.machine_owner.access.mode is not _APPLYING:
+            self._held_reads += reads
+            return
         for read in reads:
             self.reads.answer(read.context)
         self._go_on()

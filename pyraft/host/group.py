@@ -18,6 +18,7 @@ from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Seque
 from dataclasses import dataclass, replace
 
 from pyraft import Status
+from pyraft.host import forks
 from pyraft.host.driver import REMOVED, Driver
 from pyraft.host.errors import ChangeRefusedError, NotLeaderError, NotServedError, RemovedError
 from pyraft.host.identity import normalize_address
@@ -81,6 +82,7 @@ class Group:
         cluster: str = "",
     ) -> None:
         """Use `Host.open_group`."""
+        forks.own(self)
         self.driver = driver
         self.options = options
         self._tick_seconds = tick_seconds
@@ -240,11 +242,16 @@ class Group:
         call.
 
         `max_age`: accept a state that is up to so many seconds old; `math.inf` accepts any. `forward=False`: as in
-        `propose`. Raises NotServedError, RemovedError.
+        `propose`. When the call returns, no thread saves or replaces the state. Raises NotServedError, RemovedError.
         """
         self._check_serving(forward)
         reads = self.driver.reads
         if max_age > 0 and asyncio.get_running_loop().time() - reads.fresh_at <= max_age:
+            owner = self.driver.machine_owner
+            if not owner.access.admits_readers:
+                reason = "the state is being saved or replaced"
+                seconds = self.options.request_seconds
+                await self._until(lambda: owner.access.admits_readers, owner.changed, seconds, reason, False)
             return
         await self.begin_read(forward=forward)
 
@@ -450,7 +457,7 @@ class Group:
         def is_made() -> bool:
             if driver.storage.snapshot().metadata.index >= index:
                 return not driver.snapshots.is_being_named
-            driver.snapshots.wanted = True
+            driver.snapshots.request()
             driver.wake()
             return False
 
@@ -486,15 +493,22 @@ class Group:
             self._check_open()
             raise
 
-    async def _until(self, condition: Callable[[], bool], changed: asyncio.Event, seconds: float, reason: str) -> None:
+    async def _until(
+        self,
+        condition: Callable[[], bool],
+        changed: asyncio.Event,
+        seconds: float,
+        reason: str,
+        may_still_happen: bool = True,
+    ) -> None:
         try:
             async with asyncio.timeout(seconds):
                 while not condition():
-                    self._check_open(may_still_happen=True)
+                    self._check_open(may_still_happen=may_still_happen)
                     changed.clear()
                     await changed.wait()
         except TimeoutError:
-            raise NotServedError(reason, may_still_happen=True) from None
+            raise NotServedError(reason, may_still_happen=may_still_happen) from None
 
     async def close(self, reason: str = "this node is shutting down") -> None:
         """Close the group, and wait without a time limit. Prefer `Host.close_group`."""
@@ -523,6 +537,7 @@ class Group:
             raise TypeError(f"expected client as a ClientNumber, got {type(client).__name__}")
 
     def _check_serving(self, forward: bool = True) -> None:
+        forks.check(self)
         driver = self.driver
         if driver.is_removed:
             raise RemovedError(REMOVED)
@@ -537,6 +552,7 @@ class Group:
             raise NotLeaderError(self.leader, where.address, where.client_address)
 
     def _check_open(self, *, may_still_happen: bool = False) -> None:
+        forks.check(self)
         if self.closed:
             raise NotServedError(self.closed, may_still_happen=may_still_happen) from self._life.cause
 

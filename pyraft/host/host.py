@@ -18,6 +18,7 @@ from random import Random
 from types import TracebackType
 
 from pyraft import Config, NodeProxy, RawNode
+from pyraft.host import forks
 from pyraft.host.announcements import NOTHING, REQUEST_BYTES, Announcements, Levels
 from pyraft.host.complaints import Complaints
 from pyraft.host.doubts import Doubts
@@ -33,6 +34,7 @@ from pyraft.host.log.opening import open_store
 from pyraft.host.log.writer import LogError, LogWriter
 from pyraft.host.lost_leaders import LostLeaders
 from pyraft.host.machine import Listener
+from pyraft.host.machine_checks import check_machine
 from pyraft.host.net.snapshot_frames import Ask
 from pyraft.host.net.transport import PeerStatus, Transport
 from pyraft.host.nodes import MAX_NAME_BYTES, NodeTable
@@ -73,6 +75,7 @@ class Host:
         system: System,
     ) -> None:
         """Use `Host.open`."""
+        forks.own(self)
         self.options = options
         self.node = options.node
         self.system = system
@@ -242,8 +245,11 @@ class Host:
         again; while a thread still loads the state, other calls for it raise GroupBusyError.
 
         Raises GroupError if the group is open, was destroyed here, has unknown founders, or is closed during the call;
-        ValueError if `machine` cannot read its snapshot, or if the options do not fit those of the host.
+        ValueError if `machine` cannot read its snapshot, or if the options do not fit those of the host; TypeError if
+        `machine` or `listener` lacks a method, or has an `async` one.
         """
+        forks.check(self)
+        check_machine(machine, listener)
         (options := options or GroupOptions()).check_fit(self.options.limits)
         if len(name.encode()) > MAX_NAME_BYTES:
             raise ValueError(f"expected a group's name of at most {MAX_NAME_BYTES} bytes, got {name[:60]!a}...")
@@ -336,6 +342,7 @@ class Host:
         can then be founded with it. Without this, `Group.change` lets new nodes in. Raises ValueError for an id that is
         not in [1, 2^63).
         """
+        forks.check(self)
         if not 0 < id <= MAX_ID:
             raise ValueError(f"expected the id of a node in [1, 2^63), got {id}")
         if self._nodes.is_removed(id):
@@ -348,6 +355,7 @@ class Host:
 
         Raises GroupError if it is not open; TimeoutError after `HostOptions.close_seconds`.
         """
+        forks.check(self)
         entry = self._table.find(name)
         if entry is None:
             raise GroupError(f"group {name} is not open here")
@@ -359,6 +367,7 @@ class Host:
 
         Raises GroupError if this node has no such group; TimeoutError after `HostOptions.close_seconds`.
         """
+        forks.check(self)
         self._check_running()
         entry = self._table.find(name) or self._table.add(name)
         entry.life.on_release(partial(self._delete_group, entry))
@@ -400,7 +409,8 @@ class Host:
 
         Raises LogError if the last writes fail; TimeoutError after `HostOptions.close_seconds`.
         """
-        await self._close(self._life, "this node is shutting down")
+        if not forks.is_inherited(self):
+            await self._close(self._life, "this node is shutting down")
 
     async def _close(self, life: Lifecycle, reason: str) -> None:
         """Shut down the host or a group, and wait for a limited time."""

@@ -216,7 +216,7 @@ def _is_idle(driver: Driver, last: int) -> bool:
         and not (driver.is_removed or driver.suspended)
         and driver.state.members.goal is None
         and driver.log.is_settled
-        and driver.saving.is_settled
+        and driver.machine_owner.is_settled
         and driver.snapshots.is_idle
     )
 

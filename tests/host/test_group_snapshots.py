@@ -225,3 +225,48 @@ def test_a_snapshot_that_the_disk_did_not_take_is_made_later_though_nothing_else
         await cluster.end()
 
     run(scenario())
+
+
+def test_nobody_reads_while_a_snapshot_is_installed() -> None:
+    async def scenario() -> None:
+        loop = asyncio.get_running_loop()
+        cluster = Cluster(options=FEW)
+        leader, follower = await cluster.leader(), await cluster.follower()
+        await follower.group.read()
+        late: list[Message] = []
+        cluster.lose = lambda message: message.type is MessageType.MsgReadIndexResp and not late.append(message)
+        reads = [asyncio.create_task(follower.group.read())]
+        await asyncio.sleep(0.02)
+        cluster.cut, follower.is_held_up = {follower.id}, True
+        await write(leader, *range(30))
+        message = await snapshot_of(leader, follower)
+        loop.thread_seconds = 1.0
+        follower.group.driver.step(message)
+        await asyncio.sleep(0.1)
+        follower.group.driver.step(late[0])
+        reads.append(asyncio.create_task(follower.group.read(max_age=100)))
+        await asyncio.sleep(0.5)
+        assert not any(read.done() for read in reads)
+        await asyncio.wait_for(asyncio.gather(*reads), 5)
+        assert follower.group.status().applied == message.snapshot.metadata.index
+        await cluster.end()
+
+    run(scenario())
+
+
+def test_space_for_a_snapshot_that_the_core_ignores_is_released() -> None:
+    async def scenario() -> None:
+        cluster = Cluster(options=FEW)
+        leader, follower = await cluster.leader(), await cluster.follower()
+        store = follower.disk.snapshots
+        store.copied.add(GROUP)
+        await write(leader, *range(30))
+        await follower.group.read()
+        message = await snapshot_of(leader, follower)
+        assert store._copies
+        follower.group.driver.step(message)
+        await asyncio.sleep(4 * TICK_SECONDS)
+        assert not store._copies
+        await cluster.end()
+
+    run(scenario())

@@ -14,8 +14,8 @@ from host_cluster import life_of
 from real_hosts import TICK, free_addresses, run, until
 
 from pyraft.host import Group, GroupOptions, Host, HostOptions, NotServedError, Request
+from pyraft.host.replica.machine_owner import MachineOwner
 from pyraft.host.requests import Batch, Item, Registration
-from pyraft.host.saving import Saving
 from pyraft.host.snapshots.store import SnapshotStore
 from pyraft.host.state import ReplicaState
 from raftpb import Entry, EntryType
@@ -228,7 +228,7 @@ def test_whoever_was_answered_reads_before_the_commit(tmp_path: Path) -> None:
         for _ in range(2):
             await asyncio.sleep(0)
         answered.set_result(None)
-        saving = Saving(state, life_of().scope, lambda: None, lambda: None)
+        saving = MachineOwner(state, life_of().scope, lambda: None, lambda: None)
         saving._worker = AtOnce()  # type: ignore[assignment]
         await saving.save()
         await reading
@@ -252,7 +252,7 @@ def test_a_capture_has_what_was_committed_and_nothing_later(tmp_path: Path) -> N
             asyncio.get_running_loop().call_soon(apply)
 
         apply()
-        saving = Saving(state, life_of().scope, lambda: None, resume)
+        saving = MachineOwner(state, life_of().scope, lambda: None, resume)
         captured = await saving.capture(lambda: 1)
         await asyncio.sleep(0.1)
         assert (captured.index, state.index, sums.sum("a")) == (1, 2, 2)
@@ -265,5 +265,23 @@ def test_a_capture_has_what_was_committed_and_nothing_later(tmp_path: Path) -> N
         assert other.sum("a") == 1
         for one in (sums, other):
             one.close()
+
+    run(scenario())
+
+
+def test_a_read_that_accepts_an_old_state_waits_for_the_commit(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        sums = SlowSums(tmp_path / "sums")
+        host, group = await open_alone(tmp_path, sums)
+        sums.may_save.clear()
+        group.submit(b"a 1")
+        await until(lambda: sums.is_saving)
+        reading = asyncio.create_task(group.read(max_age=float("inf")))
+        await asyncio.sleep(3 * TICK)
+        assert not reading.done()
+        sums.may_save.set()
+        await reading
+        await host.close()
+        sums.close()
 
     run(scenario())

@@ -17,9 +17,10 @@ from pyraft.host.log.interface import Write
 from pyraft.host.log.writer import LogError
 from pyraft.host.membership import Members
 from pyraft.host.options import GroupOptions
+from pyraft.host.replica.access import Mode
 from pyraft.host.replica.lifecycle import Lifecycle
+from pyraft.host.replica.machine_owner import MachineOwner
 from pyraft.host.requests import Batch, Item, Registration
-from pyraft.host.saving import Saving
 from pyraft.host.sessions import Refusal, Sessions
 from pyraft.host.snapshots.begun import KEPT_TICKS, BegunSnapshots
 from pyraft.host.snapshots.making import Snapshots
@@ -113,10 +114,19 @@ def snapshots_of(
     options: GroupOptions | None = None,
     needed: int = 99,
 ) -> Snapshots:
-    saving = Saving(state, life.scope, pause=lambda: None, resume=lambda: None)
+    saving = MachineOwner(state, life.scope, pause=lambda: None, resume=lambda: None)
     snapshots = Snapshots(GROUP, saving, storage, disk, disk.snapshots, life, options or GroupOptions(), lambda: needed)
     life.on_closed(snapshots.close)
     return snapshots
+
+
+def begin_install(snapshots: Snapshots) -> None:
+    snapshots._owner.access.request(Mode.INSTALLING, None)
+
+
+def end_install(snapshots: Snapshots) -> None:
+    snapshots._owner.access.finish()
+    snapshots.note_installed()
 
 
 async def close(life: Lifecycle) -> None:
@@ -236,14 +246,14 @@ def test_the_snapshot_of_the_leader_wins(late: bool) -> None:
         if late:
             made.begin()
             await asyncio.sleep(0.0001)
-        made.snapshots.begin_install()
+        begin_install(made.snapshots)
         made.snapshots.note_applied(Entry(index=11))
         assert not made.snapshots.is_due()
         if not late:
             made.begin()
         made.storage.apply_snapshot(Snapshot(b"the leader's", SnapshotMetadata(CONF_STATE, 30, 2)))
         await asyncio.sleep(1)
-        made.snapshots.end_install()
+        end_install(made.snapshots)
         made.snapshots.end()
         assert made.storage.snapshot().data == b"the leader's"
         assert len(disk.writes) == late
@@ -266,8 +276,8 @@ def test_when_one_is_due(options: GroupOptions, is_wanted: bool) -> None:
         snapshots.note_applied(entry)
     snapshots.wanted = is_wanted
     assert snapshots.is_due()
-    snapshots.begin_install()
-    snapshots.end_install()
+    begin_install(snapshots)
+    end_install(snapshots)
     assert not snapshots.is_due()
 
 

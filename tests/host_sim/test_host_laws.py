@@ -14,7 +14,7 @@ from pyraft.host.driver import Driver
 from pyraft.host.group import Group
 from pyraft.host.log.interface import Write
 from pyraft.host.nodes import NodeTable
-from pyraft.host.saving import Saving
+from pyraft.host.replica.machine_owner import MachineOwner
 from raftpb import Entry, EntryType, HardState, Snapshot, SnapshotMetadata
 from rafttest.host_sim import Application, Call, Ledger, Options, draw, run
 from rafttest.host_sim.checker.history import History, Report
@@ -237,9 +237,9 @@ def snapshots_are_not_synced(patch: pytest.MonkeyPatch) -> tuple[Application, Op
 
 
 def a_state_is_used_while_it_is_written(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
-    make = Saving.__init__
+    make = MachineOwner.__init__
     patch.setattr(
-        Saving, "__init__", lambda self, state, scope, _, resume: make(self, state, scope, lambda: None, resume)
+        MachineOwner, "__init__", lambda self, state, scope, _, resume: make(self, state, scope, lambda: None, resume)
     )
     return Ledger(), replace(CALM, faults={"durable": 1.0, "slow-disk": 0.2}, seconds=5.0)
 

@@ -24,7 +24,7 @@ class Scope:
         """Run jobs in `workers`. `fail` is called with the exception of a task from `spawn`."""
         self.workers = workers
         """For work that may go on after the owner has closed."""
-        self._fail = fail
+        self.fail = fail
         self._is_cancelled = False
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._jobs: dict[asyncio.Future[Any], tuple[str, threading.Lock]] = {}
@@ -84,10 +84,18 @@ class Scope:
         return job.result()
 
     async def open(
-        self, purpose: str, work: Callable[[], C], *, is_long: bool = False, ended: Callable[[], None] = lambda: None
+        self,
+        purpose: str,
+        work: Callable[[], C],
+        *,
+        is_long: bool = False,
+        workers: Workers | None = None,
+        ended: Callable[[], None] = lambda: None,
     ) -> C:
         """As `run`, for a result that has to be closed: it is closed here if the caller was cancelled."""
-        return await self.run(purpose, work, is_long=is_long, ended=ended, discard=lambda result: result.close())
+        return await self.run(
+            purpose, work, is_long=is_long, workers=workers, ended=ended, discard=lambda result: result.close()
+        )
 
     def cancel(self) -> None:
         """Cancel all tasks, also those that are started later, and with them their jobs that have not started."""
@@ -111,7 +119,7 @@ class Scope:
 
     def _check_task(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None:
-            self._fail(error)
+            self.fail(error)
 
     def _forget_job(self, ended: Callable[[], None], job: asyncio.Future[Any]) -> None:
         del self._jobs[job]

@@ -18,7 +18,7 @@ from pyraft.host.log.interface import Record, Write
 from pyraft.host.machine import DurableStateMachine
 from pyraft.host.options import GroupOptions
 from pyraft.host.replica.lifecycle import Lifecycle
-from pyraft.host.saving import Saving
+from pyraft.host.replica.machine_owner import MachineOwner
 from pyraft.host.snapshots.begun import BegunSnapshots
 from pyraft.host.snapshots.capture import Captured
 from pyraft.host.snapshots.inline import is_inline
@@ -37,6 +37,9 @@ _LEAST_PAGE: Final = 16
 _MOST_PAGE: Final = 2048
 _PAGE_BYTES: Final = 256 << 10
 """So much of the log is looked at without a pause, if entries are as long as those before. The disk may have it."""
+_UNUSED_TICKS: Final = 2
+"""A snapshot that has arrived is installed in the next turn, unless a job holds that up. After so many ticks without a
+job it was ignored or lost on its way to the core, and the space that is reserved for its copy is released."""
 _PAUSE_TICKS: Final = 50
 """Ticks between two tries if the disk does not take a snapshot."""
 
@@ -63,7 +66,7 @@ class Snapshots:
     def __init__(
         self,
         group: int,
-        saving: Saving,
+        owner: MachineOwner,
         storage: WritableStorage,
         log: Log,
         store: SnapshotStore,
@@ -81,14 +84,14 @@ class Snapshots:
         self._is_damaged = False
         self.begun = BegunSnapshots()
         self._group = group
-        self._state = saving.state
+        self._state = owner.state
         self._storage = storage
         self._log = log
         self._store = store
         self._life = life
         self._scope = life.scope
         self._needed_from = needed_from
-        self._saving = saving
+        self._owner = owner
         self._options = options
         self._entries = 0
         self._bytes = 0
@@ -97,8 +100,8 @@ class Snapshots:
         self._task: asyncio.Task[int] | None = None
         self._unwritten: Captured | None = None
         """What `_task` has not handed to a thread yet; it may be cancelled before it does."""
-        self._installing = 0
-        """Snapshots of the leader that have not become the state yet."""
+        self._unused_ticks = 0
+        """Ticks for which a snapshot that has arrived was not asked for by the core."""
         self._files: SnapshotReader | None = None
         """The last one that was made for followers, of a durable state machine."""
         self._making_files: asyncio.Task[None] | None = None
@@ -113,12 +116,13 @@ class Snapshots:
     @property
     def is_installing(self) -> bool:
         """One of the leader is here, and has not become the state yet."""
-        return self._installing > 0
+        return self._owner.access.is_installing
 
     @property
     def is_idle(self) -> bool:
-        """None is made, installed or sent, and none will be before something happens."""
-        return not (self.is_making or self._installing or len(self.begun) or self._pause_ticks or self.is_due())
+        """True if no snapshot work is running or due."""
+        is_waiting = self._pause_ticks or self._unused_ticks
+        return not (self.is_making or self.is_installing or len(self.begun) or is_waiting or self.is_due())
 
     def note_applied(self, entry: Entry) -> None:
         """Count an entry that was applied since the last one."""
@@ -127,16 +131,23 @@ class Snapshots:
 
     def is_due(self) -> bool:
         """Return True if it is time for another."""
-        if self._task is not None or self._installing or self._is_clearing or self._pause_ticks > 0:
-            return False
         options = self._options
-        is_wanted = self.wanted or self._entries >= options.snapshot_entries or self._bytes >= options.snapshot_bytes
-        return is_wanted and self._state.index > self._storage.snapshot().metadata.index
+        if not (self.wanted or self._entries >= options.snapshot_entries or self._bytes >= options.snapshot_bytes):
+            return False
+        if self._task is not None or self.is_installing or self._is_clearing or self._pause_ticks > 0:
+            return False
+        return self._state.index > self._storage.snapshot().metadata.index
 
     def on_ticks(self, ticks: int) -> None:
         """Time passed."""
         self._pause_ticks = max(0, self._pause_ticks - ticks)
         self.begun.on_ticks(ticks)
+        if self._store.awaits_copy(self._group) and self._owner.access.admits_readers:
+            self._unused_ticks += 1
+            if self._unused_ticks >= _UNUSED_TICKS:
+                self._store.end_copy(self._group)
+        else:
+            self._unused_ticks = 0
 
     def begin(self, ended: Callable[[], None]) -> None:
         """Make one of the state as it is now; `ended` is called when there is more to do: `end`."""
@@ -173,6 +184,8 @@ class Snapshots:
         """Return its index, or 0 if one of the leader came first, or the disk did not take it."""
         index = captured.index
         storage = self._storage
+        if captured.machine is None and not await self._owner.save():  # all that the log may lose
+            return 0
         try:
             snapshot = await self._write(captured)
         except OSError as error:
@@ -202,8 +215,6 @@ class Snapshots:
 
     async def _write(self, captured: Captured) -> Snapshot:
         """Write the files in a thread. What was captured is let go when the thread is through, whoever still waits."""
-        if captured.machine is None:
-            await self._saving.save()  # all that the log may lose
 
         def work() -> Snapshot:
             if captured.machine is None and self._state.durable is not None:
@@ -232,7 +243,7 @@ class Snapshots:
 
     def _is_overtaken(self, index: int) -> bool:
         """Tell whether a snapshot at `index` is of no use any more: one of the leader has come."""
-        return self._installing > 0 or self._storage.snapshot().metadata.index >= index
+        return self.is_installing or self._storage.snapshot().metadata.index >= index
 
     async def _compact_to(self, index: int) -> int:
         """Return up to where the log may go once there is a snapshot at `index`; 0 if nothing may.
@@ -300,7 +311,7 @@ class Snapshots:
 
     async def _make_files(self) -> None:
         await self._clear_files()  # first: the disk may have no space for both
-        captured = await self._saving.capture(self._term)
+        captured = await self._owner.capture(lambda: self._storage.term(self._state.index))
 
         def work() -> SnapshotReader:  # in one go: the log may name a newer one, and a sweep would remove this
             return self._store.open(self._group, captured.write(self._store, self._group, self._is_open))
@@ -311,7 +322,7 @@ class Snapshots:
         """Remove the files that were made last for others, unless somebody reads them."""
         older = self._files
         self._drop_files()
-        if older is not None and self._task is None and not self._installing:
+        if older is not None and self._task is None and not self.is_installing:
             named = self._storage.snapshot()
             self._is_clearing = True
             try:
@@ -320,12 +331,6 @@ class Snapshots:
                 logger.warning("group %d: an old snapshot cannot be removed: %s", self._group, error)
             finally:
                 self._is_clearing = False
-
-    def _term(self) -> int:
-        """Return the term of the last entry that is applied. Raises OSError if the state must not be used."""
-        if self._installing:
-            raise OSError("the state is being replaced by the leader's; ask again later")
-        return self._storage.term(self._state.index)
 
     async def _open(self, snapshot: Snapshot) -> SnapshotReader:
         return await self._scope.open(_READING, lambda: self._store.open(self._group, snapshot))
@@ -348,28 +353,21 @@ class Snapshots:
             return False
         return Reference.decode(snapshot.data).has_machine
 
-    def begin_install(self) -> None:
-        """One from the leader is on its way to the log: none that is older may follow it there."""
-        self._installing += 1
-        self._saving.is_replaced = True
-
-    async def restore(self, snapshot: Snapshot) -> SavedState:
-        """Put the state machine into the state of a snapshot that the log names; return the rest of the state. Raises
-        SnapshotDamagedError, ValueError.
+    def restore(self, snapshot: Snapshot) -> SavedState:
+        """Put the state machine into the state of a snapshot that the log names; return the rest of the state. Runs in
+        a thread, as a job of the MachineOwner. Raises SnapshotDamagedError, ValueError.
         """
+        try:
+            with self._store.open(self._group, snapshot) as reader:
+                return self._state.restore(reader)
+        finally:
+            self._store.end_copy(self._group)
 
-        def work() -> SavedState:
-            try:
-                with self._store.open(self._group, snapshot) as reader:
-                    return self._state.restore(reader)
-            finally:
-                self._store.end_copy(self._group)
-
-        return await self._scope.run("installing a snapshot", work)
-
-    def end_install(self) -> None:
-        """Note that it has become the state."""
-        self._installing -= 1
-        self._saving.is_replaced = self._installing > 0
+    def note_installed(self) -> None:
+        """Count from a snapshot of the leader, which has become the state."""
         self.made.set()
         self._restart()
+
+    def request(self) -> None:
+        """Make a snapshot soon, however little was applied since the last one."""
+        self.wanted = True

@@ -146,6 +146,17 @@ class SnapshotStore:
                 if name.startswith("incoming-") and int(group) not in self._arrived:
                     self._copies.pop(int(group), None)
 
+    def awaits_copy(self, group: int) -> bool:
+        """Return True if space is reserved for copying a snapshot that has arrived whole."""
+        if group not in self._arrived:
+            return False
+        if not self._lock.acquire(blocking=False):  # called on the event loop; its holder may wait for the disk
+            return False
+        try:
+            return not any(directory.startswith(f"{group}/incoming-") for directory in self._busy)
+        finally:
+            self._lock.release()
+
     def end_copy(self, group: int) -> None:
         """Note that the state machine of a group has copied a snapshot, or never will."""
         with self._lock:

@@ -1,0 +1,199 @@
+"""MachineOwner: hands a group's state machine to threads, as `pyraft.host.replica.access` decides.
+
+    save       applying pauses ─> commit ─> applying goes on
+    capture    applying pauses ─> commit ─> capture ─> applying goes on
+    install    the log names the snapshot ─> install ─> the node takes it, in its next turn
+
+Only a durable state machine is saved, and captured in a thread. A commit may take a second if the disk is busy.
+Meanwhile the event loop goes on: the node takes messages and ticks, and writes its log.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final, NamedTuple
+
+from pyraft.host.replica.access import Access, Mode, Step
+from pyraft.host.replica.scope import Scope
+from pyraft.host.snapshots.capture import Captured
+from pyraft.host.snapshots.saved import SavedState
+from pyraft.host.state import ReplicaState
+from pyraft.host.workers import Workers, or_close
+
+_TICKS: Final = 10
+_ENTRIES: Final = 1000
+"""A commit is due after so many ticks, or entries; after a crash the rest is applied again."""
+_STEPS: Final = 2
+"""Steps of the event loop before a job begins, so that readers who were let in just before have read."""
+_UNAVAILABLE: Final = "the state is being replaced by the leader's, or the group has stopped; ask again later"
+
+
+class Job(NamedTuple):
+    """`run` does the work. `drop` is called if it will not finish, perhaps while it runs."""
+
+    run: Callable[[], Awaitable[None]]
+    drop: Callable[[], object]
+
+
+class MachineOwner:
+    """Runs the jobs of one state machine. It alone pauses applying and lets readers in."""
+
+    def __init__(
+        self, state: ReplicaState, scope: Scope, pause: Callable[[], None], resume: Callable[[], None]
+    ) -> None:
+        """Between `pause` and `resume` the node must apply nothing and answer no read."""
+        self.state = state
+        self.access: Access[Job] = Access()
+        self.changed = asyncio.Event()
+        """Set at each change of the mode; for waiting, clear it first."""
+        self._scope = scope
+        self._pause = pause
+        self._resume = resume
+        self._ticks = 0
+        self._installed: SavedState | None = None
+        """The host's part of the snapshot that the state machine has installed, until the node takes it."""
+        self._worker = Workers(threads=1)  # of its own: everybody waits for it, and snapshots take long
+
+    @property
+    def is_saving(self) -> bool:
+        """True if a commit is under way."""
+        return self.access.mode in (Mode.SAVING, Mode.CAPTURING)
+
+    @property
+    def is_settled(self) -> bool:
+        """True if no job runs, and a durable state machine has committed all that is applied."""
+        state = self.state
+        return self.access.mode is Mode.APPLYING and (state.durable is None or state.saved_index == state.index)
+
+    # -- saving and capturing
+
+    def on_ticks(self, ticks: int) -> None:
+        """Begin a commit if one is due."""
+        if self.state.durable is None or self.access.mode is not Mode.APPLYING:
+            return
+        self._ticks += ticks
+        entries = self.state.index - self.state.saved_index
+        if entries >= _ENTRIES or (entries > 0 and self._ticks >= _TICKS):
+            self._ticks = 0
+            self.save()
+
+    def save(self) -> asyncio.Future[bool]:
+        """Commit what is applied. The result is False if the job was dropped. A commit that fails ends the host."""
+        saved: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+
+        def answer(is_saved: bool) -> None:
+            if not saved.done():
+                saved.set_result(is_saved)
+
+        async def run() -> None:
+            await self._commit()
+            answer(True)
+            self._follow(self.access.finish())
+
+        if self.is_settled:
+            answer(True)
+        else:
+            self._follow(self.access.request(Mode.SAVING, Job(run, partial(answer, False))))
+        return saved
+
+    async def capture(self, term: Callable[[], int]) -> Captured:
+        """Commit what is applied, and keep that state for another thread to write. `term` returns the term of the last
+        entry that is applied. Raises what the state machine's `capture` does; OSError if the job was dropped.
+        """
+        if self.state.durable is None:
+            if not self.access.admits_readers:
+                raise OSError(_UNAVAILABLE)
+            return self.state.capture(term())
+        captured: asyncio.Future[Captured] = asyncio.get_running_loop().create_future()
+
+        def refuse(error: Exception) -> None:
+            if not captured.done():
+                captured.set_exception(error)
+
+        async def run() -> None:
+            await self._commit()
+            work = partial(self.state.capture, term())
+            try:
+                result = await self._scope.open("capturing its state", work, workers=self._worker)
+            except Exception as error:  # the state is as it was
+                refuse(error)
+            else:
+                captured.set_result(result)
+            self._follow(self.access.finish())
+
+        self._follow(self.access.request(Mode.CAPTURING, Job(run, lambda: refuse(OSError(_UNAVAILABLE)))))
+        return await or_close(captured)
+
+    async def _commit(self) -> None:
+        """Raises RuntimeError if the disk does not take it: the state on the disk is unknown then."""
+        try:
+            await self._scope.run("saving its state", self.state.save, workers=self._worker)
+        except OSError as error:
+            raise RuntimeError(
+                f"a commit has failed, and the state machine's state could not be saved: {error}"
+            ) from error
+
+    # -- installing
+
+    def install(self, written: asyncio.Future[None], work: Callable[[], SavedState], then: Callable[[], None]) -> None:
+        """Once a snapshot of the leader is `written` to the log, let `work` put it into the state machine, in a thread.
+        `then` has to bring about a call of `finish_install`.
+        """
+
+        async def run() -> None:
+            await written
+            self._installed = await self._scope.run("installing a snapshot", work)
+            then()
+
+        def drop() -> None:
+            if not written.cancel() and not written.cancelled():
+                written.exception()  # the log reports its errors itself
+
+        self._follow(self.access.request(Mode.INSTALLING, Job(run, drop)))
+
+    def finish_install(self) -> None:
+        """Take members, sessions and index from the snapshot that was installed: the node has reached it."""
+        installed, self._installed = self._installed, None
+        assert installed is not None
+        self.state.install_snapshot(installed)
+        self._follow(self.access.finish())
+
+    # -- the end
+
+    def stop(self) -> None:
+        """Drop all jobs. The scope cancels the one that runs, and waits for its thread."""
+        self._follow(self.access.close())
+
+    async def close(self, *, flush: bool) -> None:
+        """After `stop` and the scope's join: commit if `flush` is set and the state is whole, and end the thread.
+        Raises RuntimeError.
+        """
+        try:
+            state = self.state
+            if flush and self.access.may_flush and state.durable is not None and state.saved_index < state.index:
+                await self._commit()
+        finally:
+            self._worker.close()
+
+    def _follow(self, step: Step[Job]) -> None:
+        """Carry out what `access` has decided."""
+        if self.access.pauses_applying:
+            self._pause()
+        else:
+            self._resume()
+        self.changed.set()
+        for job in step.dropped:
+            job.drop()
+        if step.start is not None:
+            self._scope.spawn(self._run(step.start))
+
+    async def _run(self, job: Job) -> None:
+        for _ in range(_STEPS):
+            await asyncio.sleep(0)
+        try:
+            await job.run()
+        except Exception as error:
+            self._follow(self.access.fail())
+            self._scope.fail(error)  # now, so that the callers of the dropped jobs see the cause
