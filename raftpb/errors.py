@@ -6,6 +6,20 @@ node is unchanged when one of these leaves.
 """
 
 from enum import Enum
+from typing import Any
+
+
+def reduce_error(error: BaseException) -> tuple[Any, ...]:
+    """Serve as `__reduce__` of an error whose `__init__` does not take its `args`: `pickle` and `copy` then keep its
+    class, text and attributes.
+    """
+    return _new_error, (type(error), error.args), vars(error)
+
+
+def _new_error(kind: type[BaseException], args: tuple[object, ...]) -> BaseException:
+    error = kind.__new__(kind)
+    error.args = args
+    return error
 
 
 class RaftError(Exception):

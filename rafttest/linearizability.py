@@ -102,6 +102,10 @@ class Finding(Generic[C, R]):
     done: tuple[Operation[C, R], ...] = ()
     stuck: tuple[Operation[C, R], ...] = ()
 
+    def __bool__(self) -> bool:
+        """True if the history is legal, so that `assert check(model, history)` can fail."""
+        return self.verdict is Verdict.LEGAL
+
 
 def check(model: Model[C, R, S], history: Iterable[Operation[C, R]], budget: int = BUDGET) -> Finding[C, R]:
     """Check each key of `history` separately. Return the first finding that is illegal, or else the first undecided

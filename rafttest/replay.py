@@ -55,6 +55,10 @@ class TraceResult:
         """True if no command differs."""
         return not self.differences
 
+    def __bool__(self) -> bool:
+        """As `matches`, so that `assert run_trace(path)` can fail."""
+        return self.matches()
+
     def __str__(self) -> str:
         """Every difference with its place; made to be shown by a failing assertion."""
         lines = [f"{self.path}: {len(self.differences)} of {self.commands} commands differ"]

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from raftpb.errors import reduce_error
+
 
 class HostError(Exception):
     """The base class of these errors."""
+
+    __reduce__ = reduce_error
 
 
 class NotServedError(HostError):

@@ -21,6 +21,7 @@ from typing import Final
 
 from pyraft.host.identity import MAX_ADDRESS_BYTES, MAX_ID, Identity, normalize_address
 from pyraft.host.workers import outlive
+from raftpb.errors import reduce_error
 
 logger = logging.getLogger(__name__)
 
@@ -64,6 +65,8 @@ class PeerRefusedError(Exception):
         super().__init__(text)
         self.code = code
         self.text = text
+
+    __reduce__ = reduce_error
 
 
 class RefusedByPeerError(PeerRefusedError):

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from pyraft import DrivenNode, Duties, NodeProxy, RawNode, ReadyLoop, WritableStorage
+from raftpb.errors import reduce_error
 
 _READYS: Final = 256
 """Readys that a turn takes at most; then those who were answered, and the network, come first."""
@@ -30,6 +31,8 @@ class ApplyError(Exception):
         super().__init__(text)
         self.group = group
         self.error = error
+
+    __reduce__ = reduce_error
 
 
 class Group(Protocol):

@@ -43,6 +43,10 @@ class HostResult:
     violation: Violation | None
     last_events: tuple[str, ...]
 
+    def __bool__(self) -> bool:
+        """True if no law was broken, so that `assert run(seed)` can fail."""
+        return self.violation is None
+
 
 def run(
     seed: int,

@@ -18,6 +18,7 @@ from typing import Final
 
 from raftpb.codec import decode_change
 from raftpb.enums import ENTRY_NORMAL
+from raftpb.errors import reduce_error
 from raftpb.message import ConfState, Entry, HardState, Snapshot
 from rafttest.mixed.peer import LEADER, Answer
 from rafttest.sim.checker import oracle
@@ -43,6 +44,8 @@ class LawError(Exception):
     def __init__(self, law: str, text: str) -> None:
         super().__init__(f"{law}: {text}")
         self.law = law
+
+    __reduce__ = reduce_error
 
 
 class GroupHistory:

@@ -35,6 +35,10 @@ class MixedResult:
     broken: str
     recent: tuple[str, ...]
 
+    def __bool__(self) -> bool:
+        """True if no law was broken."""
+        return not self.broken
+
 
 def run(process: GoProcess, seed: int) -> MixedResult:
     """Play `seed`. Raises GoProcessError if the program fails."""

@@ -17,6 +17,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from raftpb.errors import reduce_error
+
 SOURCES: Final = Path(__file__).parent
 
 
@@ -26,6 +28,8 @@ class NoReferenceError(Exception):
     def __init__(self, text: str, exit_code: int) -> None:
         super().__init__(text)
         self.exit_code = exit_code
+
+    __reduce__ = reduce_error
 
 
 def build_reference(folder: str, *tags: str) -> str:

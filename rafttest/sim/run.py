@@ -33,6 +33,10 @@ class SimResult:
     violation: Violation | None
     last_events: tuple[str, ...]
 
+    def __bool__(self) -> bool:
+        """True if no law was broken, so that `assert run(seed)` can fail."""
+        return self.violation is None
+
 
 def run(
     seed: int, keeps_all: bool = False, observer: Observer | None = None, options: Options | None = None

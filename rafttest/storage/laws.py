@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftpb.errors import reduce_error
+
 READ_LAWS: Final = {
     "bounds": "the first index follows what was compacted, the last one is that of the last entry or of the snapshot",
     "entries": "what was written is read, in any part, and nothing of what was replaced",
@@ -41,6 +43,8 @@ class BrokenLawError(AssertionError):
         super().__init__(f"{law}: {problem}")
         self.law = law
         self.problem = problem
+
+    __reduce__ = reduce_error
 
 
 def demand(law: str, holds: bool, problem: str) -> None:

@@ -24,10 +24,12 @@ def test_every_kind_of_trace_runs(tmp_path: Path, text: str, commands: int) -> N
     path = write(tmp_path / "a.txt", text)
     assert run_trace(path) == TraceResult(str(path), commands, ())
     assert run_trace(path).matches()
+    assert run_trace(path)
 
 
 def test_every_command_that_differs_is_reported(tmp_path: Path) -> None:
     result = run_trace(write(tmp_path / "a.txt", BAD))
+    assert not result
     assert not result.matches()
     assert [(outcome.directive.line, outcome.actual) for outcome in result.differences] == [
         (15, "1: StateLeader (Voter) Term:1 Lead:1\n"),

@@ -30,6 +30,7 @@ from pyraft.host.snapshots.manifest import Manifest
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotReader
 from raftpb import DecodeError, Message, StepError, decode_message, encode_message
 from raftpb.enums import MSG_PROP, MSG_READ_INDEX, MSG_SNAP, MSG_TRANSFER_LEADER
+from raftpb.errors import reduce_error
 
 _KEEP_THEIR_SENDER: Final = (MSG_PROP, MSG_READ_INDEX, MSG_TRANSFER_LEADER)
 """Types that are passed on: their `from_` is not the node that sends them."""
@@ -48,6 +49,8 @@ class GroupNotHereError(Exception):
     def __init__(self, text: str) -> None:
         super().__init__(text)
         self.text = text
+
+    __reduce__ = reduce_error
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,6 +22,7 @@ from raftpb.codec import (
     encode_hard_state,
     encode_snapshot,
 )
+from raftpb.errors import reduce_error
 from raftpb.message import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
 from rafttest.sim.cluster import log_file
 from rafttest.sim.cluster.crash_recovery import BYTES, ORDERED, Files, readable, torn
@@ -45,6 +46,8 @@ class SimDiskError(StorageError):
         super().__init__(f"the disk of node {id} fails at a {access}")
         self.id = id
         self.access = access
+
+    __reduce__ = reduce_error
 
 
 class SimDisk:
