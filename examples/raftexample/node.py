@@ -305,8 +305,10 @@ def _is_of_disk(error: BaseException) -> bool:
     cause = error.__cause__ or error
     if isinstance(cause, LogError):
         return True
+    if isinstance(error, DataDirectoryError):
+        return error.is_disk_failure
     if isinstance(cause, OSError):
-        return cause.errno in (errno.ENOSPC, errno.EDQUOT, errno.EIO)
+        return cause.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
     return getattr(cause, "sqlite_errorname", "").startswith(("SQLITE_FULL", "SQLITE_IOERR"))
 
 

@@ -23,11 +23,13 @@ from random import random
 from types import TracebackType
 from typing import Final
 
+from pyraft.host import forks
 from pyraft.host.errors import NotServedError, SessionExpiredError
 from pyraft.host.net.client_frames import (
     APPLIED_BUT,
     FRAME_REQUESTS,
     LONGEST_ANSWERS,
+    MAX_GROUP_BYTES,
     Ask,
     ClientKind,
     Code,
@@ -77,7 +79,11 @@ class _Request:
 
 
 class Client:
-    """A client of a group. `addresses`: the client ports of its nodes, each `host:port`. Use it on one event loop."""
+    """A client of a group. `addresses`: the client ports of its nodes, each `host:port`.
+
+    It belongs to the event loop of its first request until that loop is closed, so each `asyncio.run` may use it in
+    turn. A call from another loop raises RuntimeError before that.
+    """
 
     def __init__(
         self,
@@ -92,8 +98,13 @@ class Client:
         """Connect with the first request. `group`: its name, if a mistaken address shall be noticed; `seconds`: the
         time for which a request is tried; `random`: a number in [0, 1), so that clients do not ask all at once.
 
-        Raises ValueError for addresses that are none, OSError if the certificates cannot be read.
+        Raises ValueError for addresses that are none, or a `group` or `seconds` that cannot work; OSError if the
+        certificates cannot be read.
         """
+        if not seconds > 0:
+            raise ValueError(f"seconds is {seconds}; expected more than 0")
+        if len(group.encode()) > MAX_GROUP_BYTES:
+            raise ValueError(f"expected a group's name of at most {MAX_GROUP_BYTES} bytes, got {group[:60]!a}...")
         addresses = typed_list(addresses) if isinstance(addresses, str) else [typed_text(one) for one in addresses]
         if not addresses:
             raise ValueError("expected the address of a node at least, got none")
@@ -126,6 +137,7 @@ class Client:
         self._bytes = 0
         self._is_due = False
         self._delay = 0.0
+        self._loop: asyncio.AbstractEventLoop | None = None
         self._work = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._sweeper: asyncio.TimerHandle | None = None
@@ -155,19 +167,38 @@ class Client:
             raise NotServedError("the client is closed", may_still_happen=False)
         if not isinstance(data, bytes):
             raise TypeError(f"expected a request of bytes, got {type(data).__name__}")
+        forks.check(self)  # a child would use the numbers of its parent's session
         loop = asyncio.get_running_loop()
+        if loop is not self._loop:
+            self._move_to(loop)
         request = _Request(self._next, kind, data, loop.time() + self._seconds, loop.create_future())
         self._next += 1
         self._waiting[request.number] = request
         self._unsent.append(request)
         if self._sweeper is None:
             self._sweeper = loop.call_later(_SWEEP_SECONDS, self._sweep)
-        if self._task is None:
+        if self._task is None or self._task.done():  # somebody may have cancelled all tasks
             self._task = loop.create_task(self._run())
             self._task.add_done_callback(report_crash)
         self._work.set()
         self._ask_to_flush()
         return request.done
+
+    def _move_to(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Forget what belongs to an earlier loop; the session goes on. Raises RuntimeError if that loop is open."""
+        if self._loop is not None and not self._loop.is_closed():
+            raise RuntimeError("this Client belongs to another event loop, which is still open; make one for each loop")
+        if self._task is not None and not self._task.done():
+            with suppress(RuntimeError):  # its loop takes no callbacks
+                self._task.get_coro().close()  # type: ignore[union-attr, unused-ignore]
+        forks.own(self)
+        self._loop = loop
+        self._work = asyncio.Event()
+        self._task = self._sweeper = self._again = self._connection = None
+        self._is_due = False
+        self._bytes = 0
+        for requests in (self._waiting, self._unsent, self._under_way, self._open_ones, self._tried):
+            requests.clear()
 
     async def __aenter__(self) -> Client:
         return self
@@ -178,8 +209,16 @@ class Client:
         await self.close()
 
     async def close(self) -> None:
-        """Close the connection. Waiting requests fail with NotServedError."""
+        """Close the connection. Waiting requests fail with NotServedError, also if the caller is cancelled."""
+        if forks.is_inherited(self):
+            return
+        if (loop := asyncio.get_running_loop()) is not self._loop:
+            self._move_to(loop)
         self._is_closed = True
+        for request in list(self._waiting.values()):
+            self._give_up(request, "the client was closed")
+        self._unsent.clear()
+        self._leave("hung up")
         for timer in (self._sweeper, self._again):
             if timer is not None:
                 timer.cancel()
@@ -188,8 +227,6 @@ class Client:
             await asyncio.wait([self._task])
         for connection in list(self._open_ones):
             await connection.wait_ended()
-        for request in list(self._waiting.values()):
-            self._give_up(request, "the client was closed")
 
     def _give_up(self, request: _Request, reason: str) -> None:
         """Fail `request`, and say what is known of it."""
@@ -396,8 +433,15 @@ class Client:
 
     def _send_again(self) -> None:
         """Send all that is not answered, and not under way, in order."""
-        self._again = None
-        self._unsent = deque(request for request in self._waiting.values() if request.number not in self._under_way)
+        if self._again is not None:
+            self._again.cancel()
+            self._again = None
+        self._unsent = deque()
+        for request in [one for one in self._waiting.values() if one.number not in self._under_way]:
+            if request.done.done():  # it was cancelled
+                del self._waiting[request.number]
+            else:
+                self._unsent.append(request)
         self._ask_to_flush()
 
     def _grow_delay(self) -> float:
@@ -418,13 +462,14 @@ class Client:
                 await asyncio.sleep(self._grow_delay())
                 continue
             self._tried.add(address)  # until it answers
-            reason = await self._attempt(address)
-            self.problem = f"{address}: {describe(reason)}"
-            for request in self._under_way.values():
-                request.is_doubtful = request.kind is Ask.PROPOSE
-            self._under_way.clear()
-            self._bytes = 0
-            self._send_again()
+            try:
+                self.problem = f"{address}: {describe(await self._attempt(address))}"
+            finally:
+                for request in self._under_way.values():
+                    request.is_doubtful = request.kind is Ask.PROPOSE
+                self._under_way.clear()
+                self._bytes = 0
+                self._send_again()
 
     def _choose_address(self) -> str:
         """Return the address to ask next, that of the leader if a node has named it; empty if all were tried."""
@@ -446,7 +491,7 @@ class Client:
             async with asyncio.timeout(self._limits.handshake_seconds):
                 host, port = split_address(address)
                 loop = asyncio.get_running_loop()
-                await loop.create_connection(lambda: connection, host, port, ssl=self._context)
+                await connection.open(loop.create_connection(lambda: connection, host, port, ssl=self._context))
                 connection.write(encode_client_hello(self._group))
                 kind, body = await connection.read()
             if kind == Kind.REFUSED:

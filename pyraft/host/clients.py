@@ -6,11 +6,14 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from types import TracebackType
 from typing import Final
 
+from pyraft.host import forks
 from pyraft.host.connected_client import Check, ClientPort, ConnectedClient, Query, Served
 from pyraft.host.group import Group
+from pyraft.host.machine_checks import check_plain
 from pyraft.host.net.acceptor import Acceptor
 from pyraft.host.net.client_frames import ClientKind, decode_client_hello
 from pyraft.host.net.connection import Connection
@@ -20,6 +23,7 @@ from pyraft.host.net.tls import TlsFiles
 from pyraft.host.nodes import Refusal
 from pyraft.host.options import ClientLimits
 from pyraft.host.system import System
+from pyraft.host.workers import outlive
 
 _GOODBYE_SECONDS: Final = 1.0
 
@@ -40,7 +44,8 @@ async def serve_clients(
     requests; other nodes send clients to it. `tls`: clients need a certificate that `tls.authority` has signed; it must
     not have the name of a node (`TlsFiles.node_name`). `system`: as for `Host.open`.
 
-    Raises ValueError if `listen` is no address, OSError if it cannot be bound or the certificates cannot be read.
+    Raises ValueError if `listen` is no address, OSError if it cannot be bound or the certificates cannot be read;
+    TypeError if `query` or `check` is `async def`.
     """
     server = ClientServer(limits or ClientLimits(), system)
     server.add(group, query, check)
@@ -62,6 +67,7 @@ class ClientServer(ClientPort):
         self.address = ""
         """The address at which it listens: host:port."""
         self._connections: dict[Connection, None] = {}
+        self._closing: asyncio.Task[None] | None = None
         self._acceptor = Acceptor(
             self._serve,
             limits=limits.network,
@@ -72,16 +78,24 @@ class ClientServer(ClientPort):
 
     def add(self, group: Group, query: Query | None = None, check: Check | None = None) -> None:
         """Also serve `group`, as `serve_clients` does. After you close and open a group again, add it again."""
+        forks.check(self)
+        check_plain(query, "query")
+        check_plain(check, "check")
         self.groups[group.name] = Served(group, query, check)
 
     def remove(self, name: str) -> None:
         """Serve the group `name` no more, and hang up on its clients: each would keep its state in memory."""
+        forks.check(self)
         self.groups.pop(name, None)
         for client in [client for client in self.clients if client.group.name == name]:
             client.hang_up(f"group {name} is not served here any more")
 
     async def start(self, listen: str, tls: TlsFiles | None = None) -> None:
         """Listen. Raises as `serve_clients`."""
+        forks.check(self)
+        forks.own(self)
+        if self._closing is not None and not self._closing.done():
+            await outlive(self._closing)
         self.address = await self._acceptor.start(listen, tls)
 
     async def _serve(self, connection: Connection, _: str) -> None:
@@ -126,15 +140,31 @@ class ClientServer(ClientPort):
         await self.close()
 
     async def close(self) -> None:
-        """Accept no new clients, send the answers that are ready, and close all connections."""
+        """Accept no new clients, send the answers that are ready, and close all connections. If the caller is
+        cancelled, this goes on.
+        """
+        if forks.is_inherited(self):
+            return
+        if self._closing is None or self._closing.done():
+            self._closing = asyncio.create_task(self._close())
+        await outlive(self._closing)
+
+    async def _close(self) -> None:
         await self._acceptor.close()
         await asyncio.sleep(0)  # what was answered in this turn leaves
-        ending = [connection.wait_ended() for connection in self._connections]
-        for connection in list(self._connections):
+        connections = list(self._connections)
+        for connection in connections:
             connection.close()
         try:
-            async with asyncio.timeout(_GOODBYE_SECONDS):
-                await asyncio.gather(*ending)
-        except TimeoutError:
-            for connection in list(self._connections):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_GOODBYE_SECONDS):
+                    await _wait_ended(connections)
+        finally:
+            for connection in connections:
                 connection.end(ConnectionResetError("hung up"))
+        await _wait_ended(connections)
+
+
+async def _wait_ended(connections: list[Connection]) -> None:
+    for connection in connections:
+        await connection.wait_ended()

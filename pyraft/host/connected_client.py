@@ -188,7 +188,7 @@ class ConnectedClient:
 
     def _begin(self, request: _Request, kind: int, client: ClientNumber | None) -> None:
         """Give a request to the group. Raises HostError, ValueError."""
-        self._check_bytes()
+        self._check_bytes(request.size)
         group = self.group
         data, request.data = request.data, b""
         if kind == Ask.PROPOSE:
@@ -203,7 +203,7 @@ class ConnectedClient:
     def _begin_reads(self, reads: list[_Request]) -> None:
         """Have the group confirm once, for all of them, that its state is new enough."""
         try:
-            self._check_bytes()
+            self._check_bytes(sum(read.size for read in reads))
             reader = self.group.begin_read(forward=False)
         except HostError as error:
             for read in reads:
@@ -219,8 +219,9 @@ class ConnectedClient:
             else:
                 self.answer(read)
 
-    def _check_bytes(self) -> None:
-        if self._port.bytes > self._port.limits.all_bytes:
+    def _check_bytes(self, own: int) -> None:
+        """Raise NotServedError if the port is full, unless these `own` bytes are all that it has."""
+        if self._port.bytes > self._port.limits.all_bytes and self._port.bytes > own:
             raise NotServedError("too many bytes are under way here", may_still_happen=False)
 
     def _is_over_window(self) -> bool:

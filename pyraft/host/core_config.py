@@ -27,10 +27,10 @@ def core_config(id: int, name: str, loaded: Loaded, options: GroupOptions, rando
         async_storage_writes=True,
         election_tick=options.election_ticks,
         max_committed_size_per_ready=min(options.batch_bytes, _APPLIED_BYTES),
-        max_inflight_bytes=max(options.inflight_bytes, 1 << 20),
+        max_inflight_bytes=min(max(options.inflight_bytes, 1 << 20), 1 << 62),
         max_entry_size=max(options.max_request_bytes, options.batch_bytes) + 4096,
         read_only_option=lease if options.lease_reads else ReadOnlyOption.ReadOnlySafe,
-        promise_lease=options.promise_lease,
+        promise_lease=bool(options.promise_lease),
         random=Random() if random is None else random,
         logger=CoreLog(name),
     )

@@ -23,6 +23,7 @@ from itertools import count
 from pathlib import Path
 from typing import Final, TypeVar
 
+from pyraft.host import forks
 from pyraft.host.durable_connection import StateConnection
 from pyraft.host.log.directory import DataDirectoryError, holds_data, sync_directory
 from pyraft.host.log.watch import Watch
@@ -69,6 +70,7 @@ class SqliteStateMachine(ABC):
         """
         self._directory = directory = as_path(directory, "directory")
         self._place = StateDirectory(directory)
+        forks.own(self)
         self._numbers = count(1)
         self._is_long = False
         """The write-ahead log is long enough to begin anew."""
@@ -135,6 +137,7 @@ class SqliteStateMachine(ABC):
 
     def sync(self) -> None:
         """As in DurableStateMachine."""
+        forks.check(self)
         self._close(self._unused)
         database = self._database
         path = database.path
@@ -186,7 +189,9 @@ class SqliteStateMachine(ABC):
         self._replaced.append(replaced)
 
     def close(self) -> None:
-        """Close the files; call it when the group is closed."""
+        """Close the files; call it when the group is closed. In a forked child it does nothing."""
+        if forks.is_inherited(self):
+            return
         self._place.close()
         self._close(self._unused)
         self._close(self._replaced)
@@ -296,6 +301,7 @@ class _Capture:
 
     def __init__(self, path: Path, copy: Path) -> None:
         self._copy = copy
+        forks.own(self)
         try:
             self._connection = _connect(path, "rw", sqlite3.Connection)
             self._connection.execute("BEGIN")
@@ -333,6 +339,8 @@ def _connect(path: Path, mode: str, kind: type[C]) -> C:
     """Open a database, to read (ro), to write (rw), or also to create it (rwc)."""
     uri = f"{path.absolute().as_uri()}?mode={mode}"
     connection = sqlite3.connect(uri, uri=True, isolation_level=None, check_same_thread=False, factory=kind)
+    if isinstance(connection, StateConnection):
+        forks.own(connection)
     connection.execute("PRAGMA fullfsync=ON")  # on macOS a plain fsync stops at the drive's cache
     connection.execute("PRAGMA checkpoint_fullfsync=ON")
     return connection

@@ -22,6 +22,8 @@ from functools import lru_cache, wraps
 from types import TracebackType
 from typing import Any, Final, Literal, Self
 
+from pyraft.host import forks
+
 _GAP: Final = r"(?:[\s;\ufeff]|--[^\n]*+|/\*.*?\*/)*+"
 _CONTROL: Final = re.compile(
     rf"{_GAP}(?:BEGIN|COMMIT|END|(?P<rollback>ROLLBACK)(?!(?:{_GAP}\w++){{0,2}}{_GAP}TO\b))\b",
@@ -110,6 +112,7 @@ class StateConnection(sqlite3.Connection):
 
     def check(self) -> None:
         """Raise RuntimeError, from then on always, if the tables may differ from what the applied requests make."""
+        forks.check(self)
         # In this order: `save` lets go of the transaction before it ends it, in another thread.
         if not self._problem and not self.in_transaction and self._is_held:
             self._problem = _ENDED
@@ -155,6 +158,11 @@ class StateConnection(sqlite3.Connection):
         cursor = super().cursor(_Cursor)
         cursor.executescript(script)
         return cursor
+
+    def close(self) -> None:
+        """As in sqlite3. In a forked child it does nothing."""
+        if not forks.is_inherited(self):
+            super().close()
 
     def commit(self) -> None:
         """Keep what the present request has done; the host commits it."""

@@ -28,6 +28,7 @@ from pathlib import Path
 from typing import Final
 
 from pyraft.command import what_is_missing
+from pyraft.host import forks
 from pyraft.host.log.directory import DataDirectoryError, sync_directory
 from pyraft.host.log.rocks_files import RocksFiles, has_records
 from pyraft.host.machine import Request
@@ -60,6 +61,7 @@ class RocksStateMachine(ABC):
         """
         self._directory = directory = as_path(directory, "directory")
         self._place = StateDirectory(directory)
+        forks.own(self)
         self._numbers = count(1)
         self._replaced: list[Pairs] = []
         """States that a snapshot has replaced. The event loop may still read them, until the next `save`."""
@@ -107,6 +109,7 @@ class RocksStateMachine(ABC):
 
     def sync(self) -> None:
         """As in DurableStateMachine."""
+        forks.check(self)
         self._remove(self._unused)
         self.pairs.sync()
 
@@ -144,7 +147,9 @@ class RocksStateMachine(ABC):
         self._replaced.append(replaced)
 
     def close(self) -> None:
-        """Close the files; call it when the group is closed."""
+        """Close the files; call it when the group is closed. In a forked child it does nothing."""
+        if forks.is_inherited(self):
+            return
         self._place.close()
         self._remove(self._unused)
         self._remove(self._replaced)
@@ -169,6 +174,7 @@ class Pairs:
     def __init__(self, path: Path) -> None:
         """Open the database at `path`, or make one. Use `RocksStateMachine.pairs`."""
         self.path = path
+        forks.own(self)
         is_new = not (path / "CURRENT").exists()
         if is_new and has_records(path):  # RocksDB would begin a new database, and delete them
             raise state_error(path / "CURRENT", "is missing, but other files of the state are there")
@@ -290,6 +296,7 @@ class Pairs:
         return was_there
 
     def _check(self) -> None:
+        forks.check(self)
         if self._problem:
             raise RuntimeError(f"the RocksDB state cannot be used until it is opened again: {self._problem}")
 
@@ -334,6 +341,7 @@ class Pairs:
         self._files.note_write()
 
     def _get(self, key: bytes) -> bytes | None:
+        forks.check(self)
         changes = self._changes
         if key in changes:
             return changes[key]
@@ -346,6 +354,7 @@ class Pairs:
 
     def _stored(self, first: bytes, last: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield what the database has. Raises what the binding raises; its own `items` ends where it cannot read on."""
+        forks.check(self)
         place = self._database.iter()
         place.seek(first)
         while place.valid() and (key := place.key()) < last:

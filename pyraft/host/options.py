@@ -6,15 +6,29 @@ import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from pyraft.host.identity import MAX_ID, normalize_address
+from pyraft.host.identity import MAX_ADDRESS_BYTES, MAX_ID, normalize_address
 from pyraft.host.log.directory import DATA
 from pyraft.host.net.limits import Limits
 from pyraft.host.net.tls import TlsFiles
-from pyraft.user_input import as_path, typed_list, typed_text
+from pyraft.host.nodes import MAX_NAME_BYTES
+from pyraft.user_input import StrPath, as_path, typed_list, typed_text
 
 _LONGEST_SECONDS: Final = 365 * 86400
+_SHORTEST_TICK_SECONDS: Final = 1e-6
+_MOST_ELECTION_TICKS: Final = 2**60
+
+if TYPE_CHECKING:
+
+    class OptionalPath:
+        """The type of an option that is given as a `str` or a path, and read as a `Path`; or None."""
+
+        def __get__(self, options: object, kind: object = None) -> Path | None: ...
+        def __set__(self, options: object, value: StrPath | None) -> None: ...
+
+else:
+    OptionalPath = StrPath | None
 
 
 def _check_counts(options: object, *names: str) -> None:
@@ -42,8 +56,8 @@ class HostOptions:
     node: int
     """This node's id, in [1, 2^63). Never use it with another data directory."""
 
-    data_dir: Path | None = None
-    """The directory of logs and snapshots; a `str` is taken too, with `~` for the home directory. None: in memory, for
+    data_dir: OptionalPath = None  # type: ignore[assignment]
+    """The directory of logs and snapshots; a `str` may begin with `~`, and is stored as a `Path`. None: in memory, for
     tests and caches; all is lost with the process."""
 
     log: str = "sqlite"
@@ -87,6 +101,12 @@ class HostOptions:
             object.__setattr__(self, "join", tuple(typed_list(self.join)))
         if isinstance(self.log, str):
             object.__setattr__(self, "log", typed_text(self.log).lower())
+        for id in (self.node, *self.founders):
+            if not isinstance(id, int):
+                raise TypeError(f"expected the id of a node as an int, got {id!r}")
+        for name, most in (("cluster", MAX_NAME_BYTES), ("client_address", MAX_ADDRESS_BYTES)):
+            if (size := len(str(getattr(self, name)).encode())) > most:
+                raise ValueError(f"{name} has {size} bytes in UTF-8; expected at most {most}")
         if not 0 < self.node <= MAX_ID:
             raise ValueError(f"node is {self.node}; expected a number from 1 to 2^63 - 1")
         if not self.cluster or len(self.cluster) > 100 or not self.cluster.isprintable():
@@ -99,8 +119,8 @@ class HostOptions:
             raise ValueError(
                 f"node {self.node} is not among the founders {sorted(self.founders)}; to join later, use join"
             )
-        if not 0 < self.tick_seconds <= 60:
-            raise ValueError(f"tick_seconds is {self.tick_seconds}; expected a time of up to a minute")
+        if not _SHORTEST_TICK_SECONDS <= self.tick_seconds <= 60:
+            raise ValueError(f"tick_seconds is {self.tick_seconds}; expected a time from a microsecond to a minute")
         if not (0 < self.close_seconds <= _LONGEST_SECONDS or self.close_seconds == math.inf):
             raise ValueError(f"close_seconds is {self.close_seconds}; expected more than 0, up to a year, or math.inf")
         addresses = {id: normalize_address(address) for id, address in self.founders.items()}
@@ -137,7 +157,7 @@ class GroupOptions:
     """Requests that may wait on this node at the same time."""
 
     max_waiting_bytes: int = 64 << 20
-    """The total size of these requests."""
+    """The total size of these requests; a single one may be larger."""
 
     max_reads: int = 16384
     """Reads that may wait on this node at the same time."""
@@ -195,6 +215,10 @@ class GroupOptions:
         _check_counts(self, "election_ticks", "max_request_bytes", "max_requests", "max_waiting_bytes", "max_reads")
         _check_counts(self, "max_client_sessions", "snapshot_entries", "snapshot_bytes", "keep_snapshots")
         _check_counts(self, "batch_bytes", "inflight_bytes")
+        if not 2 <= self.election_ticks <= _MOST_ELECTION_TICKS:
+            raise ValueError(f"election_ticks is {self.election_ticks}; expected at least 2, and at most 2^60")
+        if not self.learner_margin >= 0:
+            raise ValueError(f"learner_margin is {self.learner_margin}; expected at least 0")
         if self.idle_ticks < 0:
             raise ValueError(f"idle_ticks is {self.idle_ticks}; expected a number of ticks, or 0 for never")
         if not 0 < self.request_seconds <= _LONGEST_SECONDS:
@@ -223,7 +247,8 @@ class ClientLimits:
     bytes: int = 4 << 20
     """The total size of these requests; a single one may be larger."""
     all_bytes: int = 256 << 20
-    """The total size of the unanswered requests of all clients. Beyond it, new requests are refused."""
+    """The total size of the unanswered requests of all clients. Beyond it, new requests are refused; a single one
+    may be larger."""
     network: Limits = field(default_factory=Limits)
     """Limits for connections: `handshakes`, `handshake_seconds`, `ping_seconds` and `write_seconds` are used; with TLS
     also `least_snapshot_bytes_per_second`, for what may still be under way when a client stops reading."""

@@ -124,7 +124,8 @@ class Outbox:
         self, done: W, data: bytes, kind: Kind, term: int, client: ClientNumber | None, follows: bool
     ) -> Pending[W]:
         options = self._options
-        if len(self._waiting) >= options.max_requests or self._bytes + len(data) > options.max_waiting_bytes:
+        is_full = len(self._waiting) >= options.max_requests or self._bytes + len(data) > options.max_waiting_bytes
+        if is_full and self._waiting:
             raise NotServedError("too many requests are waiting here", may_still_happen=False)
         pending = Pending(Item(self._next, data, kind, term, client, follows), done)
         self._next += 1

@@ -13,7 +13,8 @@ from collections import Counter, defaultdict
 from pathlib import Path
 from typing import Final
 
-from pyraft.host.log.directory import DataDirectoryError, in_use, make_directory
+from pyraft.host import forks
+from pyraft.host.log.directory import DataDirectoryError, in_use, make_directory, refuse_inherited
 
 _STATE_IS_LOST: Final = (
     "Stop the node. Put the original back, or delete the directory of this state and keep the data directory: the node "
@@ -32,11 +33,13 @@ class StateDirectory:
 
     def __init__(self, path: Path) -> None:
         """Take the directory; make it if it is not there. Raises DataDirectoryError if another process has it."""
+        refuse_inherited(path)
         make_directory(path, 0o700)
         self._path = path.resolve()
         self._taken = 0
         with _LOCK:
             self._fd: int = _lock(self._path, _OWNERS[self._path])
+            forks.hold_directory(self, self._fd, self._path, ("state-", "snapshot-", "arriving"))
             _OWNERS[self._path].append(self)
             _TAKEN[self._path] += 1
 
@@ -60,19 +63,10 @@ class StateDirectory:
                 _OWNERS[self._path].remove(self)
                 if not any(os.path.sameopenfile(self._fd, other._fd) for other in _OWNERS[self._path]):
                     fcntl.flock(self._fd, fcntl.LOCK_UN)  # a child that was forked just now may still have a copy
+                forks.release(self)
                 os.close(self._fd)
             if not _OWNERS[self._path]:
                 del _OWNERS[self._path]
-
-
-def _forget_all() -> None:
-    """Let a forked child hold none of its parent's directories."""
-    while _OWNERS:
-        for owner in _OWNERS.popitem()[1]:
-            os.close(owner._fd)
-
-
-os.register_at_fork(after_in_child=_forget_all)
 
 
 def state_error(path: Path, problem: str) -> DataDirectoryError:

@@ -5,7 +5,8 @@
         value = group.propose(b"+1").result()
 
 The host runs on an event loop in a thread of its own. Every method may be called from any other thread; those that ask
-a group for something return a `concurrent.futures.Future`.
+a group for something return a `concurrent.futures.Future`. In the host's own thread a call works if it need not wait,
+and raises RuntimeError otherwise.
 """
 
 from __future__ import annotations
@@ -13,15 +14,17 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable, Coroutine, Iterator
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from types import TracebackType
 from typing import Any, Final, TypeVar
 
+from pyraft.host import forks
 from pyraft.host.errors import NotServedError
 from pyraft.host.group import Group, GroupStatus
 from pyraft.host.host import Host
-from pyraft.host.machine import StateMachine
+from pyraft.host.machine import FileStateMachine, StateMachine
 from pyraft.host.membership import Members
 from pyraft.host.options import HostOptions
 
@@ -29,21 +32,76 @@ T = TypeVar("T")
 
 _SECONDS_TO_END: Final = 1.0
 """The time that is left to a call when the host is closed; the host's own end at once."""
+_OWN_THREAD: Final = "the host's thread, which runs the listener and the state machine, would wait for itself"
+
+
+class _Call(Future[T]):
+    """The future of a call. It raises if somebody waits for it where it can never be done."""
+
+    def __init__(self, host: BlockingHost) -> None:
+        super().__init__()
+        self._host = host
+
+    def result(self, timeout: float | None = None) -> T:
+        self._check_waiting(timeout)
+        return super().result(timeout)
+
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        self._check_waiting(timeout)
+        return super().exception(timeout)
+
+    def _check_waiting(self, timeout: float | None) -> None:
+        if forks.is_inherited(self._host) and not self.done():
+            raise NotServedError(f"the outcome is not known here: {forks.INHERITED}", may_still_happen=True)
+        if timeout != 0 and self._host._is_own_thread() and not self.done():
+            raise RuntimeError(f"{_OWN_THREAD}; the call goes on, and `add_done_callback` gets its result")
+
+    def start(self, work: Coroutine[Any, Any, T]) -> None:
+        """Run `work` as a task, and take its outcome; in the host's thread."""
+        task = asyncio.ensure_future(work)
+        task.add_done_callback(self._finish)
+        self.add_done_callback(partial(_pass_cancel, task))
+
+    def _finish(self, task: asyncio.Task[T]) -> None:
+        if task.cancelled():
+            self.cancel()
+        error = None if task.cancelled() else task.exception()
+        if not self.set_running_or_notify_cancel():
+            return
+        if error is None:
+            self.set_result(task.result())
+        else:
+            self.set_exception(error)
+
+
+def _pass_cancel(task: asyncio.Task[T], call: Future[T]) -> None:
+    if not call.cancelled() or task.done():
+        return
+    with suppress(RuntimeError):  # the loop is closed
+        task.get_loop().call_soon_threadsafe(task.cancel)
 
 
 class BlockingHost:
     """A host that runs in its own thread."""
+
+    host: Host
 
     def __init__(self, options: HostOptions) -> None:
         """Start it. Raises as `Host.open`."""
         self._loop = asyncio.new_event_loop()
         self._is_open = True
         """Calls are taken; changed and looked at under the lock, so that none is left behind."""
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()  # a signal handler or a finalizer may call while its thread has it
+        self._stopping = asyncio.Event()
+        self._problem: Exception | None = None
+        """What `Host.close` has raised, until a caller of `close` gets it."""
+        self._helpers: list[threading.Thread] = []
+        """The threads of the loop's executor."""
         self._thread = threading.Thread(target=self._run, name="host", daemon=True)
-        self._thread.start()
+        forks.own(self)
         try:
-            self.host = self.call(Host.open(options)).result()
+            self._thread.start()
+            self._wait(self._open(options))
         except BaseException:
             self._stop()
             raise
@@ -57,65 +115,126 @@ class BlockingHost:
         self.close()
 
     def call(self, work: Coroutine[Any, Any, T]) -> Future[T]:
-        """Run a coroutine on the host's event loop. It is cancelled when the host is closed. Raises NotServedError if
-        the host is already closed.
+        """Run a coroutine on the host's event loop. It is cancelled with its future, or when the host is closed.
+        Raises NotServedError if the host is already closed, or belongs to the parent of this process.
         """
-        with self._lock:
-            if self._is_open:
-                return asyncio.run_coroutine_threadsafe(work, self._loop)
-        work.close()
-        raise NotServedError("the host is closed", may_still_happen=False)
+        if not asyncio.iscoroutine(work):
+            raise TypeError(f"expected a coroutine, got {type(work).__name__}")
+        try:
+            forks.check(self)
+            with self._lock:
+                if not self._is_open:
+                    raise NotServedError("the host is closed", may_still_happen=False)
+                call: _Call[T] = _Call(self)
+                self._loop.call_soon_threadsafe(call.start, work)
+                return call
+        except NotServedError:
+            work.close()
+            raise
 
-    def open_group(self, name: str, machine: StateMachine, **more: Any) -> BlockingGroup:
-        """Open a group, and wait for it; as `Host.open_group`. The state machine is called in the host's thread."""
-        return BlockingGroup(self, self.call(self.host.open_group(name, machine, **more)).result())
+    def open_group(self, name: str, machine: StateMachine | FileStateMachine, **more: Any) -> BlockingGroup:
+        """Open a group, and wait for it; as `Host.open_group`. The state machine is called in the host's thread.
+        Raises RuntimeError in that thread.
+        """
+        return BlockingGroup(self, self._wait(self.host.open_group(name, machine, **more)))
 
     def close(self) -> None:
-        """Close all groups and stop the node; wait until this is done."""
-        try:
-            closing = self.call(self.host.close())
-        except NotServedError:
-            self._thread.join()  # another thread closes it, or has done so
+        """Close all groups and stop the node; wait until this is done, except in the host's own thread. Raises as
+        `Host.close`. In a forked child it does nothing.
+        """
+        if forks.is_inherited(self):
             return
+        self._stop()
+        with self._lock:
+            problem, self._problem = self._problem, None
+        if problem is not None:
+            raise problem
+
+    def _is_own_thread(self) -> bool:
+        return threading.current_thread() is self._thread
+
+    def _wait(self, work: Coroutine[Any, Any, T]) -> T:
+        """Run `work` and return its result. It is cancelled if the caller is interrupted."""
+        if self._is_own_thread():
+            work.close()
+            raise RuntimeError(f"{_OWN_THREAD}; start a task that uses `BlockingHost.host` or `BlockingGroup.group`")
+        call = self.call(work)
         try:
-            closing.result()
+            return call.result()
         finally:
-            self._stop()
+            call.cancel()
+
+    def _ask(self, function: Callable[[], T]) -> T:
+        """Call `function` in the host's thread, which may be this one, and return its result."""
+
+        async def ask() -> T:
+            return function()
+
+        forks.check(self)
+        return function() if self._is_own_thread() else self._wait(ask())
 
     def _stop(self) -> None:
         with self._lock:
             if self._is_open:
-                self._is_open = False
-                self._loop.call_soon_threadsafe(self._loop.stop)
-        self._thread.join()
+                self._loop.call_soon_threadsafe(self._stopping.set)
+        if self._thread.ident is None:  # the process may have no more threads
+            self._loop.close()
+        elif not self._is_own_thread():
+            self._thread.join()
+
+    # -- in the host's thread
+
+    async def _open(self, options: HostOptions) -> None:
+        self.host = await Host.open(options)
 
     def _run(self) -> None:
-        """Run the loop until it is stopped, and end what was called until then."""
+        """Run the loop until `close`, or until somebody calls sys.exit() here. Then close everything."""
         loop = self._loop
+        executor = ThreadPoolExecutor(initializer=lambda: self._helpers.append(threading.current_thread()))
+        loop.set_default_executor(executor)
+        stopping = loop.create_task(self._stopping.wait())
+        stopping.add_done_callback(lambda _: self._stopping.is_set() and loop.stop())
         try:
             loop.run_forever()
-        except BaseException:  # somebody has called sys.exit() here
-            with self._lock:
-                self._is_open = False
-            if hasattr(self, "host"):
-                loop.run_until_complete(self.host.close())
-            raise
         finally:
-            self._end(loop)
+            stopping.cancel()
+            self._end()
 
-    @staticmethod
-    def _end(loop: asyncio.AbstractEventLoop) -> None:
-        loop.run_until_complete(asyncio.sleep(0))  # calls that came just before are tasks then
-        while tasks := asyncio.all_tasks(loop):
-            loop.run_until_complete(asyncio.wait(tasks, timeout=_SECONDS_TO_END))
+    def _end(self) -> None:
+        ending = self._loop.create_task(self._close())
+        while not ending.done():
+            with suppress(SystemExit, KeyboardInterrupt, RuntimeError):  # a callback has stopped the loop again
+                self._loop.run_until_complete(ending)
+        self._loop.close()
+        for thread in self._helpers:
+            thread.join(_SECONDS_TO_END)
+
+    async def _close(self) -> None:
+        """Close the host, and end what was called until then."""
+        is_opened = hasattr(self, "host")
+        if is_opened:
+            await self._close_host()
+        with self._lock:
+            self._is_open = False
+        await asyncio.sleep(0)  # calls that came just before are tasks then
+        while tasks := asyncio.all_tasks() - {asyncio.current_task()}:
+            await asyncio.wait(tasks, timeout=_SECONDS_TO_END)
             for task in tasks:
                 task.cancel()
-        loop.run_until_complete(asyncio.sleep(0))  # whoever called is informed
-        loop.close()
+        if not is_opened and hasattr(self, "host"):  # whoever waited for it was interrupted
+            await self._close_host()
+        await self._loop.shutdown_asyncgens()
+        await asyncio.sleep(0)  # whoever called is informed
+
+    async def _close_host(self) -> None:
+        try:
+            await self.host.close()
+        except Exception as error:
+            self._problem = error
 
 
 class BlockingGroup:
-    """A group that can be used from any thread except the host's."""
+    """A group that can be used from any thread. In the host's own, nobody may wait for a future or a backup."""
 
     def __init__(self, host: BlockingHost, group: Group) -> None:
         """Use `BlockingHost.open_group`."""
@@ -149,7 +268,7 @@ class BlockingGroup:
             return await anext(pieces, b"")
 
         try:
-            while piece := self._host.call(take()).result():
+            while piece := self._host._wait(take()):
                 yield piece
         finally:
             with suppress(NotServedError):  # the host is closed
@@ -157,24 +276,12 @@ class BlockingGroup:
 
     def announce(self, name: str, level: int = 1) -> None:
         """As `Group.announce`."""
-
-        async def announce() -> None:
-            self.group.announce(name, level)
-
-        self._host.call(announce()).result()
+        self._host._ask(lambda: self.group.announce(name, level))
 
     def supported(self, name: str) -> int:
         """As `Group.supported`."""
-
-        async def supported() -> int:
-            return self.group.supported(name)
-
-        return self._host.call(supported()).result()
+        return self._host._ask(lambda: self.group.supported(name))
 
     def status(self) -> GroupStatus:
         """As `Group.status`."""
-
-        async def status() -> GroupStatus:
-            return self.group.status()
-
-        return self._host.call(status()).result()
+        return self._host._ask(self.group.status)

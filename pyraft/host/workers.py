@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Executor, ThreadPoolExecutor
 from typing import Protocol, TypeVar
 
 T = TypeVar("T")
@@ -40,7 +40,7 @@ class Workers:
 
     def start(self, work: Callable[[], T], *, is_long: bool = False) -> asyncio.Future[T]:
         """As `run`, but return a future."""
-        return asyncio.get_running_loop().run_in_executor(self._long if is_long else self._executor, work)
+        return in_thread(self._long if is_long else self._executor, work)
 
     async def open(
         self, work: Callable[[], C], ended: Callable[[], None] = lambda: None, *, is_long: bool = False
@@ -56,6 +56,34 @@ class Workers:
         """Take no more work; what is under way ends by itself."""
         for executor in (self._executor, self._long):
             executor.shutdown(wait=False, cancel_futures=True)
+
+
+def in_thread(executor: Executor | None, work: Callable[[], T]) -> asyncio.Future[T]:
+    """As the loop's `run_in_executor`. Once the main thread has ended, executors take no work, but a host may still be
+    used or closed, by `atexit` or another thread: then `work` runs here.
+    """
+    loop = asyncio.get_running_loop()
+    try:
+        return loop.run_in_executor(executor, work)
+    except RuntimeError:
+        if not _is_exiting():
+            raise
+    done: asyncio.Future[T] = loop.create_future()
+    try:
+        done.set_result(work())
+    except Exception as error:
+        done.set_exception(error)
+    return done
+
+
+def _is_exiting() -> bool:
+    """Return True if not even a new executor takes work."""
+    with ThreadPoolExecutor(1) as executor:
+        try:
+            executor.submit(int)
+        except RuntimeError as error:
+            return "shutdown" in str(error)
+    return False
 
 
 async def outlive(work: Awaitable[T]) -> T:

@@ -32,8 +32,10 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
+from pyraft.host import forks
 from pyraft.host.log import format_1
 from pyraft.host.log.watch import Watch
+from raftpb.errors import reduce_error
 
 _SLOT: Final = struct.Struct(">QI")
 _SLOT_DISTANCE: Final = 512
@@ -42,6 +44,8 @@ _SLOT_DISTANCE: Final = 512
 _MADE_BY_OTHERS: Final = frozenset({errno.EACCES, errno.EPERM, errno.EROFS, errno.EINVAL})
 """Errors of a sync of names which show that no process of this user has made one there. EINVAL: a file system that can
 only be read, as squashfs, in which that of the data directory is mounted."""
+
+_DISK_FAILURES: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO})
 
 DATA: Final = {"sqlite": "raft.db", "segments": "raft.segments", "rocksdb": "raft.rocksdb"}
 """The kinds of log, and the name of the file or the directory that has one of them."""
@@ -66,6 +70,24 @@ class DataDirectoryError(Exception):
         self.path = path
         self.problem = problem
         self.way_out = way_out
+
+    __reduce__ = reduce_error
+
+    @property
+    def is_disk_failure(self) -> bool:
+        """True if the disk is full or fails, with any kind of log: another start may succeed."""
+        return self.__cause__ is not None and errno_of(self.__cause__) in _DISK_FAILURES
+
+
+def errno_of(error: BaseException) -> int:
+    """Return the system's error behind one of a log; 0 if there is none. RocksDB gives only its text."""
+    if isinstance(error, OSError):
+        return error.errno or 0
+    name = getattr(error, "sqlite_errorname", "")
+    if name:
+        return errno.ENOSPC if name == "SQLITE_FULL" else errno.EIO if name.startswith("SQLITE_IOERR") else 0
+    text = str(error).rstrip(". ")
+    return next((number for number in errno.errorcode if text.endswith(f": {os.strerror(number)}")), 0)
 
 
 class DataDirectory:
@@ -92,7 +114,9 @@ class DataDirectory:
             if not create and not self._has_data():
                 raise DataDirectoryError(path, "holds no data of a node", "Check the path")
             make_directory(path, 0o700)
+            refuse_inherited(path)
             self._lock_fd = _lock(path / "raft.lock")
+            forks.hold_directory(self, self._lock_fd, path, ("raft.mark", "snapshots/", *DATA.values()))
             try:
                 self._take_kind(kind)
             except BaseException:
@@ -122,6 +146,8 @@ class DataDirectory:
         Raises DataDirectoryError.
         """
         try:
+            if self.database.exists() and self.database.is_dir() == (self.database.name == DATA["sqlite"]):
+                raise damaged(self.database, f"it is a {'directory' if self.database.is_dir() else 'file'}")
             has_data, has_mark = self._has_data(), self._mark_path.exists()
             if has_data and not has_mark:
                 raise DataDirectoryError(
@@ -179,7 +205,7 @@ class DataDirectory:
             os.close(self._mark_fd)
             self._mark_fd = -1
         if self._lock_fd >= 0:
-            os.close(self._lock_fd)
+            _unlock(self, self._lock_fd)
             self._lock_fd = -1
 
     def _has_data(self) -> bool:
@@ -335,17 +361,37 @@ def _lock(path: Path) -> int:
     return fd
 
 
+class _Holder:
+    """Stands for a lock in `pyraft.host.forks`."""
+
+
 @contextlib.contextmanager
 def locked(data: Path) -> Iterator[None]:
     """Lock a directory with a log, should somebody delete `raft.lock`. Raises DataDirectoryError."""
     fd = os.open(data, os.O_RDONLY | os.O_CLOEXEC)
+    holder = _Holder()
+    forks.hold(holder, fd)
     try:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         yield
     except BlockingIOError:
         raise in_use(data, "another process") from None
     finally:
-        os.close(fd)
+        _unlock(holder, fd)
+
+
+def _unlock(holder: object, fd: int) -> None:
+    with contextlib.suppress(OSError):
+        fcntl.flock(fd, fcntl.LOCK_UN)  # a child that was forked just now may still have a copy
+    forks.release(holder)
+    os.close(fd)
+
+
+def refuse_inherited(path: Path) -> None:
+    """Raise DataDirectoryError if the directory was open when this process was forked."""
+    if forks.is_inherited_directory(path):
+        way_out = "Open it in the parent, or in a process that was started with the method `spawn` of multiprocessing"
+        raise DataDirectoryError(path, "is locked by the process from which this one was forked, or was then", way_out)
 
 
 def unusable(path: Path, error: Exception) -> DataDirectoryError:

@@ -15,6 +15,7 @@ import os
 import re
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -23,6 +24,17 @@ from pyraft.host.log.segments.files import sync_file
 from pyraft.host.log.watch import Watch, WatchedFile
 
 _WAL: Final = re.compile(r"([0-9]+)\.log")
+
+
+@cache
+def _protect_forked_children() -> None:
+    """At the exit of a process RocksDB joins its threads. A forked child does not have them, and crashes with glibc.
+    So there the exit flushes C's streams and ends before that, when Python has done all of its part.
+    """
+    libc = ctypes.CDLL(None)
+    if hasattr(libc, "on_exit") and hasattr(libc, "fcloseall"):
+        for function in (libc._exit, libc.fcloseall):  # the last runs first, and each gets the exit code
+            os.register_at_fork(after_in_child=partial(libc.on_exit, function, None))
 
 
 class _Wal(NamedTuple):
@@ -38,6 +50,7 @@ class RocksFiles:
         self, path: Path, tables: Callable[[], Iterable[str]], error: Callable[[Path, str], Exception]
     ) -> None:
         """`tables` returns the names of the tables that the database needs now. `error`: as in Watch."""
+        _protect_forked_children()
         self._path = path.absolute()
         self._tables = tables
         self._error = error

@@ -26,9 +26,19 @@ from typing import Any, Final
 from rocksdict import AccessType, DBCompressionType, Options, Rdict, WriteBatch
 
 from pyraft import CompactedError, WritableStorage
+from pyraft.host import forks
 from pyraft.host.identity import Identity
 from pyraft.host.log import records
-from pyraft.host.log.directory import DataDirectory, DataDirectoryError, damaged, lost, sync_directory, unusable
+from pyraft.host.log.directory import (
+    DataDirectory,
+    DataDirectoryError,
+    damaged,
+    errno_of,
+    in_use,
+    lost,
+    sync_directory,
+    unusable,
+)
 from pyraft.host.log.owner import check_owner, started
 from pyraft.host.log.pending import Pending
 from pyraft.host.log.rocks_files import RocksFiles
@@ -119,6 +129,7 @@ class RocksLog(CheckedStore):
     ) -> None:
         """Count the start if it is one: if a node `asked` for it. `resources`: what `close` closes."""
         super().__init__(found.contents)
+        forks.own(self)
         self.path = directory.database
         self._directory = directory
         self._database = database
@@ -151,7 +162,8 @@ class RocksLog(CheckedStore):
     def close(self) -> None:
         """Close the database and let another process have the directory."""
         self._is_usable = False
-        self._resources.close()
+        if not forks.is_inherited(self):
+            self._resources.close()
 
     def stored_term(self, group: int, index: int) -> int | None:
         """Return the term of an entry; None if it is not there."""
@@ -387,7 +399,7 @@ def _as_system_errors(path: Path) -> Iterator[None]:
     except (CompactedError, OSError):
         raise
     except Exception as error:
-        raise OSError(errno.EIO, str(error), str(path)) from error
+        raise OSError(errno_of(error) or errno.EIO, str(error), str(path)) from error
 
 
 @contextmanager
@@ -402,4 +414,6 @@ def _explained(path: Path) -> Iterator[None]:
     except Exception as error:
         if str(error).startswith("Corruption"):
             raise damaged(path, str(error)) from error
+        if "While lock file" in str(error) or "lock hold by current process" in str(error):
+            raise in_use(path, "another process") from error
         raise unusable(path, error) from error

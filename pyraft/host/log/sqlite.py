@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Final
 
 from pyraft import MemoryStorage
+from pyraft.host import forks
 from pyraft.host.identity import Identity
 from pyraft.host.log.directory import DataDirectory, DataDirectoryError, damaged
 from pyraft.host.log.owner import check_owner, started
@@ -96,6 +97,7 @@ class SqliteLog(CheckedStore):
         `resources`: what `close` closes.
         """
         super().__init__(found.contents)
+        forks.own(self)
         self.path = directory.database
         self._directory = directory
         self._connection = connection
@@ -143,6 +145,8 @@ class SqliteLog(CheckedStore):
 
         Raises what SQLite raises if the file could not be closed in order; it is closed all the same.
         """
+        if forks.is_inherited(self):
+            return
         with self._resources:  # left by an error, too, it closes them
             if self._is_usable:
                 self._is_usable = False

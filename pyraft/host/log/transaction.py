@@ -16,6 +16,7 @@ from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from pyraft import MemoryStorage, Storage, WritableStorage
+from pyraft.host import forks
 from pyraft.host.identity import MAX_ID, Identity
 from pyraft.host.log.interface import Admission, GroupRecord, Record, Write
 from raftpb import Entry, HardState, Snapshot, SnapshotMetadata
@@ -275,6 +276,7 @@ class CheckedStore(ABC):
         self._is_usable = True
 
     def _check_usable(self) -> None:
+        forks.check(self)
         if not self._is_usable:
             raise RuntimeError(
                 "the log store is closed, or stopped at an earlier error: expected it to be opened again"

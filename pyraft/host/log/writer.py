@@ -13,6 +13,7 @@ time. What the store holds then is decided by the next start.
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Callable
 from concurrent.futures import Executor, ThreadPoolExecutor
 from functools import partial
@@ -22,6 +23,8 @@ from pyraft import WritableStorage
 from pyraft.host.figures import Figures
 from pyraft.host.log.interface import LogStore, Record
 from pyraft.host.log.transaction import needs_sync
+from pyraft.host.workers import in_thread
+from raftpb.errors import reduce_error
 
 T = TypeVar("T")
 Work = asyncio.Future[None]
@@ -45,6 +48,8 @@ class LogError(Exception):
         super().__init__(f"{place}: {problem}")
         self.place = place
         self.problem = problem
+
+    __reduce__ = reduce_error
 
 
 def answer(written: Work, failure: LogError | None) -> None:
@@ -79,6 +84,7 @@ class LogWriter:
         self._figures = Figures() if figures is None else figures
         self._own = ThreadPoolExecutor(max_workers=1, thread_name_prefix="log") if executor is None else None
         self._executor = executor or self._own
+        self._working = threading.Lock()
         self._waiting: list[tuple[tuple[Record, ...], Done]] = []
         self._is_busy = False
         """A commit is under way, or begins with the loop's next turn."""
@@ -138,7 +144,7 @@ class LogWriter:
         batch, self._waiting = self._waiting, []
         records = [record for records, _ in batch for record in records]
         loop = asyncio.get_running_loop()
-        work = loop.run_in_executor(self._executor, self._commit, records)
+        work = self._in_thread(partial(self._commit, records))
         work.add_done_callback(partial(self._end, batch, records, loop.time()))
 
     def _end(
@@ -187,8 +193,12 @@ class LogWriter:
         if self._closed:
             raise RuntimeError("the log is closed")
 
-    async def _in_thread(self, work: Callable[[], T]) -> T:
-        return await asyncio.get_running_loop().run_in_executor(self._executor, work)
+    def _in_thread(self, work: Callable[[], T]) -> asyncio.Future[T]:
+        def alone() -> T:
+            with self._working:  # at the interpreter's exit the thread may still be at its last job
+                return work()
+
+        return in_thread(self._executor, alone)
 
     def _fail(self, error: BaseException) -> LogError:
         name = getattr(error, "sqlite_errorname", type(error).__name__)

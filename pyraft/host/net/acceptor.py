@@ -19,7 +19,6 @@ from pyraft.host.net.problems import describe, report_crash
 from pyraft.host.net.quiet_log import QuietLog
 from pyraft.host.net.resolver import Resolver, split_address
 from pyraft.host.net.tls import TlsFiles, explain
-from pyraft.host.workers import outlive
 
 _BACKLOG: Final = 128
 _ACCEPT_AGAIN_SECONDS: Final = 0.5
@@ -48,6 +47,7 @@ class Acceptor:
         self._tasks: set[asyncio.Task[None]] = set()
         self._strangers: dict[asyncio.Task[None], None] = {}  # those who have not said who they are, the oldest first
         self._socket: socket.socket | None = None
+        self._closings = 0
 
     @property
     def strangers(self) -> int:
@@ -58,11 +58,16 @@ class Acceptor:
         """Listen at `listen` (host:port; 0 has the system choose) and return where: `host:port`. Of several addresses
         that a name has, it is the first of IPv4, if there is one.
 
-        Raises ValueError if it is no such text, OSError if it cannot be bound, or files of `tls` are missing.
+        Raises ValueError if it is no such text, OSError if it cannot be bound, or files of `tls` are missing;
+        RuntimeError if it listens already, or is closed during the call.
         """
-        self._context = tls.context(is_server=True) if tls is not None else None
+        closings = self._closings
+        context = tls.context(is_server=True) if tls is not None else None
         host, port = split_address(listen)
         targets = await Resolver(1).resolve(host, port)
+        if self._socket is not None or closings != self._closings:
+            raise RuntimeError(f"cannot listen at {listen}: the port is open already, or was closed meanwhile")
+        self._context = context
         family, place = min(targets, key=lambda target: target[0] != socket.AF_INET)
         listening = self._make_socket(family)
         try:
@@ -79,6 +84,7 @@ class Acceptor:
 
     async def close(self) -> None:
         """Stop listening, and cancel every `serve` that has not returned."""
+        self._closings += 1
         if self._socket is not None:
             asyncio.get_running_loop().remove_reader(self._socket)
             self._socket.close()
@@ -138,13 +144,9 @@ class Acceptor:
             ssl_handshake_timeout=None if self._context is None else self._limits.handshake_seconds,
         )
         try:
-            # Without TLS it takes a moment. If it is cancelled then, uvloop tells the protocol nothing of the end.
-            await (opening if self._context is not None else outlive(opening))
+            await connection.open(opening)
         except OSError as error:
             error = explain(error, self._context is not None)
             self._log.warn(0, f"a connection from {place} came to nothing: {describe(error)}")
-        except BaseException:
-            connection.end(ConnectionResetError("hung up"))
-            raise
         else:
             await self._serve(connection, place)

@@ -114,8 +114,8 @@ def decode_client_hello(body: bytes) -> str:
 
 def encode_welcome(welcome: Welcome) -> bytes:
     """Return the answer to a HELLO."""
-    numbers = (welcome.node, welcome.requests, welcome.bytes, welcome.request_bytes)
-    return encode_frame(ClientKind.WELCOME, _WELCOME.pack(MAGIC, PROTOCOL, *numbers))
+    window = [min(number, 2**32 - 1) for number in (welcome.requests, welcome.bytes, welcome.request_bytes)]
+    return encode_frame(ClientKind.WELCOME, _WELCOME.pack(MAGIC, PROTOCOL, welcome.node, *window))
 
 
 def decode_welcome(body: bytes) -> Welcome:

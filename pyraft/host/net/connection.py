@@ -7,9 +7,12 @@ Never more is kept in memory than one frame and what one read of the system brin
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+import socket
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final, cast
 
+from pyraft.host import forks
 from pyraft.host.net.frames import FrameError, Kind, encode_frame, split_frame
 from pyraft.host.net.limits import Limits
 from pyraft.host.workers import outlive
@@ -18,6 +21,9 @@ WRITE_BUFFER_BYTES: Final = 256 * 1024
 """With more than this unsent, writing pauses."""
 
 _GOODBYE_SECONDS: Final = 1.0
+
+_TURNS_TO_OPEN: Final = 4
+"""Turns of the loop after which it has taken over a connected socket, at the latest."""
 
 _WORK_A_TURN: Final = 1024
 """After so many messages of one peer the loop's other work comes first."""
@@ -57,6 +63,37 @@ class Connection(asyncio.Protocol):
         self._longest_write = 0
         self._stall: asyncio.TimerHandle | None = None
         self._watch: asyncio.TimerHandle | None = None
+        self._goodbye: asyncio.TimerHandle | None = None
+
+    # -- its beginning
+
+    async def open(self, opening: Awaitable[object]) -> None:
+        """Wait for `opening`, the loop's `create_connection` or `connect_accepted_socket` for this protocol. If that
+        fails, or the caller is cancelled, the connection ends, and `wait_ended` returns.
+
+        Neither loop calls `connection_lost` for every opening that fails. And if uvloop is cancelled while it takes
+        over a socket, some versions close a descriptor that the socket closes again: so it is cancelled later.
+        """
+        self._open_ones[self] = None
+        task = asyncio.ensure_future(opening)
+        task.add_done_callback(self._note_opened)
+        try:
+            await outlive(task)
+        except asyncio.CancelledError:
+            self.end(ConnectionResetError("hung up"))
+            self._cancel_after(_TURNS_TO_OPEN, task)
+            raise
+
+    def _cancel_after(self, turns: int, task: asyncio.Future[object]) -> None:
+        if turns and not task.done():
+            self._loop.call_soon(self._cancel_after, turns - 1, task)
+        else:
+            task.cancel()
+
+    def _note_opened(self, task: asyncio.Future[object]) -> None:
+        if task.cancelled() or task.exception() is not None:
+            self.end(ConnectionResetError("it was not opened"))
+            self._loop.call_soon(self.connection_lost, None)  # after the loop has closed the socket
 
     # -- reading
 
@@ -175,6 +212,8 @@ class Connection(asyncio.Protocol):
 
     def keep_alive(self, asks: bool) -> None:
         """End the connection when the peer has fallen silent; the side that `asks` sends pings, the other waits."""
+        if self._ended.done():
+            return
         period = self._limits.ping_seconds
         if self._is_held:  # its pings are not read, and it waits for an answer to them
             self.heard = self._loop.time()
@@ -224,13 +263,22 @@ class Connection(asyncio.Protocol):
         self._is_finished = True
         self._buffer.clear()
         self._resume_reading()
-        self._loop.call_later(_GOODBYE_SECONDS, self.end, ConnectionResetError("hung up"))
+        self._goodbye = self._goodbye or self._loop.call_later(
+            _GOODBYE_SECONDS, self.end, ConnectionResetError("hung up")
+        )
 
     # -- what the loop calls
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """See asyncio.Protocol."""
+        if self._ended.done():
+            cast(asyncio.Transport, transport).abort()
+            return
         self._transport = cast(asyncio.Transport, transport)
+        if (end := transport.get_extra_info("socket")) is not None:
+            with suppress(OSError):  # the peer may have hung up
+                forks.hold(self, end.fileno())
+                end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._transport.set_write_buffer_limits(high=WRITE_BUFFER_BYTES)
         self.is_writable = True
         shown = transport.get_extra_info("peercert") or {}
@@ -270,8 +318,11 @@ class Connection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """See asyncio.Protocol."""
+        if self._ended.done():
+            return
+        forks.release(self)
         self.is_writable = False
-        for timer in (self._stall, self._watch):
+        for timer in (self._stall, self._watch, self._goodbye):
             if timer is not None:
                 timer.cancel()
         self._transport = None

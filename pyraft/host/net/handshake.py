@@ -98,12 +98,10 @@ class Dialer:
         except BaseException:
             end.close()
             raise
-        _, connection = await loop.create_connection(
-            lambda: Connection(self._limits, HELLO_BYTES, self._open_ones),
-            sock=end,
-            ssl=self._context,
-            server_hostname=None if self._context is None else "",
-        )
+        connection = Connection(self._limits, HELLO_BYTES, self._open_ones)
+        name = None if self._context is None else ""
+        opening = loop.create_connection(lambda: connection, sock=end, ssl=self._context, server_hostname=name)
+        await connection.open(opening)
         return connection
 
     async def _greet(self, connection: Connection, to: int, lane: Lane) -> Hello:

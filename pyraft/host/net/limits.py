@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
+from typing import Final
+
+_MAY_BE_ZERO: Final = (
+    *("snapshot_bytes_per_second_out", "snapshot_bytes_per_second_in", "snapshot_bytes_per_second_made", "lookups"),
+    *("snapshot_grace_seconds", "first_retry_seconds", "refused_retry_seconds"),
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """Bytes and counts, for each peer unless said otherwise; seconds."""
+    """Bytes and counts, for each peer unless said otherwise; seconds. Raises ValueError for one that cannot work."""
 
     message_bytes: int = 8 * 2**20 + 2**16
     """The longest message: the core's largest entry, and what surrounds it. Both sides had better agree."""
@@ -16,7 +22,7 @@ class Limits:
     queued_messages: int = 4096
     """Messages that may wait while the peer reads slowly; more are dropped and reported."""
     queued_bytes: int = 64 * 2**20
-    """Their bytes."""
+    """Their bytes; a single message may be larger."""
     queued_snapshots: int = 16
     """Snapshots that may wait, besides the one on its way."""
     connections: int = 256
@@ -55,6 +61,12 @@ class Limits:
     """The time between two attempts if the peer has refused this node."""
 
     def __post_init__(self) -> None:
+        for name in (field.name for field in fields(Limits)):
+            value = getattr(self, name)
+            if not isinstance(value, int | float):
+                raise TypeError(f"{name} is {value!r}; expected a number")
+            if not (value >= 0 if name in _MAY_BE_ZERO else value > 0):
+                raise ValueError(f"{name} is {value}; expected {'at least' if name in _MAY_BE_ZERO else 'more than'} 0")
         least = self.least_snapshot_bytes_per_second
         for name in ("snapshot_bytes_per_second_out", "snapshot_bytes_per_second_in"):
             if 0 != getattr(self, name) < least:
@@ -66,7 +78,7 @@ class Limits:
     @property
     def request_bytes(self) -> int:
         """The size of the longest request that fits into a message, with all that surrounds an entry."""
-        return self.message_bytes - 2**16
+        return int(min(self.message_bytes, 2**62)) - 2**16
 
     def block_seconds(self, size: int) -> float:
         """Return how long `size` bytes of a snapshot may take to arrive."""

@@ -72,7 +72,7 @@ class MessageLane:
         if (
             not self.is_open
             or len(self._queue) >= limits.queued_messages
-            or self.queued_bytes + len(packed) > limits.queued_bytes
+            or (self._queue and self.queued_bytes + len(packed) > limits.queued_bytes)
         ):
             self.drop(group)
             return

@@ -22,6 +22,9 @@ from pyraft.host.snapshots.store import MANIFEST_FILE, SnapshotReader
 _ABOUT_FILE: Final = "backup.json"
 _ABOUT_BYTES: Final = 4096
 _VERSION: Final = 1
+_EXTENSION_BYTES: Final = 16 << 10
+_FILE_TYPES: Final = (tarfile.REGTYPE, tarfile.AREGTYPE)
+_MALFORMED: Final = (tarfile.TarError, ValueError, OverflowError, RecursionError)
 
 
 class ArchiveError(Exception):
@@ -57,19 +60,29 @@ def _member(name: str, pieces: Iterator[bytes] | list[bytes], size: int) -> Iter
         yield bytes(padding)
 
 
+class _Header(tarfile.TarInfo):
+    """Refuses what no archive has, before tarfile reads an extended header of any size into memory."""
+
+    def _proc_member(self, tar: tarfile.TarFile) -> tarfile.TarInfo:  # tarfile provides for overriding this
+        is_extension = self.type in (tarfile.GNUTYPE_LONGNAME, tarfile.XHDTYPE, tarfile.XGLTYPE)
+        if not (0 <= self.size <= _EXTENSION_BYTES if is_extension else self.type in _FILE_TYPES):
+            raise tarfile.ReadError(f"{self.name!a} is no plain file")
+        return super()._proc_member(tar)  # type: ignore[misc, no-any-return]
+
+
 class Archive:
     """An archive that is being read, once, from its beginning to its end."""
 
     def __init__(self, source: IO[bytes]) -> None:
         """Read what it says about itself. Raises ArchiveError, OSError."""
         try:
-            self._tar = tarfile.open(fileobj=source, mode="r|")  # noqa: SIM115 (the source is the caller's)
+            self._tar = tarfile.open(fileobj=source, mode="r|", tarinfo=_Header)  # noqa: SIM115 (the caller closes)
             about = json.loads(self._next(_ABOUT_FILE, _ABOUT_BYTES).read())
             if about["version"] != _VERSION:
                 raise ArchiveError(f"it has version {str(about['version'])[:20]}; this host reads {_VERSION}")
             self.about = About(str(about["cluster"]), str(about["group"]))
             self.manifest = Manifest.decode(self._next(MANIFEST_FILE, MANIFEST_BYTES).read())
-        except (ValueError, KeyError, TypeError, tarfile.TarError) as error:
+        except (*_MALFORMED, KeyError, TypeError) as error:
             raise ArchiveError(f"expected a backup of a group, got something else: {error}") from None
 
     def blocks(self) -> Iterator[tuple[int, bytes]]:
@@ -89,10 +102,10 @@ class Archive:
     def _next(self, name: str, most: int) -> IO[bytes]:
         try:
             info = self._tar.next()
-        except tarfile.TarError as error:
+            file: Any = None if info is None or info.issparse() else self._tar.extractfile(info)
+        except _MALFORMED as error:
             raise ArchiveError(f"it is damaged: {error}") from None
-        file: Any = None if info is None else self._tar.extractfile(info)
-        if info is None or file is None or info.name != name or info.size > most:
+        if info is None or file is None or info.name != name or not 0 <= info.size <= most:
             raise ArchiveError(
                 f"expected the file {name} of at most {most} bytes, got {info.name if info else 'the end'}"
             )

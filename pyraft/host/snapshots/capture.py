@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from pyraft.host.machine import Capture, Request, StateMachine
+from pyraft.host.machine_checks import check_done
 from pyraft.host.membership import Members
 from pyraft.host.snapshots.store import SnapshotReader, SnapshotStore, SnapshotWriter
 from raftpb import Snapshot, SnapshotMetadata
@@ -63,7 +64,8 @@ class OnePiece:
 
     def install_files(self, reader: SnapshotReader) -> None:
         """As in FileStateMachine."""
-        self._machine.install(reader.read(_ONE_FILE))
+        install: Callable[[bytes], object] = self._machine.install
+        check_done(install(reader.read(_ONE_FILE)), "install")
 
 
 class _Encoded:

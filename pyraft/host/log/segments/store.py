@@ -22,6 +22,7 @@ from threading import Lock
 from typing import Final
 
 from pyraft import WritableStorage
+from pyraft.host import forks
 from pyraft.host.identity import Identity
 from pyraft.host.log import records
 from pyraft.host.log.directory import DataDirectory, damaged, locked, unusable
@@ -87,6 +88,7 @@ class SegmentLog(CheckedStore):
         `resources`: what `close` closes.
         """
         super().__init__(found.contents)
+        forks.own(self)
         self.path = directory.database
         self._directory = directory
         self._resources = resources
@@ -125,6 +127,8 @@ class SegmentLog(CheckedStore):
     def close(self) -> None:
         """Close all files and let another process have the directory."""
         self._is_usable = False
+        if forks.is_inherited(self):
+            return
         with self._lock:
             self._resources.close()
 

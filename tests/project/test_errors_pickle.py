@@ -1,0 +1,58 @@
+"""Every error of the packages crosses the border of a process with its class, text and attributes."""
+
+from __future__ import annotations
+
+import copy
+import importlib
+import inspect
+import pickle
+import pkgutil
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from pyraft.errors import DropReason, ReadDropReason
+from pyraft.host.nodes import Refusal
+from raftpb import Message, MessageType
+from raftpb.errors import InvalidReason
+
+SAMPLES = {
+    "str": "text",
+    "int": 3,
+    "bool": True,
+    "Path": Path("somewhere"),
+    "BaseException": OSError("cause"),
+    "Exception": ValueError("cause"),
+    "Message": Message(MessageType.MsgHup),
+    **{kind.__name__: next(iter(kind)) for kind in (DropReason, ReadDropReason, InvalidReason, Refusal)},
+}
+
+
+def errors():
+    for package in map(importlib.import_module, ("raftpb", "pyraft", "rafttest")):
+        for found in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
+            if found.name.endswith("__main__") or found.name.startswith("pyraft.examples"):
+                continue
+            with suppress(ModuleNotFoundError):  # an extra
+                for kind in vars(importlib.import_module(found.name)).values():
+                    if isinstance(kind, type) and issubclass(kind, BaseException) and kind.__module__ == found.name:
+                        yield kind
+
+
+def sample(kind):
+    if not inspect.isfunction(kind.__init__):
+        return kind("text")
+    _, *parameters = inspect.signature(kind.__init__).parameters.values()
+    return kind(**{one.name: SAMPLES[getattr(one.annotation, "__name__", one.annotation)] for one in parameters})
+
+
+def described(error):
+    return type(error), str(error), repr(error), repr(vars(error))
+
+
+@pytest.mark.parametrize("duplicate", [lambda error: pickle.loads(pickle.dumps(error)), copy.copy, copy.deepcopy])
+def test_every_error_survives(duplicate):
+    samples = [sample(kind) for kind in errors()]
+    assert len(samples) > 60
+    assert [described(duplicate(error)) for error in samples] == [described(error) for error in samples]
