@@ -14,7 +14,7 @@ from rafttest.replay import replay
 from rafttest.trace.command import Command
 from rafttest.trace.file import MalformedTraceError, parse_trace
 
-MANY = range(61, 181)
+MANY = range(1, 181)
 
 # Commands that scripts contain because they are refused.
 REFUSED = {"add-nodes 1 index=1", "add-nodes 1 read-only=never", "add-nodes 1 voters=(1,2,3)"}
