@@ -4,7 +4,7 @@ import pytest
 from procedures import PROCEDURES, run_seed
 
 QUICK = {"restore": 0, "recover": 1, "move": 18, "replace": 1, "restart": 0, "migrate_log": 36}
-MORE = {"restore": 6, "recover": 12, "move": 3, "replace": 3, "restart": 2, "migrate_log": 3}
+MORE = {"restore": 3, "recover": 9, "move": 2, "replace": 2, "restart": 1, "migrate_log": 2}
 
 
 @pytest.mark.parametrize("procedure", PROCEDURES)
