@@ -8,10 +8,11 @@ from __future__ import annotations
 import asyncio
 import signal
 from argparse import ArgumentParser, Namespace
+from importlib import import_module
 from pathlib import Path
 from typing import Final
 
-from pyraft.command import command_line
+from pyraft.command import command_line, what_is_missing
 from pyraft.host import new_event_loop
 from pyraft.user_input import argument, typed_path
 
@@ -19,6 +20,7 @@ from .processes import Processes, found_groups
 from .routes import Routes
 
 MOST_HOSTS: Final = 9
+_PAGE_PORT: Final = 8300
 
 
 def main(arguments: list[str]) -> int:
@@ -28,13 +30,27 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--groups", type=int, default=4, help="shard groups of a new cluster (%(default)s)")
     parser.add_argument("--port", type=int, default=8301, help="of node 1 for clients; the next have the next ones")
     parser.add_argument("--peer-port", type=int, default=9301, help="of node 1 for the other nodes, likewise")
-    parser.add_argument("--http", type=int, default=8300, help="port of a page with the map; 0 for none (%(default)s)")
+    parser.add_argument("--http", type=int, help=f"port of a page with the map; 0 for none ({_PAGE_PORT})")
     parser.add_argument("--data-dir", type=argument(typed_path), default=Path("shardkv-local"))
     given = parser.parse_args(arguments)
     if not 1 <= given.hosts <= MOST_HOSTS or given.groups < 1:
         parser.error(f"expected 1 to {MOST_HOSTS} hosts and 1 group at least, got {given.hosts} and {given.groups}")
+    if given.http is None:
+        given.http = _default_page_port()
+    elif given.http:
+        import_module(".page", __package__)  # a missing extra is reported before any node starts
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         return runner.run(_run(given))
+
+
+def _default_page_port() -> int:
+    """Return 0 if the page cannot be shown: the store itself needs no extra."""
+    try:
+        import_module(".page", __package__)
+    except ModuleNotFoundError as error:
+        print(f"There is no page with the map; it {what_is_missing(error)}", flush=True)
+        return 0
+    return _PAGE_PORT
 
 
 async def _run(given: Namespace) -> int:

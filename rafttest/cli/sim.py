@@ -37,7 +37,7 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
         type=names(lambda faults: Run(1, faults).options()),
         default=(),
         metavar="NAMES",
-        help="kinds of faults to leave out: crash,clog,...",
+        help="kinds of faults to leave out: crash,clog,...; other kinds crash nodes, too",
     )
     parser.add_argument("--spares", type=int, help="at most so many nodes that may join later")
     parser.add_argument("--until", type=positive, metavar="TICK", help="end faults at this tick at the latest")

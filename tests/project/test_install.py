@@ -5,6 +5,7 @@ import sys
 import zipfile
 
 import pytest
+from free_ports import free_row
 from installing import ROOT, build_wheel, copy_source, install
 
 if not (ROOT / "setup.py").is_file():
@@ -64,6 +65,7 @@ def test_a_command_needs_no_extra(folder, command):
         ("raftexample ctl status", "examples"),
         ("rafttest storage pyraft.host:open_sqlite", "test"),
         ("rafttest sim --dask 127.0.0.1:1", "dask"),
+        ("shardkv local --http 1", "examples"),
         ("shardkv serve --id 1 --grpc 127.0.0.1:0", "grpc"),
         ("shardkv serve --id 1 --http 127.0.0.1:0", "examples"),
     ],
@@ -74,6 +76,18 @@ def test_a_missing_extra_is_named_in_one_line(folder, command, extra):
     (line,) = done.stderr.splitlines()
     assert line.endswith(f"pip install 'pyraft-core[{extra}]'")
     assert [path.name for path in folder.iterdir()] == ["env"]
+
+
+def test_shardkv_runs_without_its_page(folder, tmp_path):
+    port = free_row(2)
+    command = f"{folder}/env/bin/shardkv local --hosts 1 --groups 1 --port {port} --peer-port {port + 1}".split()
+    with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as local:
+        try:
+            assert "pyraft-core[examples]" in local.stdout.readline()
+            assert any("1 nodes serve 1 groups" in line for line in local.stdout)
+        finally:
+            local.terminate()
+            local.communicate()
 
 
 def test_a_compiler_that_fails_late_leaves_nothing_compiled(tmp_path):

@@ -71,7 +71,7 @@ class Settings:
         metadata=_about(
             choice(*LOGS),
             "KIND",
-            f"the kind of log in a new data directory: {', '.join(LOGS)}",
+            f"the kind of log, the same at every start: {', '.join(LOGS)}",
         ),
     )
 

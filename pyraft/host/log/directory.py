@@ -25,6 +25,7 @@ import contextlib
 import errno
 import fcntl
 import os
+import shlex
 import struct
 import sys
 import zlib
@@ -112,7 +113,8 @@ class DataDirectory:
             raise DataDirectoryError(
                 self.path,
                 f"holds a log of the kind {found}, and {kind} was asked for",
-                f"Choose {found}, or change it: pyraft migrate-log --from {found} --to {kind} {self.path}",
+                f"Choose {found}, or change it: pyraft migrate-log --from {found} --to {kind} "
+                f"{shlex.quote(str(self.path))}",
             )
         self._new_kind = kind
 

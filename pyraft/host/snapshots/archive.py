@@ -70,7 +70,10 @@ class Archive:
             self.about = About(str(about["cluster"]), str(about["group"]))
             self.manifest = Manifest.decode(self._next(MANIFEST_FILE, MANIFEST_BYTES).read())
         except (ValueError, KeyError, TypeError, tarfile.TarError) as error:
-            raise ArchiveError(f"expected a backup of a group, got something else: {error}") from None
+            raise ArchiveError(
+                f"expected a backup of a group, got something else: {error}. (A file of `raftexample ctl backup` has "
+                "another format: `raftexample ctl restore` checks it.)"
+            ) from None
 
     def blocks(self) -> Iterator[tuple[int, bytes]]:
         """Yield the blocks of all files, numbered as in `manifest.Blocks`. Raises ArchiveError, OSError."""
