@@ -154,6 +154,11 @@ def test_raftexample(tmp_path, level, how):
         assert nodes.errors() == []
 
 
+async def read_pairs(nodes):
+    async with Client(nodes.urls) as client:
+        return (await nodes.until("the keys", partial(client.read_all, 1)))[1]
+
+
 def test_a_file_of_ctl_backup(tmp_path):
     pairs = []
     for version, command in ((SECOND, "backup"), (TODAY, "restore")):
@@ -163,7 +168,7 @@ def test_a_file_of_ctl_backup(tmp_path):
             if version == SECOND:
                 asyncio.run(fill_store(nodes))
             ctl(version, nodes, command, tmp_path / "backup")
-            pairs.append({one.key: one.value for one in asyncio.run(look(nodes, 1))[0].found})
+            pairs.append(asyncio.run(read_pairs(nodes)))
     assert len(pairs[0]) == 8
     assert pairs[1] == pairs[0]
 
