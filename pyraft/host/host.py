@@ -34,6 +34,7 @@ from pyraft.host.net.snapshot_frames import Ask
 from pyraft.host.net.transport import PeerStatus, Transport
 from pyraft.host.nodes import MAX_NAME_BYTES, NodeTable
 from pyraft.host.options import GroupOptions, HostOptions
+from pyraft.host.owned_state import owned
 from pyraft.host.peers import GroupPeers
 from pyraft.host.promises import promise_of, record_promise
 from pyraft.host.repair import Opening
@@ -278,6 +279,7 @@ class Host:
             cluster = self._nodes.identity.cluster_id
             group_founding = founding_number(cluster, name, founding) if founding else 0
             await self._log.write(GroupRecord(number, name, group_founding))
+        machine = owned(machine, self._store.identity.directory, number)
         promise = promise_of(self.options.tick_seconds, options)
         await record_promise(number, promise, self._nodes, self._log, self._check_running)
         send = partial(self.send, number)

@@ -6,6 +6,14 @@ import sqlite3
 from pathlib import Path
 
 from pyraft.host import Request, SqliteStateMachine
+from pyraft.host.snapshots.saved import decode_saved, encode_host, encode_saved
+
+
+def without_owner(saved: bytes) -> bytes:
+    """Return what a state has saved as 1069777 writes it."""
+    held = decode_saved(saved)
+    host = encode_host(held.sessions_made, held.replies_crc, held.processes, held.clients)
+    return encode_saved(held.index, held.members, host)
 
 
 class Sums(SqliteStateMachine):

@@ -12,7 +12,7 @@ from copy import copy
 from pathlib import Path
 
 import pytest
-from durable_sums import KINDS, Kind, Sums
+from durable_sums import KINDS, Kind, Sums, without_owner
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from real_hosts import TICK, free_addresses, run, until
@@ -293,6 +293,7 @@ def test_a_backup_counts_although_the_state_of_the_old_cluster_is_still_there(tm
             group = await host.open_group("sums", sums)
             await group.propose(b"a 1")
             (tmp_path / "backup").write_bytes(b"".join([piece async for piece in group.backup()]))
+        sums.save(without_owner(sums.saved()))
         sums.close()
         restore(tmp_path / "backup", tmp_path / "new" / "data-1", cluster="c", node=1, founders=new)
         sums = kind(tmp_path / "sums")

@@ -1,6 +1,6 @@
 """Loading: the state of a group when its log is opened.
 
-    durable state machine     goes on where it is, if the log reaches back so far
+    durable state machine     goes on where it is, if it was made under this log and that reaches back so far
     otherwise                 the snapshot that the log names
 
 What follows in the log is applied again. A state that can be had from neither is lost, and has to come from another
@@ -14,6 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from pyraft import WritableStorage
+from pyraft.host.owned_state import OwnedState
 from pyraft.host.snapshots.inline import with_files
 from pyraft.host.snapshots.manifest import Reference
 from pyraft.host.snapshots.saved import SavedState, decode_saved
@@ -53,7 +54,11 @@ def _load(group: int, storage: WritableStorage, snapshot: Snapshot, machine: Mac
                 "do not belong together. Give it the data directory that it had; if that is lost, delete the state "
                 "too, and add the node again under a new id, or restore a backup"
             )
-        if held.index >= storage.first_index() - 1 and not _is_of_another_cluster(held, group, snapshot, store):
+        is_foreign = isinstance(machine, OwnedState) and machine.is_foreign(saved)
+        if is_foreign:
+            _check_replaceable(held, snapshot)
+        is_foreign = is_foreign or _is_of_another_cluster(held, group, snapshot, store)
+        if held.index >= storage.first_index() - 1 and not is_foreign:
             state.install_snapshot(held)
             hard_state, _ = storage.initial_state()
             if held.index > hard_state.commit:  # the log writes it later
@@ -67,9 +72,22 @@ def _load(group: int, storage: WritableStorage, snapshot: Snapshot, machine: Mac
     return Loaded(storage, state)
 
 
+def _check_replaceable(held: SavedState, snapshot: Snapshot) -> None:
+    """Raise ValueError unless the snapshot has a state that is at least as new as the foreign one, as after a restore.
+    Otherwise that may be the only copy of its data.
+    """
+    if snapshot.is_empty() or held.index > snapshot.metadata.index or not Reference.decode(snapshot.data).has_machine:
+        raise ValueError(
+            "the state machine's state was made with another data directory, or for another group: they do not belong "
+            "together. Give the node the state and the data directory that it had together (are all volumes "
+            "mounted?). If this data directory is the right one and its state is lost, move this state away: the node "
+            "then builds the state from its log, or gets it from another member"
+        )
+
+
 def _is_of_another_cluster(held: SavedState, group: int, snapshot: Snapshot, store: SnapshotStore) -> bool:
     """Tell whether a state that is as old as the snapshot has other members: the log was made from a backup, and the
-    state machine is still that of the old cluster.
+    state machine, which names no owner, is still that of the old cluster.
     """
     if held.index != snapshot.metadata.index:
         return False

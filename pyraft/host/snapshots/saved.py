@@ -6,6 +6,7 @@ of it as one piece of bytes (`encode_saved`), in the same transaction as its own
 
 from __future__ import annotations
 
+import json
 import struct
 import zlib
 from dataclasses import dataclass
@@ -74,6 +75,25 @@ def decode_saved(data: bytes) -> SavedState:
     except DecodeError as error:
         raise ValueError(f"the saved configuration cannot be read: {error}") from error
     return SavedState.decode(index, Members.decode(data[middle:end], conf_state), data[end:])
+
+
+def with_owner(saved: bytes, owner: str) -> bytes:
+    """Return what `encode_saved` wrote, with an owner (`pyraft.host.owned_state`). That is one more key in the JSON of
+    the members, which every release can read past.
+    """
+    *_, index, length, text_length = _HEAD.unpack_from(saved)
+    middle = _HEAD.size + length
+    end = middle + text_length
+    text = json.dumps({**json.loads(saved[middle:end]), "owner": owner}).encode()
+    body = saved[_HEAD.size : middle] + text + saved[end:]
+    return _HEAD.pack(_MAGIC, _VERSION, zlib.crc32(body), index, length, len(text)) + body
+
+
+def owner_of(saved: bytes) -> str:
+    """Return the owner in bytes that `decode_saved` accepts; empty if there is none."""
+    *_, length, text_length = _HEAD.unpack_from(saved)
+    middle = _HEAD.size + length
+    return str(json.loads(saved[middle : middle + text_length]).get("owner", ""))
 
 
 def read_saved(reader: SnapshotReader) -> SavedState:

@@ -1,0 +1,66 @@
+"""OwnedState: a durable state machine whose saved state says under which log it was made.
+
+An index means nothing without its log. Two founders with empty volumes write another history with the same cluster id,
+members and terms, so the owner is the data directory's random number, with the group's. It is kept by `migrate-log`
+and `recover`, and is new after `restore`. A state without an owner, as 1069777 wrote it, gets one at its next commit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import cast
+
+from pyraft.host.machine import Capture, DurableStateMachine, HasDigest, Request
+from pyraft.host.snapshots.saved import owner_of, with_owner
+from pyraft.host.snapshots.store import SnapshotReader
+from pyraft.host.state import Machine
+
+
+def owned(machine: Machine, directory: int, group: int) -> Machine:
+    """Return `machine` as the host uses it for `group` in the data directory of that number."""
+    if not isinstance(machine, DurableStateMachine):
+        return machine
+    kind = _WithDigest if isinstance(machine, HasDigest) else OwnedState
+    return kind(machine, f"{directory:x}/{group:x}")
+
+
+class OwnedState:
+    """A DurableStateMachine that adds the owner to all that another one saves."""
+
+    def __init__(self, machine: DurableStateMachine, owner: str) -> None:
+        self._machine = machine
+        self._owner = owner
+
+    def is_foreign(self, saved: bytes) -> bool:
+        """Tell whether `saved` is known to be of another data directory or group."""
+        return owner_of(saved) not in ("", self._owner)
+
+    def apply(self, requests: Sequence[Request]) -> Sequence[bytes]:
+        """As in StateMachine."""
+        return self._machine.apply(requests)
+
+    def capture(self) -> Capture:
+        """As in FileStateMachine."""
+        return self._machine.capture()
+
+    def install_files(self, reader: SnapshotReader) -> None:
+        """As in FileStateMachine."""
+        reader.saved = with_owner(reader.saved, self._owner)
+        self._machine.install_files(reader)
+
+    def saved(self) -> bytes:
+        """As in DurableStateMachine."""
+        return self._machine.saved()
+
+    def save(self, saved: bytes) -> None:
+        """As in DurableStateMachine."""
+        self._machine.save(with_owner(saved, self._owner))
+
+    def sync(self) -> None:
+        """As in DurableStateMachine."""
+        self._machine.sync()
+
+
+class _WithDigest(OwnedState):
+    def digest(self) -> bytes:
+        return cast(HasDigest, self._machine).digest()
