@@ -28,7 +28,7 @@ class OwnedState:
     """A DurableStateMachine that adds the owner to all that another one saves."""
 
     def __init__(self, machine: DurableStateMachine, owner: str) -> None:
-        self._machine = machine
+        self.machine = machine
         self._owner = owner
 
     def is_foreign(self, saved: bytes) -> bool:
@@ -37,30 +37,30 @@ class OwnedState:
 
     def apply(self, requests: Sequence[Request]) -> Sequence[bytes]:
         """As in StateMachine."""
-        return self._machine.apply(requests)
+        return self.machine.apply(requests)
 
     def capture(self) -> Capture:
         """As in FileStateMachine."""
-        return self._machine.capture()
+        return self.machine.capture()
 
     def install_files(self, reader: SnapshotReader) -> None:
         """As in FileStateMachine."""
         reader.saved = with_owner(reader.saved, self._owner)
-        self._machine.install_files(reader)
+        self.machine.install_files(reader)
 
     def saved(self) -> bytes:
         """As in DurableStateMachine."""
-        return self._machine.saved()
+        return self.machine.saved()
 
     def save(self, saved: bytes) -> None:
         """As in DurableStateMachine."""
-        self._machine.save(with_owner(saved, self._owner))
+        self.machine.save(with_owner(saved, self._owner))
 
     def sync(self) -> None:
         """As in DurableStateMachine."""
-        self._machine.sync()
+        self.machine.sync()
 
 
 class _WithDigest(OwnedState):
     def digest(self) -> bytes:
-        return cast(HasDigest, self._machine).digest()
+        return cast(HasDigest, self.machine).digest()

@@ -24,6 +24,7 @@ from pyraft.host import (
 )
 from pyraft.host.identity import group_number
 from pyraft.host.log.interface import Record
+from pyraft.host.owned_state import OwnedState
 from pyraft.host.rest import BEAT
 from pyraft.host.snapshots.files import Files
 from pyraft.host.system import System
@@ -398,5 +399,7 @@ class Node:
 def machine_of(group: Group) -> Watched:
     """Return the state machine of an open group."""
     machine = group.driver.state.machine
+    if isinstance(machine, OwnedState):
+        machine = machine.machine
     assert isinstance(machine, Watched)
     return machine
