@@ -257,6 +257,7 @@ LOSSES: dict[str, Callable[[Path, str], object]] = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_settled", [False, True], ids=["at once", "later"])
 @pytest.mark.parametrize("lose", LOSSES.values(), ids=LOSSES)
 def test_nothing_is_committed_to_a_log_that_a_start_would_not_find(

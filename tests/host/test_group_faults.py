@@ -250,6 +250,7 @@ class Scenario:
         assert len(self.replies) > 5
 
 
+@pytest.mark.long
 @pytest.mark.histories
 @pytest.mark.parametrize("seed", SEEDS)
 def test_whatever_happens(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -44,6 +44,7 @@ def test_keys_come_and_go(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("one", "other", "same"),
     [
@@ -68,6 +69,7 @@ def test_a_key_is_the_path_byte_for_byte(tmp_path: Path, one: str, other: str, s
     run(scenario())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("method", "path", "status", "words"),
     [
@@ -110,6 +112,7 @@ def test_what_makes_no_sense_is_told_so(tmp_path: Path, method: str, path: str, 
     run(scenario())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "body",
     [
@@ -194,6 +197,7 @@ CHANGES = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("body", CHANGES.values(), ids=CHANGES)
 def test_a_change_that_is_none_is_refused(tmp_path: Path, body: bytes) -> None:
     async def scenario() -> None:
@@ -474,6 +478,7 @@ def test_silent_clients_make_way_at_once(tmp_path: Path, first: str, status: byt
     run(scenario())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "value", "sweep_seconds"),
     [

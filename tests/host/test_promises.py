@@ -44,6 +44,7 @@ def test_a_leader_does_not_rely_on_shorter_promises(others: dict[str, Any]) -> N
     play(scenario)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("loses_power", [False, True])
 @pytest.mark.parametrize("after", SHORTER.values(), ids=SHORTER)
 def test_a_restart_with_other_options_does_not_shorten_a_promise(after: dict[str, Any], loses_power: bool) -> None:

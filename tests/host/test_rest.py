@@ -159,6 +159,7 @@ def test_members_that_were_just_asked_to_rest_notice_that_their_leader_has_close
     run(scenario())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "options",
     [

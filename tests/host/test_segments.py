@@ -83,6 +83,7 @@ def mirror(storage: MemoryStorage, write: Write) -> None:
         storage.compact(write.compact_to)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(16))
 @pytest.mark.usefixtures("short")
 def test_nothing_is_lost_when_segments_go(tmp_path: Path, seed: int) -> None:
@@ -124,6 +125,7 @@ def test_nothing_is_lost_when_segments_go(tmp_path: Path, seed: int) -> None:
     assert int(segments(tmp_path / "node")[0].stem) > 1, "the first one went"
 
 
+@pytest.mark.long
 def test_space_is_bounded_while_a_group_rests(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(store, "LEAST_SEGMENT_BYTES", 16 << 10)
     monkeypatch.setattr(files, "ZEROED_BYTES", 4 << 10)
@@ -288,6 +290,7 @@ def test_entries_that_were_replaced_do_not_come_back_when_a_segment_is_lost(tmp_
         place.open()
 
 
+@pytest.mark.long
 def test_no_flipped_bit_changes_what_is_found(node: Path, tmp_path: Path) -> None:
     """Anywhere in any segment: it is refused, or was never part of the log."""
     with closing(SegmentsPlace(killed(node, tmp_path / "whole")).open()) as log:

@@ -443,6 +443,7 @@ def test_the_space_for_a_copy_is_kept_until_it_is_made() -> None:
     store.receive(GROUP + 1, manifest).close()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("blocks", "fits"), [(63, True), (70, False)])
 def test_a_snapshot_that_does_not_fit_leaves_space_to_the_log(blocks: int, fits: bool) -> None:
     """A node whose log has no space ends, and cannot start again; without a snapshot its log is merely long."""

@@ -384,6 +384,7 @@ def test_copies_for_others_are_shared_and_removed() -> None:
 # -- a slow follower
 
 
+@pytest.mark.long
 def test_a_follower_behind_a_slow_link_catches_up_with_one_snapshot() -> None:
     async def scenario() -> None:
         cluster = Cluster(options=GroupOptions(snapshot_bytes=20_000, catch_up_bytes=2_000))

@@ -72,6 +72,7 @@ def follow(members: Members, leader: int) -> tuple[Members, list[Step], int]:
     return members, steps, leader
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("start", STARTS, ids="".join)
 def test_every_goal_is_reached_from_everywhere(start: Roles) -> None:
     for goal in ALL:

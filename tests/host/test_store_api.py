@@ -294,6 +294,7 @@ def test_reads_by_lease(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("path", ["/key", "/key?forward=true"], ids=["usual", "with a query"])
 def test_writes_compare_tags_as_http_does(tmp_path, path):
     """Each row: the headers, in which N stands for the present revision, and the status."""

@@ -105,6 +105,7 @@ def test_a_file_that_is_refused_changes_nothing(tmp_path, file, ctl):
         assert cluster.nodes[1].store.is_new
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_first_version", [False, True])
 def test_revisions_of_the_old_store_mean_nothing_in_the_new_one(tmp_path, ctl, is_first_version):
     """Neither those in the backup, nor those that followed it, nor those of a store that was restored before."""
@@ -128,6 +129,7 @@ def test_revisions_of_the_old_store_mean_nothing_in_the_new_one(tmp_path, ctl, i
             known = new.nodes[1].store.revision
 
 
+@pytest.mark.long
 def test_a_store_that_cannot_skip_revisions_says_so_and_names_the_way_out(tmp_path, file, ctl):
     with StoreCluster(tmp_path, 3) as cluster:
         cluster.stop(3)

@@ -16,7 +16,10 @@ from rafttest.cli.view import find_chromium
 
 CHROMIUM = find_chromium()
 
-pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="there is no Chromium on PATH to open the dashboard in")
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(CHROMIUM is None, reason="there is no Chromium on PATH to open the dashboard in"),
+]
 
 
 @pytest.fixture(scope="module")

@@ -72,6 +72,7 @@ def documented() -> dict[str, tuple[str, str, str]]:
     return {name: (type, labels, about) for name, type, labels, about in rows}
 
 
+@pytest.mark.long
 def test_the_documents_list_what_is_served(cluster: StoreCluster) -> None:
     """Names, types, labels and meanings, both ways."""
     served = {}

@@ -186,6 +186,7 @@ def test_a_path_can_follow_the_url_for_clients(said: str, url: str) -> None:
     assert parse(["--client-url", said], {}).client_url == url
 
 
+@pytest.mark.long
 def test_the_version_is_printed() -> None:
     command = [sys.executable, "-m", "examples.raftexample", "--version"]
     done = subprocess.run(command, capture_output=True, text=True, check=True)

@@ -248,6 +248,7 @@ def _calls(data: bytes) -> int:
     return calls
 
 
+@pytest.mark.long
 def test_a_snapshot_in_very_many_pieces_is_put_together_once() -> None:
     """Were each piece merged by copying what there is already, five thousand million ids would be copied."""
     message = codec.decode_message(_pieces(100_000))

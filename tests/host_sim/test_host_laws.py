@@ -254,6 +254,7 @@ WRONG = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("plant", "law"), WRONG.items(), ids=lambda one: getattr(one, "__name__", one))
 def test_a_wrong_host_or_application_breaks_a_law(
     plant: Callable[[pytest.MonkeyPatch], tuple[Application, Options]], law: str, monkeypatch: pytest.MonkeyPatch

@@ -156,6 +156,7 @@ def test_a_trace_of_the_references_behaviour_matches(
     assert capfd.readouterr().out == f"{commands} commands in 1 files: 0 differ from the reference\n"
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("go")
 def test_a_difference_is_shown_with_its_place(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     path = write(tmp_path, DIFFERING)
@@ -168,6 +169,7 @@ def test_a_difference_is_shown_with_its_place(tmp_path: Path, capfd: pytest.Capt
     assert shown[-1] == "10 commands in 1 files: 1 differ from the reference"
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("go")
 def test_a_panic_of_the_reference_ends_the_trace(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     path = write(tmp_path, PANICKING)
@@ -178,6 +180,7 @@ def test_a_panic_of_the_reference_ends_the_trace(tmp_path: Path, capfd: pytest.C
     assert counts == "10 commands in 1 files: 0 differ from the reference, 1 ended early"
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("go")
 def test_rewriting_records_what_counts_and_cuts_before_a_panic(tmp_path: Path) -> None:
     forgotten = "\n".join(line for line in PANICKING.splitlines() if not line.startswith(("1:", "2:", "1/", "INFO")))
@@ -186,6 +189,7 @@ def test_rewriting_records_what_counts_and_cuts_before_a_panic(tmp_path: Path) -
     assert path.read_text(encoding="utf-8") == MATCHING.replace("INFO log lines do not count", "ok")
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("go")
 def test_rewriting_cuts_before_a_compaction_of_what_is_not_applied(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
@@ -199,6 +203,7 @@ def test_rewriting_cuts_before_a_compaction_of_what_is_not_applied(
     assert "compact" not in kept
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("go")
 def test_folders_are_searched_without_leftovers(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "deeper").mkdir()
@@ -210,6 +215,7 @@ def test_folders_are_searched_without_leftovers(tmp_path: Path, capfd: pytest.Ca
     assert capfd.readouterr().out == "13 commands in 2 files: 0 differ from the reference\n"
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("go")
 @pytest.mark.parametrize(
     ("text", "complaint"),
@@ -224,6 +230,7 @@ def test_what_is_no_trace_is_told(tmp_path: Path, capfd: pytest.CaptureFixture[s
     assert f"{path}{complaint}" in capfd.readouterr().err
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("go")
 def test_a_malformed_command_is_no_panic(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     path = write(tmp_path, "deliver-msgs 1 type=MsgNone\n----\nok\n")
@@ -231,18 +238,21 @@ def test_a_malformed_command_is_no_panic(tmp_path: Path, capfd: pytest.CaptureFi
     assert f"{path}:1: the reference refuses this command as malformed" in capfd.readouterr().out
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("go")
 def test_a_missing_file_is_told(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     assert compare([str(tmp_path / "nowhere.txt")]) == 2
     assert "nowhere.txt" in capfd.readouterr().err
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("go")
 @pytest.mark.skipif(not SHARED_TRACES.is_dir(), reason="the reference traces are not here")
 def test_the_reference_reproduces_its_own_traces(capfd: pytest.CaptureFixture[str]) -> None:
     assert compare([str(SHARED_TRACES)]) == 0, capfd.readouterr().out
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("go")
 def test_generated_scripts_match(capfd: pytest.CaptureFixture[str]) -> None:
     assert main(["compare", "--generated", "3", "--seed", "50"]) == 0
@@ -259,6 +269,7 @@ def script(options: str, *commands: str) -> str:
 REFUSED = ("propose-conf-change 1", "propose 1 a", "stabilize")
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("go")
 @pytest.mark.parametrize(
     ("text", "cause"),
@@ -276,6 +287,7 @@ def test_a_documented_difference_is_recognised(text, cause, monkeypatch, capfd) 
     assert not differences.exists() or cause in " ".join(differences.read_text().split())
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("go")
 def test_any_other_difference_fails(monkeypatch, capfd) -> None:
     """Also behind a refused change, if the limit does not bind at its bytes."""

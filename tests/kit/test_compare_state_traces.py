@@ -160,6 +160,7 @@ def test_the_reference_tells_the_same_of_all_traces(capfd: pytest.CaptureFixture
     assert int(events) > 50 * files
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("go")
 def test_a_difference_is_shown_with_its_place(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     path = write(tmp_path, APPLIED_TWICE)
@@ -172,6 +173,7 @@ def test_a_difference_is_shown_with_its_place(tmp_path: Path, capfd: pytest.Capt
     assert counts == f"{number} events in 1 files: 1 differ from the reference"
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("go")
 def test_where_the_reference_panics_the_comparison_ends(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     path = write(tmp_path, "add-nodes 1\n----\nok\n\ncampaign 2\n----\nok\n\ncampaign 1\n----\nok\n")
@@ -182,6 +184,7 @@ def test_where_the_reference_panics_the_comparison_ends(tmp_path: Path, capfd: p
     ]
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("go")
 def test_what_is_no_trace_is_told(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     path = write(tmp_path, "propose 1 =x\n----\n")

@@ -82,6 +82,7 @@ def test_a_line_that_cannot_be_parsed_names_its_column(line: str, column: int) -
 words = st.text(st.characters(exclude_characters=" =(),\\\n", exclude_categories=["C", "Z"]), min_size=1)
 
 
+@pytest.mark.long
 @given(words, st.lists(st.tuples(words, st.lists(words, max_size=3))))
 def test_a_command_line_says_what_was_put_into_it(name: str, arguments: list[tuple[str, list[str]]]) -> None:
     parts = [f"{key}=({', '.join(values)})" if values else key for key, values in arguments]

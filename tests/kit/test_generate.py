@@ -42,6 +42,7 @@ def test_seeds_give_different_scripts() -> None:
     assert len({random_script(seed) for seed in MANY}) == len(MANY)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("count", [1, 50, 400])
 def test_a_script_is_about_as_long_as_asked(count: int) -> None:
     longest_move_and_end = 200

@@ -75,6 +75,7 @@ def test_it_sees_a_promise_that_is_forgotten_with_its_term(monkeypatch: pytest.M
         assert "3 leads term" in broken(state)
 
 
+@pytest.mark.long
 def test_it_finds_a_promise_that_its_own_node_takes_back() -> None:
     """With the knob off, `campaign()` goes ahead over a promise, here that of a heartbeat that has just arrived."""
     setting = setting_of("defaults", 3, 4, lease_outlives_term=False)
@@ -96,6 +97,7 @@ def test_it_finds_a_promise_that_its_own_node_takes_back() -> None:
     assert broken(state), "the schedule can be played again"
 
 
+@pytest.mark.long
 @pytest.mark.histories
 @pytest.mark.parametrize("variant", VARIANTS)
 @pytest.mark.parametrize("name", STARTS)
@@ -117,6 +119,7 @@ def test_a_start_has_a_leader_and_no_broken_lease(name: str) -> None:
     assert state.parts[0].core.log.committed >= 3, "a leader that may answer has committed in its term"
 
 
+@pytest.mark.long
 def test_a_small_search_comes_to_its_end() -> None:
     """With every message lost, time alone goes on until nobody leads."""
     setting = setting_of("defaults", 3, 6)

@@ -52,6 +52,7 @@ from rafttest.record.values import LARGE_BYTES, Cursor
 # -- the node
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("setting", SETTINGS)
 def test_a_recorded_node_does_and_says_the_same(setting: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     said, _ = recorded_history(monkeypatch, tmp_path, setting, 3, segment_bytes=4096)
@@ -461,6 +462,7 @@ def cursor_of(values: dict[str, bytes]) -> Cursor:
     return Cursor(b"".join(parts))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("setting", SETTINGS)
 def test_a_state_comes_back_as_it_was(setting: str) -> None:
     for seed in range(2):

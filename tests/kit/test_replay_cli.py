@@ -97,6 +97,7 @@ def test_malformed_traces(here: Path, shell: Shell, text: str, complaint: str) -
 # -- the command
 
 
+@pytest.mark.long
 def test_the_exit_code_and_the_last_line_tell_how_it_went(here: Path) -> None:
     write(here / "good.txt", GOOD)
     write(here / "bad.txt", BAD)
@@ -161,6 +162,7 @@ def test_a_file_that_may_not_be_read_gets_a_sentence(here: Path, shell: Shell) -
     assert (finished.code, finished.err) == (2, "secret.txt: Permission denied\n")
 
 
+@pytest.mark.long
 def test_nothing_to_replay_is_a_wrong_call(here: Path) -> None:
     for arguments in (["replay"], [], ["dance"]):
         finished = in_process(*arguments)

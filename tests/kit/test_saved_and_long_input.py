@@ -50,6 +50,7 @@ def test_a_refusal_has_no_control_characters():
         parse_trace("campaign \x1b[2J=(\n----\n")
 
 
+@pytest.mark.long
 def test_the_work_of_a_view_grows_with_the_trace(tmp_path):
     def work(count):
         (tmp_path / "trace.txt").write_text(trace(START + ["propose 1 v", "stabilize"] * count))

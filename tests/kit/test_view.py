@@ -203,6 +203,7 @@ def test_watching_changes_nothing(chosen: SimResult, watched: tuple[Timeline, Si
     assert watched[1] == chosen
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "kind", ["start", "crash", "tick", "request", "send", "receive", "lose", "ready", "write", "apply", "fault"]
 )
@@ -210,6 +211,7 @@ def test_what_a_seed_shows(simulated: Timeline, kind: str) -> None:
     assert simulated.of_kind(Kind(kind))
 
 
+@pytest.mark.long
 def test_messages_arrive_after_they_were_sent(simulated: Timeline) -> None:
     sent = {event.message: at for at, event in enumerate(simulated.events) if event.kind is Kind.SEND}
     for at, event in enumerate(simulated.events):
@@ -219,12 +221,14 @@ def test_messages_arrive_after_they_were_sent(simulated: Timeline) -> None:
             assert simulated.events[begin].moment < event.moment
 
 
+@pytest.mark.long
 def test_moments_do_not_run_back(simulated: Timeline) -> None:
     moments = [event.moment for event in simulated.events]
     assert moments == sorted(moments)
     assert simulated.moments_per_tick == 100
 
 
+@pytest.mark.long
 def test_crashes_and_starts_take_turns(simulated: Timeline) -> None:
     for node in simulated.nodes:
         lives = [event for event in simulated.events if event.node == node and event.kind in {Kind.START, Kind.CRASH}]
@@ -234,6 +238,7 @@ def test_crashes_and_starts_take_turns(simulated: Timeline) -> None:
         assert all(event.state is not None and not event.state.is_up for event in lives[1::2])
 
 
+@pytest.mark.long
 def test_nobody_is_down_before_the_crash(simulated: Timeline) -> None:
     was_up: dict[int, bool] = {}
     for event in simulated.events:
@@ -243,6 +248,7 @@ def test_nobody_is_down_before_the_crash(simulated: Timeline) -> None:
             was_up[event.node] = event.state.is_up
 
 
+@pytest.mark.long
 def test_states_of_a_seed_are_possible(simulated: Timeline) -> None:
     before: dict[int, NodeState] = {}
     for event in simulated.events:
@@ -363,6 +369,7 @@ def row(data: dict[str, list[object]], table: str, number: int) -> dict[str, obj
     return dict(zip(FIELDS[table].split(" "), values, strict=True))
 
 
+@pytest.mark.long
 def test_the_page_has_every_event_and_state(simulated: Timeline) -> None:
     data = data_of(page(simulated))
     assert len(data["events"]) == len(simulated.events)

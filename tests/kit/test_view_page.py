@@ -22,7 +22,10 @@ from rafttest.view.timeline import WORLD, Kind, NodeState, Recorder, Timeline
 
 CHROMIUM: Final = find_chromium()
 
-pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="there is no Chromium on PATH to open the page in")
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(CHROMIUM is None, reason="there is no Chromium on PATH to open the page in"),
+]
 
 TRACES: Final = Path(__file__).parents[1] / "traces" / "interaction"
 

@@ -7,6 +7,7 @@ QUICK = {"restore": 0, "recover": 1, "move": 18, "replace": 1, "restart": 0, "mi
 MORE = {"restore": 3, "recover": 9, "move": 2, "replace": 2, "restart": 1, "migrate_log": 2}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("procedure", PROCEDURES)
 def test_one_seed(procedure, tmp_path):
     run_seed(procedure, QUICK[procedure], tmp_path)

@@ -54,6 +54,7 @@ def append(directory, *, terms=(0,), change=(), is_committed=False):
         store.commit([Write(group, entries, HardState(state.term + 5, 0, commit))])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("log", LOGS)
 def test_the_term_of_the_last_entry_decides(log, tmp_path):
     async def scenario(cluster):
@@ -98,6 +99,7 @@ def test_a_log_that_lacks_a_committed_entry_is_not_chosen(tmp_path):
     simulate(scenario, tmp_path)
 
 
+@pytest.mark.long
 def test_each_group_has_its_own_survivor(tmp_path):
     async def scenario(cluster):
         await cluster.found({"a": [1, 2, 3, 4, 5], "b": [1, 2, 3, 4, 5], "c": [1, 2, 3]})
@@ -140,6 +142,7 @@ def test_a_group_that_has_its_quorum_is_left_alone(log, machine, tmp_path):
     simulate(scenario, tmp_path, log=log, machine=machine)
 
 
+@pytest.mark.long
 def test_an_old_member_hears_that_it_is_none_and_keeps_its_other_groups(tmp_path):
     async def scenario(cluster):
         await cluster.found({"a": [1, 2, 3, 4], "b": [1, 2]})
@@ -154,6 +157,7 @@ def test_an_old_member_hears_that_it_is_none_and_keeps_its_other_groups(tmp_path
     simulate(scenario, tmp_path)
 
 
+@pytest.mark.long
 def test_a_member_that_the_survivor_never_knew_cannot_reach_the_recovered_group(tmp_path):
     """It leads the old group in a higher term, and takes the survivor for a follower."""
 
@@ -181,6 +185,7 @@ def test_a_member_that_the_survivor_never_knew_cannot_reach_the_recovered_group(
     simulate(scenario, tmp_path)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("groups", [None, ["g"]])
 @pytest.mark.parametrize("remove", [[2, 3], [1, 2, 3]])
 def test_a_goal_that_has_not_begun_is_given_up(groups, remove, tmp_path):
@@ -220,6 +225,7 @@ def test_a_removal_that_is_not_known_to_be_committed_is_committed(groups, tmp_pa
     simulate(scenario, tmp_path)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("log", "machine"), KINDS)
 def test_a_survivor_that_was_leaving_continues_under_a_new_id(log, machine, tmp_path):
     async def scenario(cluster):
@@ -243,6 +249,7 @@ def test_a_survivor_that_was_leaving_continues_under_a_new_id(log, machine, tmp_
     simulate(scenario, tmp_path, log=log, machine=machine)
 
 
+@pytest.mark.long
 def test_a_survivor_whose_snapshot_is_damaged_fetches_the_state_first(tmp_path):
     """Once it was recovered, no member would be left to ask."""
 
@@ -300,6 +307,7 @@ def test_directories_that_do_not_belong_together_are_refused(tmp_path):
     refuse(command("show", one, two), one, "more than one group named g")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seconds", [1, 60])
 def test_the_old_quorum_that_returns_stops_serving(seconds, tmp_path):
     async def scenario(cluster):

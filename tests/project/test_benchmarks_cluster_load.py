@@ -103,6 +103,7 @@ class TestLatencies:
         assert latencies.total == pytest.approx(1000, abs=1)
         assert latencies.percentile(99) > 880
 
+    @pytest.mark.long
     def test_of_a_closed_loop_are_corrected(self) -> None:
         seen = run(put_load(clients=4, rate=0))
         latencies = Histogram(seen.latencies)
@@ -249,6 +250,7 @@ SHORT = Effort(seconds=0.2, warm_up_seconds=0.0, rounds=1)
 
 
 class TestAMeasurement:
+    @pytest.mark.long
     def test_has_what_clients_and_nodes_did(self) -> None:
         steps: list[str] = []
         loads = [Load("put", 3), Load("get", 2)]

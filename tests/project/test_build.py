@@ -22,6 +22,7 @@ SETUP = ROOT / "setup.py"
 NOT_COMPILED = {
     "errors": "applications catch and derive from them",
     "config": "takes values of any type, to complain about them",
+    "deprecated": "adds old names to classes when it is imported",
     "duties": "applications derive from it",
     "logger": "a protocol that applications implement",
     "node_like": "a protocol that applications may implement",
@@ -106,6 +107,7 @@ def documented(thing: object, tree: ast.AST, name: str) -> Iterator[tuple[str, o
                 yield from documented(getattr(thing, node.name), node, f"{name}.{node.name}")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("name", "path"), SOURCES)
 def test_help_shows_the_docstrings_of_the_source(name: str, path: Path) -> None:
     """In the compiled build, too, where setup.py puts them in: mypyc leaves out all of them."""

@@ -76,6 +76,7 @@ PREPARE: dict[tuple[str, int], Callable[[Path], dict[str, Any]]] = {
 """The names that a block takes for given."""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("name", "number", "text"), CODE, ids=[f"{name}-{number}" for name, number, _ in CODE])
 def test_a_block_of_code_runs(
     name: str, number: int, text: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -218,6 +218,7 @@ def test_the_words_on_the_wire_know_nothing_of_raft() -> None:
             assert {imported.split(".")[0] for imported in imports(path)} <= allowed, module
 
 
+@pytest.mark.long
 def test_the_library_does_not_know_its_test_kit() -> None:
     for path in [*HOUSE.values(), *modules("raftpb").values()]:
         assert {imported.split(".")[0] for imported in imports(path)}.isdisjoint({"rafttest", "tests", "examples"})

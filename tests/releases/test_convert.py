@@ -120,6 +120,7 @@ async def check_today(nodes, expected):
         expected[key] = b"new"
 
 
+@pytest.mark.long
 def test_a_killed_cluster_is_refused_converted_and_started_as_before(tmp_path, convert, capsys):
     with Nodes(tmp_path, 2, ["--tick-ms", "50", "--snapshot-count", "10"]) as nodes:
         directories = [node.data for node in nodes.nodes.values()]

@@ -138,6 +138,7 @@ _RECORD_TRACE = """if True:
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["own_acks_joint_of_one.txt", "read_confirmed_by_old_answer.txt"])
 def test_a_recording_replays_where_the_release_differed_from_the_reference(name, tmp_path, capsys):
     trace = Path(__file__).parents[1] / "traces" / "interaction" / name

@@ -16,11 +16,13 @@ def test_nothing_is_lost_when_processes_die_while_slots_move(seed: int) -> None:
     assert outcome.counts["move"] > 0
 
 
+@pytest.mark.long
 def test_a_seed_is_the_same_history_each_time() -> None:
     one = SeededShards(7, until=4)
     assert simulate(one) == simulate(one)
 
 
+@pytest.mark.long
 def test_a_campaign_counts_crashes_by_step_and_role(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--seed", "3", "--until", "3", "--without", "cut"]) == 0
     printed = capsys.readouterr().out

@@ -38,6 +38,7 @@ class Outage(Run):
             await asyncio.sleep(0.1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(1, 7))
 def test_a_group_serves_soon_after_the_process_of_its_leader_has_died(
     seed: int, monkeypatch: pytest.MonkeyPatch

@@ -74,7 +74,7 @@ class Call:
     def time_remaining(self) -> float:
         return self._end - asyncio.get_running_loop().time()
 
-    async def abort(self, code: Any, text: str) -> None:
+    async def abort(self, code: Any, text: str, trailing_metadata: Any = ()) -> None:
         raise CallEndedError(code, text)
 
 

@@ -39,6 +39,7 @@ def write_only(s: DirectedSchedule, *nodes: int) -> None:
 # Joint configurations
 
 
+@pytest.mark.long
 @BOTH_WAYS
 @pytest.mark.parametrize("steps", range(12))
 def test_leader_crash_between_enter_and_leave(steps: int, asynchronous: bool) -> None:
@@ -148,6 +149,7 @@ TRANSFERS_IN_VAIN: dict[str, Callable[[DirectedSchedule], object]] = {
 }
 
 
+@pytest.mark.long
 @BOTH_WAYS
 @ON_OFF
 @pytest.mark.parametrize("end", TRANSFERS_IN_VAIN)

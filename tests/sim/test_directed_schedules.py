@@ -99,6 +99,7 @@ def test_a_script_is_the_same_each_time() -> None:
     assert steps().trace_hash() == steps().trace_hash()
 
 
+@pytest.mark.long
 def test_a_script_is_the_same_in_every_process() -> None:
     program = "import test_directed_schedules as it; print(it.steps().trace_hash())"
     environment = {**os.environ, "PYTHONHASHSEED": "1"}

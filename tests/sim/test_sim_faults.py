@@ -323,6 +323,7 @@ def test_a_node_with_a_damaged_log_is_lost_and_the_others_go_on() -> None:
 # -- members
 
 
+@pytest.mark.long
 def test_a_machine_that_is_given_up_is_replaced_under_a_new_id() -> None:
     for seed in range(1, 3):
         result = run(seed, options=replace(quiet(ticks=150, intervals={"propose": 3, "rejoin": 20}), seed=seed))
@@ -331,6 +332,7 @@ def test_a_machine_that_is_given_up_is_replaced_under_a_new_id() -> None:
         assert result.counts["membership changes applied"] > 0
 
 
+@pytest.mark.long
 def test_a_member_that_never_starts_does_no_harm() -> None:
     options = quiet(spares=1, ticks=150, never_started=1, intervals={"propose": 3, "change": 5})
     results = [run(seed, options=replace(options, seed=seed)) for seed in range(1, 5)]
@@ -405,6 +407,7 @@ def test_a_disk_that_failed_unnoticed_ends_with_the_faults() -> None:
     assert sim.nodes[3].boot == 1, "nothing had failed there"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("timeouts", "law"),
     [

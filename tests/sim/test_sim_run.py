@@ -50,10 +50,12 @@ def test_nothing_is_violated(results: list[SimResult]) -> None:
     assert [str(result.violation) for result in results if result.violation is not None] == []
 
 
+@pytest.mark.long
 def test_each_schedule_is_long(results: list[SimResult]) -> None:
     assert min(result.events for result in results) >= 1000
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "reached",
     [

@@ -175,6 +175,7 @@ def test_whatever_writes_is_seen(store: type[OneFileLog]) -> None:
     assert check_crashes(store, states=60).states >= 60
 
 
+@pytest.mark.long
 @needs_recorder
 def test_shared_memory_has_to_be_synced() -> None:
     with pytest.raises(CrashError):

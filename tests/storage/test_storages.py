@@ -125,6 +125,7 @@ def test_our_storages_give_the_core_what_was_written(make: Callable[[], WrittenS
     check_storage(make, settings(FEW, max_examples=20))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("make", "law"), WRONG_STORAGES.items(), ids=lambda one: getattr(one, "__name__", ""))
 def test_a_wrong_storage_is_refused_by_the_law_that_it_breaks(make: type[SavedMemory], law: str) -> None:
     with pytest.raises(BrokenLawError) as caught:

@@ -252,6 +252,7 @@ def test_unknown_types_of_a_step_are_refused(number: int) -> None:
         codec.decode_conf_change_v2(delimited(2, tag(1, 0) + varint(number)))
 
 
+@pytest.mark.long
 @each_kind
 @settings(max_examples=20)
 @given(data=st.data())
@@ -272,6 +273,7 @@ def test_unknown_fields_and_groups_anywhere_are_skipped(kind: Kind, data: st.Dat
     assert kind.decode(unknown + group + kind.encode(value) + group + unknown) == value
 
 
+@pytest.mark.long
 @each_kind
 @given(data=st.data())
 def test_two_encodings_in_a_row_are_merged_as_protobuf_does(kind: Kind, data: st.DataObject) -> None:
@@ -291,6 +293,7 @@ def test_random_bytes(kind: Kind, data: bytes) -> None:
     agree(kind, data)
 
 
+@pytest.mark.long
 @each_kind
 @given(data=field_soup)
 def test_fields_that_are_not_what_the_schema_says(kind: Kind, data: bytes) -> None:

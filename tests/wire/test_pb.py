@@ -25,6 +25,7 @@ from raftpb.pb import from_pb, to_pb
 each_kind = pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.name)
 
 
+@pytest.mark.long
 @each_kind
 @given(data=st.data())
 def test_values_become_objects_and_come_back(kind: Kind, data: st.DataObject) -> None:

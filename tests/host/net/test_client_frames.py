@@ -80,6 +80,7 @@ def test_answers_survive_the_wire(items: list[Numbered]) -> None:
     assert decode_answers(body(encode_answers(items), ClientKind.ANSWERS)) == items
 
 
+@pytest.mark.long
 @given(U64, U32, U32, U32, st.text(max_size=100))
 def test_the_handshake_survives_the_wire(node: int, requests: int, size: int, longest: int, group: str) -> None:
     welcome = Welcome(node, requests, size, longest)

@@ -190,6 +190,7 @@ def named(name: str) -> bytes:
     return OFFER.manifest.replace(b"machine/state", name.encode())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "sent",
     [
@@ -323,6 +324,7 @@ async def ping(wire: Wire) -> None:
         await asyncio.sleep(0.02)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("pings", [False, True], ids=["silent", "pings for ever"])
 @pytest.mark.parametrize("taken", [None, 1, 6], ids=["at once", "after a block", "after the last block"])
 def test_a_peer_that_takes_nothing_more_is_given_up(taken: int | None, pings: bool) -> None:

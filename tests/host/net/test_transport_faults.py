@@ -257,6 +257,7 @@ class TestRefusing:
         run(test())
         assert "refused what node 2 sent: expected a message of node 2" in caplog.text
 
+    @pytest.mark.long
     def test_a_flood_of_nonsense_leaves_the_loop_to_others(self) -> None:
         async def test() -> None:
             async with hosts(1, 3, limits=Limits()) as (one, three), intruder(one) as wire:
