@@ -14,7 +14,7 @@ from rafttest.replay import replay
 from rafttest.trace.command import Command
 from rafttest.trace.file import MalformedTraceError, parse_trace
 
-MANY = range(61, 181)
+MANY = range(1, 181)
 
 # Commands that scripts contain because they are refused.
 REFUSED = {"add-nodes 1 index=1", "add-nodes 1 read-only=never", "add-nodes 1 voters=(1,2,3)"}
@@ -42,6 +42,7 @@ def test_seeds_give_different_scripts() -> None:
     assert len({random_script(seed) for seed in MANY}) == len(MANY)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("count", [1, 50, 400])
 def test_a_script_is_about_as_long_as_asked(count: int) -> None:
     longest_move_and_end = 200

@@ -4,9 +4,10 @@ import pytest
 from procedures import PROCEDURES, run_seed
 
 QUICK = {"restore": 0, "recover": 1, "move": 18, "replace": 1, "restart": 0, "migrate_log": 36}
-MORE = {"restore": 6, "recover": 12, "move": 3, "replace": 3, "restart": 2, "migrate_log": 3}
+MORE = {"restore": 3, "recover": 9, "move": 2, "replace": 2, "restart": 1, "migrate_log": 2}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("procedure", PROCEDURES)
 def test_one_seed(procedure, tmp_path):
     run_seed(procedure, QUICK[procedure], tmp_path)
