@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from pyraft.host.group import Group
+from pyraft.host.driver import Driver
 from pyraft.host.net.transport import PeerStatus
 
 logger = logging.getLogger(__name__)
@@ -64,13 +64,13 @@ class Complaints:
         self._refusals = {key: refusal for key, refusal in self._refusals.items() if key[0] != group}
         self._logged = {key for key in self._logged if key[0] != group}
 
-    def on_ticks(self, ticks: int, groups: Mapping[int, Group]) -> None:
+    def on_ticks(self, ticks: int, groups: Mapping[int, Driver]) -> None:
         """Time passed: log what has lasted."""
         stuck = []
         for number, group in groups.items():
-            if group.driver.log.ticks_under_way >= self._patience:
+            if group.write_ticks >= self._patience:
                 stuck.append(group.name)
-            if group.leader or group.is_removed or group.driver.suspended:  # that has been logged
+            if group.leader or group.is_removed or group.suspended:  # that has been logged
                 if number in self._leaderless:
                     del self._leaderless[number]
                     self._logged.discard((number, 0))
@@ -85,7 +85,7 @@ class Complaints:
             logger.warning(text, _SECONDS, _some(stuck))
         self._is_disk_stuck = bool(stuck)
 
-    def _log_leaderless(self, numbers: list[int], groups: Mapping[int, Group]) -> None:
+    def _log_leaderless(self, numbers: list[int], groups: Mapping[int, Driver]) -> None:
         """Log that these groups have no leader; those with the same reason share a line."""
         reasons: dict[str, list[str]] = {}
         for number in numbers:
@@ -94,16 +94,16 @@ class Complaints:
         for reason, names in reasons.items():
             logger.warning("no leader for %d s in group %s: %s", _SECONDS, _some(names), reason)
 
-    def explain(self, group: Group) -> str:
+    def explain(self, group: Driver) -> str:
         """Return why `group` has no leader, as far as this node can tell, and what to do."""
         members = group.members
-        if group.driver.id not in members.ids:
+        if group.id not in members.ids:
             return "this node waits to be let in; add it at a member of the group"
         peers = self._peers()
         away = []
-        for id in sorted(members.voters - {group.driver.id}):
+        for id in sorted(members.voters - {group.id}):
             peer = peers.get(id)
-            refusal = self._refusals.get((group.driver.group, id))
+            refusal = self._refusals.get((group.group, id))
             if refusal is not None and refusal.is_last:
                 away.append(f"node {id}: {refusal.text}")
             elif peer is None or not peer.connected:
@@ -112,7 +112,7 @@ class Complaints:
             return "all voters can be reached; an election is under way"
         return f"{len(away)} of {len(members.voters)} voters cannot be reached ({'; '.join(away)})"
 
-    def _log_refusals(self, ticks: int, groups: Mapping[int, Group]) -> None:
+    def _log_refusals(self, ticks: int, groups: Mapping[int, Driver]) -> None:
         """Log which nodes do not serve a group that this one leads. Only a leader hears from all who do."""
         for key, refusal in list(self._refusals.items()):
             number, node = key
@@ -120,7 +120,7 @@ class Complaints:
             if group is None or node not in group.members.ids:
                 del self._refusals[key]
                 continue
-            is_waiting = group.leader == group.driver.id and not group.driver.is_resting
+            is_waiting = group.leader == group.id and not group.is_resting
             refusal.silence = refusal.silence + ticks if is_waiting else 0
             if refusal.silence < self._patience or key in self._logged:
                 continue

@@ -7,6 +7,9 @@ Ticks and messages move the node at any time; its Readys are taken in the host's
 the log are asynchronous: a leader's entries leave for its followers while they are on the way to its own disk. What
 says something about the disk waits for it; the core sees to that.
 
+Only the driver uses its parts (`node`, `outbox`, `state` and so on); tests and tools may look at them. The rest of the
+host reads its properties and gives it commands, each of which schedules the turn that it needs.
+
 Source: docs/ready.md; thesis §10.2.1.
 """
 
@@ -27,6 +30,7 @@ from pyraft import (
     LogWrite,
     NodeProxy,
     Peer,
+    ProgressState,
     ProposalDroppedError,
     RandomSource,
     RawNode,
@@ -39,7 +43,7 @@ from pyraft.host import digests
 from pyraft.host.announcements import PROMISE, REQUEST_BYTES, Levels, with_level
 from pyraft.host.core_config import core_config
 from pyraft.host.digests import Digests
-from pyraft.host.errors import NotServedError
+from pyraft.host.errors import ChangeRefusedError, NotServedError
 from pyraft.host.group_log import GroupLog, Log
 from pyraft.host.leadership import Leadership
 from pyraft.host.lease_clock import LeaseClock
@@ -48,13 +52,14 @@ from pyraft.host.machine import Listener
 from pyraft.host.membership import Members, founding_contexts
 from pyraft.host.network import Network
 from pyraft.host.options import GroupOptions
-from pyraft.host.outbox import Outbox
+from pyraft.host.outbox import Outbox, Pending, W
 from pyraft.host.promises import Promises
 from pyraft.host.reads import Reads
 from pyraft.host.replica.access import Mode
 from pyraft.host.replica.lifecycle import Lifecycle, Phase
 from pyraft.host.replica.machine_owner import MachineOwner
-from pyraft.host.requests import Kind
+from pyraft.host.replica.status import GroupStatus
+from pyraft.host.requests import ClientNumber, Kind
 from pyraft.host.snapshots.loading import Loaded
 from pyraft.host.snapshots.making import Snapshots
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotReader, SnapshotStore
@@ -103,6 +108,9 @@ class Driver(Duties):
         self.storage = storage = loaded.storage
         self.state = loaded.state
         self.outbox = Outbox(id, nonce, options, patience)
+        self.nonce = nonce
+        self.forget = self.outbox.forget
+        """Drop a request whose outcome nobody wants any more."""
         self.reads = Reads(id, nonce, options.max_reads, patience)
         self.leadership = Leadership(id, name, listener if listener is not None else Listener())
         self.digests = Digests()
@@ -116,7 +124,7 @@ class Driver(Duties):
         """The reason why this node neither votes nor serves (`pyraft.host.doubts`); empty if it does."""
         self.max_request_bytes = options.max_request_bytes
         """The longest request that this node proposes and every member takes."""
-        self._options = options
+        self.options = options
         self._network = network
         self._turns = turns
         self._held_reads: list[ReadState] = []
@@ -148,19 +156,227 @@ class Driver(Duties):
         life.on_closed(partial(self.leadership.notify, "closed"))
         life.advance(Phase.REPLAYING)
         self._network.announce(self.group, self._levels)
-        self._follow(Members())
+        self._on_members_changed(Members())
         self._note_replayed()
         self.wake()
 
-    # -- what moves it
+    # -- what others may know
+
+    @property
+    def members(self) -> Members:
+        """The members, as far as applied here."""
+        return self.state.members
+
+    @property
+    def leader(self) -> int:
+        """The id of the leader; 0 if none is known."""
+        return self.leadership.leader
+
+    @property
+    def term(self) -> int:
+        """The term that the node is in."""
+        return self.node.basic_status().term
+
+    @property
+    def applied(self) -> int:
+        """The index of the last entry that is applied."""
+        return self.state.index
+
+    @property
+    def fresh_at(self) -> float:
+        """The loop's time at which the state was last known to be as new as any."""
+        return self.reads.fresh_at
+
+    @property
+    def is_readable(self) -> bool:
+        """True if no thread saves or replaces the state."""
+        return self.machine_owner.access.mode is _APPLYING
+
+    @property
+    def write_ticks(self) -> int:
+        """Ticks for which writes to the log have been under way without one of them ending."""
+        return self.log.ticks_under_way
+
+    def status(self) -> GroupStatus:
+        """Return the status. Never raises."""
+        outbox, reads = self.outbox, self.reads
+        why_waiting = outbox.why_waiting if len(outbox) else reads.why_waiting if len(reads) else ""
+        return GroupStatus(
+            name=self.name,
+            leader=self.leader,
+            term=self.term,
+            applied=self.state.index,
+            first_index=self.storage.first_index(),
+            snapshot_index=self.storage.snapshot().metadata.index,
+            members=self.members,
+            is_removed=self.is_removed,
+            is_resting=self.is_resting,
+            digest_index=self.digests.last[0],
+            digest=self.digests.last[1].hex(),
+            differing=dict(self.digests.differing),
+            waiting_requests=len(outbox),
+            waiting_reads=len(reads),
+            dropped_proposals=self.dropped_proposals,
+            foreign_entries=self.state.foreign_entries,
+            why_waiting=self.suspended or why_waiting,
+            core=self.node.status(),
+        )
+
+    def check_open(self, *, may_still_happen: bool = False) -> None:
+        """Raise NotServedError if the group has stopped."""
+        if self.life.reason:
+            raise NotServedError(self.life.reason, may_still_happen=may_still_happen) from self.life.cause
+
+    # -- commands of the application
+
+    def submit(
+        self,
+        data: bytes,
+        kind: Kind = Kind.COMMAND,
+        term: int = 0,
+        client: ClientNumber | None = None,
+        *,
+        follows: bool = False,
+    ) -> Pending[asyncio.Future[bytes]]:
+        """Queue a request, as `Outbox.add`; `forget` it afterwards. Raises NotServedError if too many wait."""
+        pending = self.outbox.add(data, kind, term, client, follows=follows)
+        if self.is_resting:  # `wake`, without the cost of its call: each request comes this way
+            self._network.wake_group(self.group)
+        self._turns.mark(self)
+        return pending
+
+    def submit_for(self, done: W, data: bytes, kind: Kind, client: ClientNumber | None) -> Pending[W]:
+        """As `submit`, but give the outcome to `done`."""
+        pending = self.outbox.add_for(done, data, kind, 0, client)
+        if self.is_resting:  # as in `submit`
+            self._network.wake_group(self.group)
+        self._turns.mark(self)
+        return pending
+
+    def submit_and_forget(self, data: bytes) -> None:
+        """As `submit`, but retry until the request is applied, and drop the reply."""
+        self.outbox.add_and_forget(data)
+        self.wake()
+
+    def read(self) -> asyncio.Future[None]:
+        """Queue a linearizable read. Raises NotServedError if too many wait."""
+        reader = self.reads.add()
+        if self.is_resting:  # as in `submit`
+            self._network.wake_group(self.group)
+        self._turns.mark(self)
+        return reader
+
+    async def wait_readable(self) -> None:
+        """Return once `is_readable`. Raises NotServedError."""
+        reason, seconds = "the state is being saved or replaced", self.options.request_seconds
+        await self._until(lambda: self.is_readable, self.machine_owner.changed, seconds, reason, may_still_happen=False)
+
+    async def wait_for_members(self, condition: Callable[[], bool], seconds: float, reason: str) -> None:
+        """Return once `condition` on the members holds. Raises NotServedError, with `reason` after `seconds`."""
+        await self._until(condition, self.members_changed, seconds, reason)
+
+    async def transfer(self, to: int, seconds: float) -> int:
+        """As `Group.transfer`."""
+        target = to or self._best_other_voter()
+        if target is None:
+            raise ChangeRefusedError("no other voter that answers is known here")
+        if target == self.leader:
+            return target
+        if target not in self.members.voters:
+            raise ChangeRefusedError(f"node {target} is not a voter, so it cannot lead")
+        refusal = self.node.transfer_leader(target)
+        if refusal is not None:
+            raise ChangeRefusedError(refusal.value)
+        self.wake()
+        reason = f"node {target} does not lead yet; it may not answer, or lag behind"
+        await self._until(lambda: self.leader == target, self.leadership.changed, seconds, reason)
+        return target
+
+    async def snapshot(self, seconds: float) -> int:
+        """As `Group.snapshot`."""
+        index = self.state.index
+
+        def is_made() -> bool:
+            if self.storage.snapshot().metadata.index >= index:
+                return not self.snapshots.is_being_named
+            self.snapshots.request()
+            self.wake()
+            return False
+
+        await self._until(is_made, self.snapshots.made, seconds, "the snapshot is not finished yet")
+        return self.storage.snapshot().metadata.index
+
+    async def open_state(self) -> SnapshotReader:
+        """Return the present state as files; close it after use. Raises OSError, SnapshotDamagedError."""
+        return await self.snapshots.open_files()
+
+    async def _until(
+        self,
+        condition: Callable[[], bool],
+        changed: asyncio.Event,
+        seconds: float,
+        reason: str,
+        *,
+        may_still_happen: bool = True,
+    ) -> None:
+        try:
+            async with asyncio.timeout(seconds):
+                while not condition():
+                    self.check_open(may_still_happen=may_still_happen)
+                    changed.clear()
+                    await changed.wait()
+        except TimeoutError:
+            raise NotServedError(reason, may_still_happen=may_still_happen) from None
+
+    # -- commands of the host: elections and rest
+
+    def forget_leader(self) -> None:
+        """Go on without the leader, whose process has ended."""
+        self.node.forget_leader()
+        self.wake()
+
+    def campaign(self) -> None:
+        """Begin an election."""
+        self.node.campaign()
+        self.wake()
+
+    def is_idle(self, last: int) -> bool:
+        """Return True if this node has applied `last`, its leader's last entry, and nothing waits for a tick."""
+        status = self.node.basic_status()
+        return (
+            last == status.last_index == status.commit == self.state.index
+            and not (len(self.outbox) or len(self.reads) or status.pending_reads or status.lead_transferee)
+            and not (self.is_removed or self.suspended)
+            and self.state.members.goal is None
+            and self.log.is_settled
+            and self.machine_owner.is_settled
+            and self.snapshots.is_idle
+        )
+
+    def idle_followers(self) -> set[int] | None:
+        """On the leader: return the other members if it is idle, and all answer and have its whole log; else None."""
+        status = self.node.status()
+        if not self.is_idle(status.last_index):
+            return None
+        for one in status.progress.values():
+            is_following = one.id == self.id or (one.recent_active and one.state is ProgressState.StateReplicate)
+            if one.match != status.last_index or not is_following:
+                return None
+        return status.progress.keys() - {self.id}
+
+    def set_resting(self, is_resting: bool) -> None:
+        """Take note that the group gets no ticks, so that `wake` has to ask for them, or that it does again."""
+        self.is_resting = is_resting
+
+    # -- commands of the host: ticks, messages and reports
 
     def wake(self) -> None:
-        """There is something to do."""
+        """Schedule this group's next turn."""
         if self.is_resting:
             self._network.wake_group(self.group)
         self._turns.mark(self)
 
-    def _go_on(self) -> None:
+    def _schedule_turn(self) -> None:
         """Take a turn, and one with `prepare` if anybody waits."""
         (self.wake if len(self.outbox) or len(self.reads) else self._turns.ask)()
 
@@ -185,7 +401,7 @@ class Driver(Duties):
         """
         if self.suspended and not self.leadership.leader:  # it must not elect itself
             return
-        options = self._options
+        options = self.options
         self.outbox.give_up_late(count)
         missed, count = count, min(count, max(1, options.election_ticks // 2))
         for question in self._lease_clock.tick(self.node, missed, count, due):
@@ -208,7 +424,7 @@ class Driver(Duties):
             self.snapshots.request()
         if self.snapshots.is_due():
             self.wake()
-        self._go_on()
+        self._schedule_turn()
 
     def step(self, message: Message) -> None:
         """Take a message of another member. Raises StepError if it makes no sense."""
@@ -224,7 +440,7 @@ class Driver(Duties):
             self.node.step(message)
         except ForwardedProposalDroppedError:
             self.dropped_proposals += 1  # the node that forwarded it will ask again
-        self._go_on()
+        self._schedule_turn()
 
     def check_offer(self, message: Message) -> None:
         """Raise StepError if a snapshot need not come: an old leader sends it, or the log is beyond it. Then the core
@@ -253,6 +469,10 @@ class Driver(Duties):
         self.snapshots.begun.report(id, ok)
         self.node.report_snapshot(id, SnapshotStatus.SnapshotFinish if ok else SnapshotStatus.SnapshotFailure)
         self.wake()
+
+    def note_damaged_snapshot(self) -> None:
+        """Take note that the last snapshot cannot be read: followers get another."""
+        self.snapshots.note_damage()
 
     def compare_digest(self, member: int, index: int, digest: bytes) -> None:
         """Take the digest of another member's state."""
@@ -287,7 +507,7 @@ class Driver(Duties):
         members = self.state.members
         voters = sorted(members.voters - {self.id})
         self._promises.note_promises({id: self.announced(id).get(PROMISE, 0) for id in voters})
-        own = self._options.max_request_bytes
+        own = self.options.max_request_bytes
         self.max_request_bytes = min([own, *(self.announced(id).get(REQUEST_BYTES, own) for id in members.ids)])
 
     def _stop(self) -> None:
@@ -342,7 +562,7 @@ class Driver(Duties):
         self.life.scope.spawn(self.snapshots.sweep())
         self.digests.restart()
         self.outbox.take_session(self.state.processes.find(self.outbox.session))
-        self._follow(before)
+        self._on_members_changed(before)
         self._note_replayed()
         logger.info("group %s: installed a snapshot at index %d", self.name, index)
         self.leadership.notify("snapshot_installed", index)
@@ -397,10 +617,10 @@ class Driver(Duties):
             return
         for read in reads:
             self.reads.answer(read.context)
-        self._go_on()
+        self._schedule_turn()
 
     def abort_reads(self, reads: Sequence[AbortedRead]) -> None:
-        """Ask again."""
+        """Requeue aborted reads."""
         for read in reads:
             self.reads.abort(read.context)
 
@@ -437,7 +657,7 @@ class Driver(Duties):
         self.state.apply_change(entry, conf_state)
         if entry.type is not EntryType.EntryConfChange:
             self.log.write_change(entry.index, self._send_kept)
-        self._follow(before)
+        self._on_members_changed(before)
         if entry.type is not EntryType.EntryConfChange:  # while a group is founded, founders know all of it already
             self._digest()
 
@@ -466,7 +686,7 @@ class Driver(Duties):
                 self.outbox.lose_session()
         self.leadership.applied(entries[-1].term)
         if self.state.members is not before:
-            self._follow(before)
+            self._on_members_changed(before)
 
     def _apply_error(self, entries: Sequence[Entry], error: Exception) -> ApplyError:
         """Add the group and the indexes to an exception of the state machine, and wrap it for `Turns`."""
@@ -478,7 +698,7 @@ class Driver(Duties):
 
     # -- what follows from it
 
-    def _follow(self, before: Members) -> None:
+    def _on_members_changed(self, before: Members) -> None:
         """Inform the network if the members have changed, and stop serving if this node is none of them."""
         now = self.state.members
         known = before.ids | before.addresses.keys()
@@ -522,10 +742,13 @@ class Driver(Duties):
 
     def _yield_leadership(self) -> None:
         """Let another node lead, if this one does. After a removal no other may win without that: logs may be short."""
-        progress = self.node.status().progress if self.leadership.leader == self.id else {}
-        target = best_voter(progress.keys() - {self.id}, progress)
+        target = self._best_other_voter() if self.leadership.leader == self.id else None
         if target is not None and self.node.transfer_leader(target) is None:
             logger.warning("group %s: writes are slow, or this node was removed; %d is to lead", self.name, target)
+
+    def _best_other_voter(self) -> int | None:
+        progress = self.node.status().progress
+        return best_voter(progress.keys() - {self.id}, progress)
 
     def _needed_from(self) -> int:
         """Return the lowest index that a follower which answers, or to which something is on its way, has not got."""

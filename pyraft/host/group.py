@@ -17,7 +17,6 @@ import math
 from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from pyraft import Status
 from pyraft.host import forks
 from pyraft.host.driver import REMOVED, Driver
 from pyraft.host.errors import ChangeRefusedError, NotLeaderError, NotServedError, RemovedError
@@ -25,40 +24,11 @@ from pyraft.host.identity import normalize_address
 from pyraft.host.membership import ENDED_UNSEEN, Goal, Members, Wish
 from pyraft.host.options import GroupOptions
 from pyraft.host.outbox import Pending, W
+from pyraft.host.replica.status import GroupStatus as GroupStatus  # noqa: PLC0414
 from pyraft.host.requests import ClientNumber, Kind, check_number
 from pyraft.host.snapshots.archive import About, pack
-from pyraft.host.steps import best_voter
 
 logger = logging.getLogger(__name__)
-
-
-@dataclass(frozen=True, slots=True)
-class GroupStatus:
-    """The status of a group on this node. `core`: the status of the RawNode."""
-
-    name: str
-    leader: int
-    term: int
-    applied: int
-    first_index: int
-    snapshot_index: int
-    members: Members
-    is_removed: bool
-    is_resting: bool
-    """Nothing happens, and no heartbeats are sent (`GroupOptions.idle_ticks`)."""
-    digest_index: int
-    """The index at which `digest` was computed."""
-    digest: str
-    """The digest of the state. If two members have different ones at the same index, their states differ."""
-    differing: dict[int, int]
-    """Members whose state differs from this one's, and since which index."""
-    waiting_requests: int
-    waiting_reads: int
-    dropped_proposals: int
-    foreign_entries: int
-    why_waiting: str
-    """The reason why requests or reads wait, or why this node takes none, for people; otherwise empty."""
-    core: Status
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,17 +76,17 @@ class Group:
     @property
     def members(self) -> Members:
         """The members, as far as applied here."""
-        return self.driver.state.members
+        return self.driver.members
 
     @property
     def leader(self) -> int:
         """The id of the leader; 0 if none is known here."""
-        return self.driver.leadership.leader
+        return self.driver.leader
 
     @property
     def term(self) -> int:
         """The term that this node is in."""
-        return self.driver.node.basic_status().term
+        return self.driver.term
 
     @property
     def is_removed(self) -> bool:
@@ -152,29 +122,7 @@ class Group:
 
     def status(self) -> GroupStatus:
         """Return the status. Never raises."""
-        driver = self.driver
-        outbox, reads = driver.outbox, driver.reads
-        why_waiting = outbox.why_waiting if len(outbox) else reads.why_waiting if len(reads) else ""
-        return GroupStatus(
-            name=self.name,
-            leader=self.leader,
-            term=self.term,
-            applied=driver.state.index,
-            first_index=driver.storage.first_index(),
-            snapshot_index=driver.storage.snapshot().metadata.index,
-            members=self.members,
-            is_removed=self.is_removed,
-            is_resting=driver.is_resting,
-            digest_index=driver.digests.last[0],
-            digest=driver.digests.last[1].hex(),
-            differing=dict(driver.digests.differing),
-            waiting_requests=len(outbox),
-            waiting_reads=len(reads),
-            dropped_proposals=driver.dropped_proposals,
-            foreign_entries=driver.state.foreign_entries,
-            why_waiting=driver.suspended or why_waiting,
-            core=driver.node.status(),
-        )
+        return self.driver.status()
 
     # -- requests
 
@@ -201,16 +149,14 @@ class Group:
         for data in requests:
             self._check_names(term)
             self._check(data)
-        outbox = self.driver.outbox
         taken: list[Pending[asyncio.Future[bytes]]] = []
         try:
             for data in requests:
-                taken.append(outbox.add(data, term=term, follows=bool(taken)))
-            self.driver.wake()
+                taken.append(self.driver.submit(data, term=term, follows=bool(taken)))
             outcomes = await asyncio.gather(*(one.done for one in taken), return_exceptions=True)
         finally:
             for pending in taken:
-                outbox.forget(pending)
+                self.driver.forget(pending)
         replies = [outcome for outcome in outcomes if not isinstance(outcome, BaseException)]
         failures = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]
         if not failures:
@@ -228,8 +174,7 @@ class Group:
         Raises NotServedError if too many requests wait, RemovedError, ValueError if it is too long.
         """
         self._check(data)
-        self.driver.outbox.add_and_forget(data)
-        self.driver.wake()
+        self.driver.submit_and_forget(data)
 
     async def register_client(self) -> int:
         """Register a client session and return its number. If there are more than `GroupOptions.max_client_sessions`,
@@ -245,31 +190,23 @@ class Group:
         `propose`. When the call returns, no thread saves or replaces the state. Raises NotServedError, RemovedError.
         """
         self._check_serving(forward)
-        reads = self.driver.reads
-        if max_age > 0 and asyncio.get_running_loop().time() - reads.fresh_at <= max_age:
-            owner = self.driver.machine_owner
-            if not owner.access.admits_readers:
-                reason = "the state is being saved or replaced"
-                seconds = self.options.request_seconds
-                await self._until(lambda: owner.access.admits_readers, owner.changed, seconds, reason, False)
+        if max_age > 0 and asyncio.get_running_loop().time() - self.driver.fresh_at <= max_age:
+            if not self.driver.is_readable:
+                await self.driver.wait_readable()
             return
         await self.begin_read(forward=forward)
 
     def begin_read(self, *, forward: bool = True) -> asyncio.Future[None]:
         """Start a `read`; return a future that is done when `read` would return. Raises as `read`."""
         self._check_serving(forward)
-        reader = self.driver.reads.add()
-        self.driver.wake()
-        return reader
+        return self.driver.read()
 
     def begin_request(
         self, done: W, data: bytes, client: ClientNumber | None = None, kind: Kind = Kind.COMMAND
     ) -> Pending[W]:
         """Take a request, if this node leads, whose outcome `done` takes, without a task. Raises as `propose`."""
         self._check(data, False)
-        pending = self.driver.outbox.add_for(done, data, kind, 0, client)
-        self.driver.wake()
-        return pending
+        return self.driver.submit_for(done, data, kind, client)
 
     def begin_registration(self, done: W) -> Pending[W]:
         """Have `done` take the number of a new client session, in 8 bytes; as `begin_request`."""
@@ -277,23 +214,22 @@ class Group:
 
     def forget_request(self, pending: Pending[W]) -> None:
         """Drop a request whose outcome nobody wants any more."""
-        self.driver.outbox.forget(pending)
+        self.driver.forget(pending)
 
     def _registration(self) -> bytes:
         """Return how many client sessions the group keeps, and a number that no other process has used."""
-        return self.options.max_client_sessions.to_bytes(4) + self.driver.outbox.nonce.to_bytes(8)
+        return self.options.max_client_sessions.to_bytes(4) + self.driver.nonce.to_bytes(8)
 
     async def _request(
         self, data: bytes, kind: Kind, client: ClientNumber | None = None, term: int = 0, forward: bool = True
     ) -> bytes:
         self._check_names(term, client)
         self._check(data, forward)
-        pending = self.driver.outbox.add(data, kind, term, client)
-        self.driver.wake()
+        pending = self.driver.submit(data, kind, term, client)
         try:
             return await pending.done
         finally:
-            self.driver.outbox.forget(pending)
+            self.driver.forget(pending)
 
     # -- membership
 
@@ -337,8 +273,7 @@ class Group:
     async def _confirm(self) -> None:
         """Return once the group can elect a leader without those who left. Raises NotServedError.
 
-        Who has an entry that follows the change also knows that the change was committed: a quorum must have one. This
-        one changes nothing: no goal has the number 0.
+        Commits a no-op (no goal has the number 0), so that a quorum learns that the change was committed.
         """
         try:
             await self._request((0).to_bytes(8), Kind.END_GOAL)
@@ -367,7 +302,7 @@ class Group:
             return True  # it held, and something else has followed
 
         reason = "the change is in the log and goes on; it waits for new members to catch up, or for a quorum"
-        await self._until(is_done, self.driver.members_changed, seconds, reason)
+        await self.driver.wait_for_members(is_done, seconds, reason)
 
     async def _set_goal(self, wish: Wish, version: int | None, patience: int, force: bool) -> int:
         """Put what `wish` leads to into the log; return the number of the goal."""
@@ -420,30 +355,7 @@ class Group:
         Raises ChangeRefusedError if that is impossible, NotServedError if it has not happened after `seconds`.
         """
         self._check_serving()
-        driver = self.driver
-        target = to or self._best_voter()
-        if target == self.leader:
-            return target
-        if target not in self.members.voters:
-            raise ChangeRefusedError(f"node {target} is not a voter, so it cannot lead")
-        refusal = driver.node.transfer_leader(target)
-        if refusal is not None:
-            raise ChangeRefusedError(refusal.value)
-        driver.wake()
-        await self._until(
-            lambda: self.leader == target,
-            driver.leadership.changed,
-            seconds,
-            f"node {target} does not lead yet; it may not answer, or lag behind",
-        )
-        return target
-
-    def _best_voter(self) -> int:
-        progress = self.driver.node.status().progress
-        best = best_voter(progress.keys() - {self.driver.id}, progress)
-        if best is None:
-            raise ChangeRefusedError("no other voter that answers is known here")
-        return best
+        return await self.driver.transfer(to, seconds)
 
     async def snapshot(self, *, seconds: float = 60.0) -> int:
         """Write a snapshot of the state to disk now, and compact the log; return the index of the snapshot.
@@ -451,18 +363,7 @@ class Group:
         Raises NotServedError if it takes longer.
         """
         self._check_open()
-        driver = self.driver
-        index = driver.state.index
-
-        def is_made() -> bool:
-            if driver.storage.snapshot().metadata.index >= index:
-                return not driver.snapshots.is_being_named
-            driver.snapshots.request()
-            driver.wake()
-            return False
-
-        await self._until(is_made, driver.snapshots.made, seconds, "the snapshot is not finished yet")
-        return driver.storage.snapshot().metadata.index
+        return await self.driver.snapshot(seconds)
 
     async def backup(self, *, max_age: float = 0.0) -> AsyncGenerator[bytes, None]:
         """Yield the state piece by piece, as an archive: write it to a file (`pyraft.host.backup.save`), or send it
@@ -483,32 +384,14 @@ class Group:
                 raise NotServedError(f"no backup: {error.reason}; {way_out}", may_still_happen=False) from error
         if not self.members.ids:
             raise NotServedError("no backup: this node has received nothing of the group", may_still_happen=False)
-        snapshots = self.driver.snapshots
         try:
-            with await snapshots.open_files() as reader:
+            with await self.driver.open_state() as reader:
                 pieces = pack(reader, About(self._cluster, self.name))
-                while piece := await snapshots.run(lambda: next(pieces, b"")):
+                while piece := await self._life.scope.workers.run(lambda: next(pieces, b"")):
                     yield piece
         except (OSError, RuntimeError):  # a closed host has no threads
             self._check_open()
             raise
-
-    async def _until(
-        self,
-        condition: Callable[[], bool],
-        changed: asyncio.Event,
-        seconds: float,
-        reason: str,
-        may_still_happen: bool = True,
-    ) -> None:
-        try:
-            async with asyncio.timeout(seconds):
-                while not condition():
-                    self._check_open(may_still_happen=may_still_happen)
-                    changed.clear()
-                    await changed.wait()
-        except TimeoutError:
-            raise NotServedError(reason, may_still_happen=may_still_happen) from None
 
     async def close(self, reason: str = "this node is shutting down") -> None:
         """Close the group, and wait without a time limit. Prefer `Host.close_group`."""
@@ -531,7 +414,7 @@ class Group:
 
     @staticmethod
     def _check_names(term: int, client: ClientNumber | None = None) -> None:
-        """Do the same for what goes with a request."""
+        """Validate term and client."""
         check_number("term", term)
         if client is not None and not isinstance(client, ClientNumber):
             raise TypeError(f"expected client as a ClientNumber, got {type(client).__name__}")
@@ -545,16 +428,15 @@ class Group:
             self._check_open()
         if driver.suspended:
             raise NotServedError(driver.suspended, may_still_happen=False)
-        if not forward and driver.leadership.leader != driver.id:
+        if not forward and driver.leader != driver.id:
             if driver.is_resting:  # the leader that it names may have gone
                 driver.wake()
             where = self._addresses(self.leader)
             raise NotLeaderError(self.leader, where.address, where.client_address)
 
-    def _check_open(self, *, may_still_happen: bool = False) -> None:
+    def _check_open(self) -> None:
         forks.check(self)
-        if self.closed:
-            raise NotServedError(self.closed, may_still_happen=may_still_happen) from self._life.cause
+        self.driver.check_open()
 
 
 def _normalized(addresses: Mapping[int, str] | None) -> dict[int, str]:

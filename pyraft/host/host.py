@@ -88,7 +88,7 @@ class Host:
         self._life = Lifecycle(f"node {self.node}", self._make_scope())
         self._life.on_stop(self._turns.stop)
         self._life.on_release(self._release)
-        self._table = GroupTable(self._make_scope, self._forget_group)
+        self._table: GroupTable[Group] = GroupTable(self._make_scope, self._forget_group)
         self._groups = self._table.running
         self._store = store
         self._snapshots = snapshots
@@ -272,7 +272,7 @@ class Host:
             await self._undo_opening(entry)
             raise
 
-    async def _undo_opening(self, entry: Entry) -> None:
+    async def _undo_opening(self, entry: Entry[Group]) -> None:
         """Close a group that no caller will get, so that it can be opened again."""
         life = entry.life
         is_loading_state = entry.handle is None and bool(life.scope.jobs)  # that may take minutes
@@ -287,7 +287,7 @@ class Host:
 
     async def _load_group(
         self,
-        entry: Entry,
+        entry: Entry[Group],
         machine: Machine,
         founders: Collection[int] | None,
         options: GroupOptions,
@@ -335,7 +335,7 @@ class Host:
         group = Group(
             driver, options, self.options.tick_seconds, self.reachable, self.addresses_of, self.options.cluster
         )
-        self._table.run(entry, group)
+        self._table.run(entry, driver, group)
         driver.suspend(self._doubts.reason)
         return group
 
@@ -375,7 +375,7 @@ class Host:
         entry.life.on_release(partial(self._delete_group, entry))
         await self._close(entry.life, f"group {name} is closed here")
 
-    async def _delete_group(self, entry: Entry) -> None:
+    async def _delete_group(self, entry: Entry[Group]) -> None:
         await self._log.write()  # a joiner may have learned just now which group it is
         record = self._store.groups.get(entry.number)
         if record is None:
@@ -554,11 +554,11 @@ class Host:
 
     def _suspend(self, reason: str) -> None:
         for group in self._groups.values():
-            group.driver.suspend(reason)
+            group.suspend(reason)
 
     def _note_announcement(self, group: int) -> None:
         if group in self._groups:
-            self._groups[group].driver.note_announcements()
+            self._groups[group].note_announcements()
 
     def _save_nodes(self) -> None:
         """Write down where the nodes are; losing the last of it does no harm."""

@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from pyraft.host.group import Group
+from pyraft.host.driver import Driver
 
 _TURN_TICKS: Final = 2
 """Ticks between the campaigns of two members: they neither notice it nor tick at the same moment."""
@@ -44,7 +44,7 @@ class LostLeaders:
         """The leader of each group that this node follows, and its process."""
         self._vacancies: dict[int, _Vacancy] = {}
 
-    def on_ticks(self, ticks: int, groups: Mapping[int, Group]) -> None:
+    def on_ticks(self, ticks: int, groups: Mapping[int, Driver]) -> None:
         """Time passed: look at the leaders of `groups`, the open groups by number."""
         before, self._leaders = self._leaders, {}
         vacancies, self._vacancies = self._vacancies, {}
@@ -62,19 +62,18 @@ class LostLeaders:
                     self._vacancies[number] = vacancy
                     self._campaign(group, vacancy)
 
-    def _forget(self, number: int, group: Group) -> None:
+    def _forget(self, number: int, group: Driver) -> None:
         """Go on without the leader, unless followers promise not to vote for a while."""
         options, voters = group.options, sorted(group.members.voters - {group.leader})
         if options.lease_reads or options.promise_lease or self._node not in voters:
             return
         place = (voters.index(self._node) + number) % len(voters)  # so that one node does not get all groups
         vacancy = self._vacancies[number] = _Vacancy(place * _TURN_TICKS, len(voters))
-        group.driver.node.forget_leader()
+        group.forget_leader()
         self._campaign(group, vacancy)
 
-    def _campaign(self, group: Group, vacancy: _Vacancy) -> None:
+    def _campaign(self, group: Driver, vacancy: _Vacancy) -> None:
         """Campaign if it is this node's turn."""
         if vacancy.age >= vacancy.campaigns_at:
             vacancy.campaigns_at += _TURN_TICKS * vacancy.turns
-            group.driver.node.campaign()
-        group.driver.wake()
+            group.campaign()

@@ -24,9 +24,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from pyraft import ProgressState
 from pyraft.host.driver import Driver
-from pyraft.host.group import Group
 
 ASK: Final = 3
 """The kinds of notes; `pyraft.host.routing` has the others."""
@@ -70,7 +68,7 @@ class _Shared:
 class Rest:
     """The groups of a host that rest, and the hosts that share them."""
 
-    def __init__(self, node: int, groups: Mapping[int, Group], send_note: Callable[[int, int, bytes], None]) -> None:
+    def __init__(self, node: int, groups: Mapping[int, Driver], send_note: Callable[[int, int, bytes], None]) -> None:
         """Look for open groups in `groups`, by number."""
         self._node = node
         self._groups = groups
@@ -90,45 +88,42 @@ class Rest:
         there. Wake up the groups of which another member is not.
         """
         for number, group in list(self._groups.items()):
-            if number not in self._resting and not self._asks(number, group):
-                group.driver.tick(ticks, due)
+            if number not in self._resting and not self._try_to_rest(number, group):
+                group.tick(ticks, due)
         for node, shared in self._shared.items():
             self._send_note(node, BEAT, _BEAT.pack(shared.checksum))
             shared.silence += 1
         for shared in [shared for shared in self._shared.values() if shared.silence > _SILENT_TICKS]:
             for number in list(shared.groups):
-                self._groups[number].driver.wake()
-                self._groups[number].driver.tick(_SILENT_TICKS, due)
+                self._groups[number].wake()
+                self._groups[number].tick(_SILENT_TICKS, due)
 
     # -- going to rest
 
-    def _asks(self, number: int, group: Group) -> bool:
+    def _try_to_rest(self, number: int, group: Driver) -> bool:
         """Return True if a group takes no tick this time, because it is idle, and asks whether it may rest."""
         was_asked = self._asked.pop(number, None) is not None  # and somebody has something to do
         if group.leader != self._node:
             return False
-        latest = (group.driver.state.index, group.driver.reads.fresh_at)
+        latest = (group.applied, group.fresh_at)
         known, ticks = self._idle.get(number, (None, 0))
         is_time = 0 < group.options.idle_ticks <= ticks and latest == known
         self._idle[number] = (latest, 0 if is_time or latest != known else ticks + 1)
         return is_time and not was_asked and self._ask(number, group)
 
-    def _ask(self, number: int, group: Group) -> bool:
+    def _ask(self, number: int, group: Driver) -> bool:
         """Ask the members of a group that this node leads; return False if it has something to do."""
-        status = group.driver.node.status()
-        last = status.last_index
-        if group.options.lease_reads or group.options.promise_lease or not _is_idle(group.driver, last):
+        if group.options.lease_reads or group.options.promise_lease:
             return False
-        for one in status.progress.values():
-            if one.match != last or (one.id != self._node and not _is_followed(one.state, one.recent_active)):
-                return False
-        others = status.progress.keys() - {self._node}
+        others, last = group.idle_followers(), group.applied
+        if others is None:
+            return False
         if not others:
             self._begin(number, others)
             return True
         self._asked[number] = _Question(last, dict.fromkeys(others, False))
         for id in sorted(others):
-            self._send_note(id, ASK, _ASK.pack(number, status.term, last))
+            self._send_note(id, ASK, _ASK.pack(number, group.term, last))
         return True
 
     def take_note(self, sender: int, kind: int, data: bytes) -> None:
@@ -145,7 +140,7 @@ class Rest:
             group = self._groups.get(number)
             if group is None or group.leader != sender or group.term != term or number in self._resting:
                 return
-            if group.options.idle_ticks and _is_idle(group.driver, last):
+            if group.options.idle_ticks and group.is_idle(last):
                 self._begin(number, {sender})
                 self._send_note(sender, RESTS, _RESTS.pack(number, term))
         elif kind == RESTS and len(data) == _RESTS.size:
@@ -154,7 +149,7 @@ class Rest:
             if asked is None or sender not in asked.rests or self._groups[number].term != term:
                 return
             asked.rests[sender] = True
-            if all(asked.rests.values()) and _is_idle(self._groups[number].driver, asked.last):
+            if all(asked.rests.values()) and self._groups[number].is_idle(asked.last):
                 del self._asked[number]
                 self._begin(number, asked.rests)
         elif kind == WAKE and len(data) == _WAKE.size:
@@ -162,7 +157,7 @@ class Rest:
 
     def _begin(self, number: int, others: Iterable[int]) -> None:
         self._resting[number] = frozenset(others)
-        self._groups[number].driver.is_resting = True
+        self._groups[number].set_resting(True)
         for id in self._resting[number]:
             shared = self._shared.setdefault(id, _Shared())
             shared.groups[number] = None
@@ -186,7 +181,7 @@ class Rest:
         others = self._resting.pop(number, None)
         if others is None:
             return
-        self._groups[number].driver.is_resting = False
+        self._groups[number].set_resting(False)
         for id in sorted(others):
             if tells:
                 self._send_note(id, WAKE, _WAKE.pack(number))
@@ -205,21 +200,3 @@ class Rest:
         for id in sorted(asked.rests) if asked is not None else ():
             self._send_note(id, WAKE, _WAKE.pack(number))
         self._idle.pop(number, None)
-
-
-def _is_idle(driver: Driver, last: int) -> bool:
-    """Return True if this node has applied `last`, the last entry of its leader, and nothing waits for time to pass."""
-    status = driver.node.basic_status()
-    return (
-        last == status.last_index == status.commit == driver.state.index
-        and not (len(driver.outbox) or len(driver.reads) or status.pending_reads or status.lead_transferee)
-        and not (driver.is_removed or driver.suspended)
-        and driver.state.members.goal is None
-        and driver.log.is_settled
-        and driver.machine_owner.is_settled
-        and driver.snapshots.is_idle
-    )
-
-
-def _is_followed(state: ProgressState, recent_active: bool) -> bool:
-    return recent_active and state is ProgressState.StateReplicate

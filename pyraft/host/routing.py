@@ -14,7 +14,7 @@ from typing import Final
 from pyraft import StepError
 from pyraft.host.announcements import ANNOUNCE, Announcements
 from pyraft.host.complaints import Complaints
-from pyraft.host.group import Group
+from pyraft.host.driver import Driver
 from pyraft.host.log.interface import GroupRecord
 from pyraft.host.log.writer import LogError, LogWriter
 from pyraft.host.net.incoming import GroupNotHereError, Offered
@@ -36,7 +36,7 @@ class Routing:
         self,
         node: int,
         host: Lifecycle,
-        groups: Mapping[int, Group],
+        groups: Mapping[int, Driver],
         log: LogWriter,
         send_note: Callable[[int, int, bytes], None],
         fail: Callable[[BaseException], None],
@@ -61,7 +61,7 @@ class Routing:
         record = self._log.store.groups.get(group)
         return record.founding if record is not None else 0
 
-    def _find(self, sender: int, group: int, founding: int) -> Group | None:
+    def _find(self, sender: int, group: int, founding: int) -> Driver | None:
         """Return the group that something is for; None if it is not to be taken. Raises GroupNotHereError."""
         here = self._groups.get(group)
         if here is None:
@@ -75,8 +75,8 @@ class Routing:
             for id in sorted(here.members.removed) if is_recovered else (sender,):
                 self._send_note(id, _REMOVAL_NOTE, _GROUP.pack(group))
             return None
-        if here.driver.suspended:
-            raise GroupNotHereError(here.driver.suspended)
+        if here.suspended:
+            raise GroupNotHereError(here.suspended)
         own = self.founding_of(group)
         if founding and own and founding != own:
             raise GroupNotHereError(
@@ -86,13 +86,13 @@ class Routing:
         if founding and not own:
             self._adopt(here, founding)
             return None
-        if here.driver.is_resting:
+        if here.is_resting:
             self.rest.wake(group)
         return here
 
-    def _adopt(self, group: Group, founding: int) -> None:
+    def _adopt(self, group: Driver, founding: int) -> None:
         """Write down which group this newcomer joins, when a member first writes to it; then listen."""
-        number = group.driver.group
+        number = group.group
         if number in self._joining:
             return
         self._joining.add(number)
@@ -113,7 +113,7 @@ class Routing:
             return
         self._complaints.note_message(group, sender)
         try:
-            here.driver.step(message)
+            here.step(message)
         except StepError:
             raise
         except Exception as error:
@@ -125,7 +125,7 @@ class Routing:
         if here is None:
             raise StepError("not now; ask again")
         try:
-            here.driver.check_offer(message)
+            here.check_offer(message)
         except StepError:
             raise
         except Exception as error:
@@ -137,12 +137,12 @@ class Routing:
         here = None if self._host.reason else self._find(sender, ask.group, ask.founding)
         if here is None or sender not in here.members.ids:
             raise StepError("it is for members alone")
-        return await here.driver.offer_files(sender, ask.index)
+        return await here.offer_files(sender, ask.index)
 
     def note_damaged_snapshot(self, group: int) -> None:
         """Take note that the snapshot of a group cannot be read."""
         if group in self._groups:
-            self._groups[group].driver.snapshots.note_damage()
+            self._groups[group].note_damaged_snapshot()
 
     def take_note(self, sender: int, kind: int, data: bytes) -> None:
         """Take a note; what makes no sense is ignored."""
@@ -150,11 +150,11 @@ class Routing:
             number, index, digest = _DIGEST.unpack(data)
             group = self._groups.get(number)
             if group is not None and sender in group.members.ids:
-                group.driver.compare_digest(sender, index, digest)
+                group.compare_digest(sender, index, digest)
         elif kind == _REMOVAL_NOTE and len(data) == _GROUP.size:
             group = self._groups.get(_GROUP.unpack(data)[0])
             if group is not None and sender in group.members.ids:
-                group.driver.note_removal()
+                group.note_removal()
         elif kind == ANNOUNCE:
             self._announcements.take_note(sender, data)
         elif not self._host.reason:  # a host that has failed answers nobody
@@ -168,12 +168,12 @@ class Routing:
     def note_unreachable(self, group: int, peer: int) -> None:
         """Take note that messages to `peer` were lost."""
         if group in self._groups:
-            self._groups[group].driver.report_unreachable(peer)
+            self._groups[group].report_unreachable(peer)
 
     def note_snapshot(self, group: int, peer: int, ok: bool) -> None:
         """Take note of what became of a snapshot for `peer`."""
         if group in self._groups:
-            self._groups[group].driver.report_snapshot(peer, ok)
+            self._groups[group].report_snapshot(peer, ok)
 
     # -- what goes out
 

@@ -70,7 +70,7 @@ def test_requests_of_which_some_were_applied_may_not_be_sent_again() -> None:
         cluster = Cluster(size=1)
         group = (await cluster.leader()).group
         driver = group.driver
-        driver.wake = lambda: None  # type: ignore[method-assign]
+        driver.prepare = lambda: None  # type: ignore[method-assign]
         asked = asyncio.create_task(group.propose_all([b"a", b"b"], term=group.term))
         await asyncio.sleep(0)
         first, second = driver.outbox._waiting

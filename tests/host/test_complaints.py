@@ -18,9 +18,8 @@ PATIENCE = 50
 def without_leader(number: int) -> Any:
     """A group of three on node 1, as far as complaints look at it."""
     members = Members(ConfState(voters=(1, 2, 3)))
-    log = SimpleNamespace(ticks_under_way=0)
-    driver = SimpleNamespace(id=1, group=number, is_resting=False, suspended="", log=log)
-    return SimpleNamespace(name=f"g{number}", leader=0, is_removed=False, members=members, driver=driver)
+    quiet = {"leader": 0, "is_removed": False, "is_resting": False, "suspended": "", "write_ticks": 0}
+    return SimpleNamespace(id=1, group=number, name=f"g{number}", members=members, **quiet)
 
 
 def peer(problem: str | None) -> Any:
@@ -54,7 +53,7 @@ def test_a_group_complains_again_when_it_has_lost_the_next_leader(caplog: pytest
 def test_a_group_at_rest_does_not_complain(caplog: pytest.LogCaptureFixture) -> None:
     group = without_leader(1)
     group.leader = 1
-    group.driver.is_resting = True
+    group.is_resting = True
     complaints = Complaints(0.1, lambda: {2: peer(None), 3: peer(None)})
     complaints.note_refusal(1, 3, "the group is not open on node 3")
     complaints.on_ticks(2 * PATIENCE, {1: group})
@@ -99,7 +98,7 @@ def test_a_disk_that_hangs_is_named_once(caplog: pytest.LogCaptureFixture) -> No
     for ticks in (PATIENCE - 1, PATIENCE, PATIENCE + 1, 0, PATIENCE):
         for group in groups.values():
             group.leader = 1
-            group.driver.log.ticks_under_way = ticks
+            group.write_ticks = ticks
         complaints.on_ticks(1, groups)
     text = "no write to the log has ended for 5 s: the disk is overloaded, or hangs, and holds up group "
     assert caplog.messages == [f"{text}g1, g2, g3 and 2 more"] * 2

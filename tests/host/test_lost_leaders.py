@@ -14,7 +14,7 @@ from pyraft.host.lost_leaders import LostLeaders
 MEMBERS = frozenset({1, 2, 3})
 
 
-class FakeNode:
+class FakeDriver:
     """Counts what it is asked to do."""
 
     def __init__(self) -> None:
@@ -29,9 +29,9 @@ class FakeNode:
 
 
 def make_group(leader: int, options: GroupOptions | None = None, voters: frozenset[int] = MEMBERS) -> Any:
-    driver = SimpleNamespace(node=FakeNode(), wake=lambda: None)
-    members = SimpleNamespace(voters=voters)
-    return SimpleNamespace(leader=leader, options=options or GroupOptions(), members=members, driver=driver)
+    group: Any = FakeDriver()
+    group.leader, group.options, group.members = leader, options or GroupOptions(), SimpleNamespace(voters=voters)
+    return group
 
 
 def follow(group: Any, processes: dict[int, int], node: int = 1, number: int = 0) -> Callable[[int], None]:
@@ -42,7 +42,7 @@ def follow(group: Any, processes: dict[int, int], node: int = 1, number: int = 0
         leaders.on_ticks(ticks, {number: group})
 
     pass_ticks(1)
-    assert group.driver.node.forgotten == 0
+    assert group.forgotten == 0
     return pass_ticks
 
 
@@ -53,7 +53,7 @@ def test_a_leader_whose_process_has_ended_is_forgotten_once(process: int) -> Non
     processes[3] = process  # nobody listens there, or the next one does already
     for _ in range(3):
         pass_ticks(1)
-    assert (group.driver.node.forgotten, group.driver.node.campaigns) == (1, 1)
+    assert (group.forgotten, group.campaigns) == (1, 1)
 
 
 def test_a_leader_whose_process_was_not_known_is_kept() -> None:
@@ -61,7 +61,7 @@ def test_a_leader_whose_process_was_not_known_is_kept() -> None:
     pass_ticks = follow(group, processes)
     processes[3] = 7
     pass_ticks(1)
-    assert group.driver.node.forgotten == 0
+    assert group.forgotten == 0
 
 
 def test_members_campaign_in_turn_until_there_is_a_leader() -> None:
@@ -72,14 +72,14 @@ def test_members_campaign_in_turn_until_there_is_a_leader() -> None:
         processes[3] = 0
         campaigns[node] = []
         for tick in range(7):
-            before = group.driver.node.campaigns
+            before = group.campaigns
             pass_ticks(1)
             group.leader = 0
-            campaigns[node] += [tick] * (group.driver.node.campaigns - before)
+            campaigns[node] += [tick] * (group.campaigns - before)
         group.leader = 3 - node
         for _ in range(9):
             pass_ticks(1)
-        assert group.driver.node.campaigns == len(campaigns[node])
+        assert group.campaigns == len(campaigns[node])
     assert campaigns == {1: [0, 4], 2: [2, 6]}
 
 
@@ -90,7 +90,7 @@ def test_the_first_one_is_not_the_same_for_all_groups() -> None:
         pass_ticks = follow(group, processes, number=number)
         processes[3] = 0
         pass_ticks(1)
-        first.append(group.driver.node.campaigns)
+        first.append(group.campaigns)
     assert first == [1, 0]
 
 
@@ -101,7 +101,7 @@ def test_campaigns_end_with_the_election_timeout() -> None:
     for _ in range(20):
         pass_ticks(1)
         group.leader = 0
-    assert group.driver.node.campaigns == 2
+    assert group.campaigns == 2
 
 
 @pytest.mark.parametrize(
@@ -117,4 +117,4 @@ def test_who_has_promised_not_to_vote_or_may_not_vote_waits(options: GroupOption
     pass_ticks = follow(group, processes)
     processes[3] = 0
     pass_ticks(1)
-    assert (group.driver.node.forgotten, group.driver.node.campaigns) == (0, 0)
+    assert (group.forgotten, group.campaigns) == (0, 0)

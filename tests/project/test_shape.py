@@ -172,3 +172,36 @@ def test_functions_are_shallow() -> None:
         name for module, tree in TREES.items() for name, node in functions(module, tree) if nesting(node) > MOST_NESTING
     }
     assert found == set(DEEP_FUNCTIONS)
+
+
+HOST: Final = {name: tree for name, tree in TREES.items() if name.startswith("pyraft.host.")}
+DRIVER_PARTS: Final = {
+    *("node", "storage", "state", "log", "outbox", "reads"),
+    *("leadership", "digests", "snapshots", "machine_owner", "members_changed"),
+}
+
+
+def test_only_a_driver_uses_its_parts_and_changes_its_state() -> None:
+    """Looks at the modules that are given drivers, and at the names that they have for one."""
+    found = []
+    for name in (name for name in HOST if GRAPH[name] & {"pyraft.host.driver", "pyraft.host.group"}):
+        for node in ast.walk(HOST[name]):
+            if not isinstance(node, ast.Attribute):
+                continue
+            owner = ast.unparse(node.value).partition("[")[0].rpartition(".")[2]
+            is_driver = owner in ("driver", "group", "here", "_groups", "groups")
+            if is_driver and (node.attr in DRIVER_PARTS or isinstance(node.ctx, ast.Store)):
+                found.append(f"{name}:{node.lineno}: {ast.unparse(node)}")
+    assert found == []
+
+
+def test_the_host_imports_downward() -> None:
+    """What serves the process holds drivers, never a Group; what serves one group knows no socket and no process."""
+    process = {f"pyraft.host.{name}" for name in ("routing", "rest", "lost_leaders", "complaints", "repair")}
+    process |= {name for name in HOST if name.startswith("pyraft.host.runtime")}
+    entries = {"pyraft.host.host", "pyraft.host.group"}
+    net = {name for name in HOST if name.startswith("pyraft.host.net.")}
+    for name in process:
+        assert not GRAPH[name] & entries, name
+    for name in ("pyraft.host.driver", *(name for name in HOST if name.startswith("pyraft.host.replica"))):
+        assert not GRAPH[name] & (entries | process | net), name

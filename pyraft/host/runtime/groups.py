@@ -10,69 +10,72 @@ import asyncio
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
+from typing import Generic, TypeVar
 
+from pyraft.host.driver import Driver
 from pyraft.host.errors import GroupBusyError, GroupError
-from pyraft.host.group import Group
 from pyraft.host.identity import group_number
 from pyraft.host.replica.lifecycle import Lifecycle, Phase
 from pyraft.host.replica.scope import Scope
+
+H = TypeVar("H")
 
 _BUSY = (Phase.LOADING, Phase.CLOSING)
 
 
 @dataclass(slots=True)
-class Entry:
-    """One group. `handle` is None until it is loaded."""
+class Entry(Generic[H]):
+    """One group. `handle`: what the application gets for it; None until it is loaded."""
 
     number: int
     name: str
     life: Lifecycle
-    handle: Group | None = None
+    handle: H | None = None
 
 
-class GroupTable:
+class GroupTable(Generic[H]):
     """The groups of one host, by number."""
 
     def __init__(self, make_scope: Callable[[], Scope], leaving: Callable[[int], None]) -> None:
         """`leaving` is called with the number of a group that has stopped, just before it leaves `running`."""
-        self.running: dict[int, Group] = {}
+        self.running: dict[int, Driver] = {}
         """The groups that get messages and ticks: those that replay or serve. Only the table changes it."""
-        self._entries: dict[int, Entry] = {}
+        self._entries: dict[int, Entry[H]] = {}
         self._make_scope = make_scope
         self._leaving = leaving
 
-    def __iter__(self) -> Iterator[Entry]:
+    def __iter__(self) -> Iterator[Entry[H]]:
         return iter(list(self._entries.values()))
 
-    def __getitem__(self, number: int) -> Entry:
+    def __getitem__(self, number: int) -> Entry[H]:
         return self._entries[number]
 
-    def handles(self) -> dict[str, Group]:
+    def handles(self) -> dict[str, H]:
         """Return the open groups by name. One that has failed is open until it is closed."""
         return {one.name: one.handle for one in self if one.handle is not None and one.life.phase not in _BUSY}
 
-    def find(self, name: str) -> Entry | None:
+    def find(self, name: str) -> Entry[H] | None:
         """Return the entry of an open group, or None. Raises GroupBusyError if it is loading or closing."""
         entry = self._entries.get(group_number(name))
         if entry is not None and entry.life.phase in _BUSY:
             raise GroupBusyError(f"group {name} is being opened, closed or destroyed; wait for the end of that")
         return entry
 
-    def add(self, name: str) -> Entry:
+    def add(self, name: str) -> Entry[H]:
         """Make an entry in the phase LOADING. Raises GroupError if the name has one."""
         if (known := self.find(name)) is not None:
             failed = "; it has failed, so close it first" if known.life.phase is Phase.FAILED else ""
             raise GroupError(f"group {name} is open already{failed}") from known.life.cause
-        entry = Entry(group_number(name), name, Lifecycle(f"group {name}", self._make_scope()))
+        entry: Entry[H] = Entry(group_number(name), name, Lifecycle(f"group {name}", self._make_scope()))
         self._entries[entry.number] = entry
         entry.life.on_closed(partial(self._remove, entry.number))
         return entry
 
-    def run(self, entry: Entry, handle: Group) -> None:
+    def run(self, entry: Entry[H], driver: Driver, handle: H) -> None:
         """Give a group that is loaded its messages and ticks, until it stops."""
         entry.handle = handle
         if not entry.life.reason:
-            self.running[entry.number] = handle
+            self.running[entry.number] = driver
             entry.life.on_stop(partial(self._stop, entry.number))
 
     async def wait_closed(self) -> None:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from pyraft import NO_LIMIT, WritableStorage
 from pyraft.host.log.interface import Record, Write
@@ -29,7 +29,6 @@ from raftpb import Entry, Snapshot
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 _WRITING: Final = "writing a snapshot"
 _READING: Final = "reading a snapshot"
 _REMOVING: Final = "removing snapshots"
@@ -304,10 +303,6 @@ class Snapshots:
             self._check_open()
             making.result()
         return self._files.again()
-
-    async def run(self, work: Callable[[], T]) -> T:
-        """Run `work`, which only reads an open snapshot, in a thread. The group may close meanwhile."""
-        return await self._scope.workers.run(work)
 
     async def _make_files(self) -> None:
         await self._clear_files()  # first: the disk may have no space for both
