@@ -9,11 +9,12 @@ each, and needs nothing but the standard library. The core knows nothing of it.
 
 Read in this order: `machine` (what an application brings), `large`, `durable` and `durable_rocksdb` (help with that),
 `group` (what it may ask), `host`, `options`, `errors`; then how it works: `turns` (the loop around the cores), `driver`
-(the duties of one group), `network`, `routing`, `group_log`, `requests`, `sessions`, `outbox`, `reads`, `lease_clock`,
-`promises`, `announcements`, `membership`, `steps`, `state`, `snapshots`, `repair`, `digests`, `leadership`, `rest`,
-`core_config`, `core_log`, `complaints`; `identity`, `nodes`, `doubts` and `peers` (who is who), `log` (the disk), `net`
-(the wire); `event_loop`; `clients` and `client`: a port for programs elsewhere, and what they use it with; `recovery`
-and `backup`: what operators need.
+(the duties of one group), `replica` (its lifecycle, and who may use its state machine), `runtime` (the table of
+groups), `network`, `routing`, `group_log`, `requests`, `sessions`, `outbox`, `reads`, `lease_clock`, `promises`,
+`announcements`, `membership`, `steps`, `state`, `snapshots`, `repair`, `digests`, `leadership`, `rest`, `core_config`,
+`core_log`, `complaints`; `identity`, `nodes`, `doubts` and `peers` (who is who), `log` (the disk), `net` (the wire);
+`event_loop`; `clients` and `client`: a port for programs elsewhere, and what they use it with; `recovery` and `backup`:
+what operators need.
 """
 
 from __future__ import annotations
