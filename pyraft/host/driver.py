@@ -222,6 +222,11 @@ class Driver(Duties):
             core=self.node.status(),
         )
 
+    def fits_messages(self, size: int) -> bool:
+        """Return True if every member takes a request of the host's own, which `max_request_bytes` does not limit."""
+        limits = [self.announced(id).get(REQUEST_BYTES) for id in {self.id, *self.members.ids}]
+        return size <= min((limit for limit in limits if limit is not None), default=0)
+
     def check_open(self, *, may_still_happen: bool = False) -> None:
         """Raise NotServedError if the group has stopped."""
         if self.life.reason:

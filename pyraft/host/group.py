@@ -194,7 +194,7 @@ class Group:
             if not self.driver.is_readable:
                 await self.driver.wait_readable()
             return
-        await self.begin_read(forward=forward)
+        await self.driver.read()
 
     def begin_read(self, *, forward: bool = True) -> asyncio.Future[None]:
         """Start a `read`; return a future that is done when `read` would return. Raises as `read`."""
@@ -205,7 +205,7 @@ class Group:
         self, done: W, data: bytes, client: ClientNumber | None = None, kind: Kind = Kind.COMMAND
     ) -> Pending[W]:
         """Take a request, if this node leads, whose outcome `done` takes, without a task. Raises as `propose`."""
-        self._check(data, False)
+        self._check(data, False, kind)
         return self.driver.submit_for(done, data, kind, client)
 
     def begin_registration(self, done: W) -> Pending[W]:
@@ -224,7 +224,7 @@ class Group:
         self, data: bytes, kind: Kind, client: ClientNumber | None = None, term: int = 0, forward: bool = True
     ) -> bytes:
         self._check_names(term, client)
-        self._check(data, forward)
+        self._check(data, forward, kind)
         pending = self.driver.submit(data, kind, term, client)
         try:
             return await pending.done
@@ -402,12 +402,12 @@ class Group:
         """Begin to close the group, and do not wait."""
         self._life.close(f"group {self.name} is closed here")
 
-    def _check(self, data: bytes, forward: bool = True) -> None:
+    def _check(self, data: bytes, forward: bool = True, kind: Kind = Kind.COMMAND) -> None:
         """Refuse a request that could not be encoded later, when it would be the host's failure, or is not served."""
         if not isinstance(data, bytes):
             raise TypeError(f"expected a request of bytes, got {type(data).__name__}")
         limit = self.driver.max_request_bytes
-        if len(data) > limit:
+        if len(data) > limit and (kind is Kind.COMMAND or not self.driver.fits_messages(len(data))):
             whose = "" if limit == self.options.max_request_bytes else ", by `Limits.message_bytes` of another member"
             raise ValueError(f"a request of {len(data)} bytes; the limit is {limit}{whose}")
         self._check_serving(forward)

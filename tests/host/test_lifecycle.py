@@ -272,3 +272,12 @@ def test_the_address_has_the_port_that_the_system_chose():
 def test_a_time_to_close_that_makes_no_sense_is_refused(seconds):
     with pytest.raises(ValueError, match="close_seconds"):
         replace(ALONE, close_seconds=seconds)
+
+
+def test_closing_does_not_raise_what_answers_another_call():
+    async def scenario():
+        host = await Host.open(ALONE)
+        destroying, closing = await asyncio.gather(host.destroy_group("none"), host.close(), return_exceptions=True)
+        assert (type(destroying), closing) == (GroupError, None)
+
+    run(scenario())

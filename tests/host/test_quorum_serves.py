@@ -144,3 +144,15 @@ def test_one_of_two_gets_its_state_from_the_other_that_has_not_heard_of_the_last
         assert await hosts.propose(1, b"third") == b"3"
 
     play(scenario, size=2)
+
+
+def test_a_small_limit_for_requests_leaves_room_for_those_of_the_host():
+    async def scenario(hosts):
+        await hosts.start_all("main", options=GroupOptions(max_request_bytes=1))
+        group = hosts.group(1)
+        assert await hosts.on(1, group.register_client())
+        assert (await hosts.on(1, group.change(remove=[3]))).voters == {1, 2}
+        with pytest.raises(ValueError, match="the limit is 1"):
+            await hosts.propose(1, b"xx")
+
+    play(scenario)

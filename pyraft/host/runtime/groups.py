@@ -79,9 +79,11 @@ class GroupTable(Generic[H]):
             entry.life.on_stop(partial(self._stop, entry.number))
 
     async def wait_closed(self) -> None:
-        """Wait until all groups, which are closing, are closed. Then raise the first error of any."""
+        """Wait until all groups, which are closing, are closed. Then raise the first error of any, except a GroupError:
+        that answers somebody's `destroy_group`.
+        """
         ended = await asyncio.gather(*(entry.life.wait_closed() for entry in self), return_exceptions=True)
-        if errors := [one for one in ended if isinstance(one, BaseException)]:
+        if errors := [one for one in ended if isinstance(one, BaseException) and not isinstance(one, GroupError)]:
             raise errors[0]
 
     def _stop(self, number: int) -> None:
