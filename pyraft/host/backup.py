@@ -25,10 +25,11 @@ from typing import BinaryIO
 from pyraft.host.group import Group
 from pyraft.host.identity import cluster_id, founding_number, group_number, normalize_address
 from pyraft.host.log.directory import DATA, DataDirectoryError, holds_data, kind_of, sync_directory
-from pyraft.host.log.interface import GroupRecord, Write
+from pyraft.host.log.interface import GroupRecord, NodesRecord, Write
 from pyraft.host.log.kinds import find_kind
 from pyraft.host.log.offline import describe
 from pyraft.host.membership import Members
+from pyraft.host.nodes import table_replacing
 from pyraft.host.options import HostOptions
 from pyraft.host.snapshots.archive import Archive, ArchiveError
 from pyraft.host.snapshots.manifest import Manifest
@@ -110,7 +111,10 @@ def restore(
             snapshot = _unpack(archive, manifest, group_number(group), snapshots_in(directory))
             number, founding = group_number(group), founding_number(founded, group, addresses)
             state = HardState(snapshot.metadata.term, 0, snapshot.metadata.index)
-            store.commit([GroupRecord(number, group, founding), Write(number, hard_state=state, snapshot=snapshot)])
+            write = Write(number, hard_state=state, snapshot=snapshot)
+            store.commit(
+                [GroupRecord(number, group, founding), write, NodesRecord(table_replacing(cluster, addresses))]
+            )
     return _describe(archive)
 
 

@@ -14,12 +14,12 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from enum import IntEnum
 from typing import Final
 
-from pyraft.host.identity import MAX_ADDRESS_BYTES, MAX_ID, Identity, normalize_address
+from pyraft.host.identity import MAX_ADDRESS_BYTES, MAX_ID, Identity, cluster_id, normalize_address
 from pyraft.host.workers import outlive
 
 logger = logging.getLogger(__name__)
@@ -133,6 +133,8 @@ class NodeTable:
         self._nodes: dict[int, Node] = {}
         self._removed: set[int] = set()
         self._promises: dict[int, int] = {}
+        self._replaced: set[str] = set()
+        """The ids of clusters whose place this one has taken, by a restore, a recovery or a conversion."""
         self._was_full = False
         self._watchers: list[Callable[[], None]] = []
         self._address_watchers: list[Callable[[int], None]] = []
@@ -228,6 +230,11 @@ class NodeTable:
         self._promises = {key: value for key, value in {**self._promises, group: length}.items() if value}
         self._tell()
 
+    def note_replaced(self, cluster_id: str) -> None:
+        """Take note that this cluster takes the place of the one with that id: nobody is to found that again."""
+        self._replaced.add(cluster_id)
+        self._tell()
+
     def merge(self, nodes: Iterable[Node]) -> None:
         """Learn what another node knows. Newer incarnations win; what contradicts a known directory is left out."""
         for node in nodes:
@@ -289,12 +296,34 @@ class NodeTable:
                 f"nodes {low} and {high} both wait to be let into the cluster: give them the address of a member",
             )
         if hello.cluster_id and mine.cluster_id and hello.cluster_id != mine.cluster_id:
+            both = f"nodes {low} and {high} are of two clusters that are both named {mine.cluster!a}"
+            if self._is_founded_again(hello):
+                raise PeerRefusedError(
+                    Refusal.OTHER_DIRECTORY,
+                    f"{both}: that of node {me} was restored, recovered or converted, and node {other} has an emptied "
+                    "directory or one from before; start it with its directory of the new cluster, or add it under a "
+                    "new id",
+                )
             raise PeerRefusedError(
                 Refusal.OTHER_CLUSTER,
-                f"nodes {low} and {high} are of two clusters that are both named {mine.cluster!a}: compare the "
-                "lists of founding members they were started with; if one of the two was meant to join, empty its "
-                "directory and start it as a joiner",
+                f"{both}: compare the lists of founding members they were started with; if one of the two was meant to "
+                "join, empty its directory and start it as a joiner; after a restore or recovery, stop the old one",
             )
+
+    def _is_founded_again(self, hello: Hello) -> bool:
+        """Tell whether a node of another cluster has the id that an empty directory gets from the founders of this one.
+
+        A directory that 1069777 has restored does not say what it replaces. Then the node must be known with another
+        directory: a founder that was once started with a wrong list must not stop those with the right one.
+        """
+        known = self._nodes.get(hello.node.id)
+        directory = 0 if known is None else known.directory
+        if directory == hello.node.directory:
+            return False
+        if hello.cluster_id in self._replaced:
+            return True
+        addresses = {node.id: node.address for node in (self._me, *self._nodes.values()) if node.address}
+        return bool(directory) and hello.cluster_id == cluster_id(hello.cluster, addresses)
 
     def _judge_node(self, hello: Hello) -> None:
         """Raise PeerRefusedError unless it is the node that it says, and means this one."""
@@ -341,8 +370,9 @@ class NodeTable:
     def encode(self) -> str:
         """Return all that must survive a restart, as JSON text."""
         nodes = [[n.id, n.address, n.client, n.directory, n.incarnation, n.nonce] for n in self._nodes.values()]
-        promises = {"promises": sorted(self._promises.items())} if self._promises else {}
-        return json.dumps({"format": _FORMAT, "nodes": nodes, "removed": sorted(self._removed), **promises})
+        optional = {"promises": sorted(self._promises.items()), "replaced": sorted(self._replaced)}
+        more = {key: value for key, value in optional.items() if value}
+        return json.dumps({"format": _FORMAT, "nodes": nodes, "removed": sorted(self._removed), **more})
 
     def decode(self, text: str) -> None:
         """Take back what `encode` returned; an empty text holds nothing. Raises ValueError if it is no such text."""
@@ -355,11 +385,13 @@ class NodeTable:
             nodes = [_decoded(*row) for row in kept["nodes"]]
             removed = {_number(id, 1, MAX_ID) for id in kept["removed"]}
             promises = {_number(key, 1, MAX_ID): _number(n, 1, _MAX_NUMBER) for key, n in kept.get("promises", ())}
+            replaced = set(map(str, kept.get("replaced", ())))
         except (KeyError, TypeError, RecursionError) as error:
             raise ValueError(f"expected a table of nodes, got {text[:60]!a}") from error
         self._nodes = {node.id: node for node in nodes if node.id != self._me.id}
         self._removed = removed - {self._me.id}
         self._promises = promises
+        self._replaced = replaced
 
     def _put(self, node: Node) -> bool:
         """Remember `node`; False if there is no space for it."""
@@ -389,6 +421,11 @@ class NodeTable:
     def _tell(self) -> None:
         for changed in self._watchers:
             changed()
+
+
+def table_replacing(cluster: str, founders: Mapping[int, str]) -> str:
+    """Return the first table of a cluster that begins with a state, in place of the empty one of these `founders`."""
+    return json.dumps({"format": _FORMAT, "nodes": [], "removed": [], "replaced": [cluster_id(cluster, founders)]})
 
 
 def _check_identity(identity: Identity, nonce: int, client: str) -> None:

@@ -218,6 +218,10 @@ def recover(
             raise ValueError(f"another process has used {directory} just now: stop it, and try again")
         cluster_id = secrets.token_hex(16) if groups is None else identity.cluster_id
         transaction.identity = replace(identity, cluster_id=cluster_id, node=new_id or identity.node)
+        if groups is None:
+            table = _table(identity, transaction.nodes)
+            table.note_replaced(identity.cluster_id)
+            transaction.nodes = table.encode()
         for plan in plans:
             transaction.refound(plan.record)
             transaction.add(plan.write)

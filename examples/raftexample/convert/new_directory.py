@@ -10,9 +10,10 @@ from urllib.parse import urlsplit
 
 from pyraft.host import Request, normalize_address
 from pyraft.host.identity import founding_number, group_number
-from pyraft.host.log.interface import GroupRecord, Write
+from pyraft.host.log.interface import GroupRecord, NodesRecord, Write
 from pyraft.host.log.sqlite import open_sqlite
 from pyraft.host.membership import Goal, Members
+from pyraft.host.nodes import table_replacing
 from pyraft.host.snapshots.store import snapshots_in
 from pyraft.host.state import ReplicaState
 from raftpb import ConfState, HardState
@@ -54,7 +55,8 @@ class NewCluster:
             closing(self._state.capture(self._term)) as captured,
         ):
             snapshot = captured.write(snapshots_in(directory), number)
-            log.commit([record, Write(number, hard_state=HardState(self._term, 0, captured.index), snapshot=snapshot)])
+            write = Write(number, hard_state=HardState(self._term, 0, captured.index), snapshot=snapshot)
+            log.commit([record, write, NodesRecord(table_replacing(self.name, self.addresses))])
 
 
 def _members(old: OldMembers, addresses: dict[int, str]) -> Members:
