@@ -16,7 +16,7 @@ from pyraft.host.log.directory import DATA, DataDirectoryError
 from pyraft.host.log.migration import migrate
 from pyraft.host.log.writer import LogError
 from pyraft.host.membership import list_ids
-from pyraft.host.recovery import move, recover, show
+from pyraft.host.recovery import move, readmit, recover, show
 from pyraft.host.snapshots.archive import ArchiveError
 from pyraft.host.snapshots.store import SnapshotDamagedError
 from pyraft.host.survivors import Choice, compare
@@ -29,6 +29,11 @@ the one whose last entry has the highest term, then the highest index. Afterward
   - never start the lost nodes again;
   - {others};
   - start this one, and add members that the group has never had.
+Nothing was changed. To do it, add --yes."""
+_READMIT = """\
+This is for the real directory of a node, after the cluster has taken a copy of it for newer. If it lacks anything that
+the node has acknowledged, from either directory, the cluster may lose that. While the other nodes are a quorum, it is
+safer to replace the node by one with a new id. Never start the other copy again.
 Nothing was changed. To do it, add --yes."""
 _LEAVES = "this node is of a new cluster, which refuses all other old nodes (with --group NAME it stays in the old one)"
 _STAYS = "the other survivors are no members of these groups any more, and stay in their other groups"
@@ -59,6 +64,9 @@ def parser() -> argparse.ArgumentParser:
     add("directory", type=path)
     add("--group", dest="groups", action="append", metavar="NAME", help="only this group; may be repeated")
     add("--as", dest="new_id", type=argument(_id), metavar="ID", help="an unused id for a node that was leaving")
+    add("--yes", action="store_true", help="do it; without this, only print what may be lost")
+    add = command("readmit", _readmit, "let a directory that was refused as an old copy count as the newest")
+    add("directory", type=path)
     add("--yes", action="store_true", help="do it; without this, only print what may be lost")
     add = command("verify", _verify, "read a backup and check that it is complete")
     add("backup", type=path)
@@ -140,6 +148,15 @@ def _recover(options: Namespace) -> int:
         print(_WARNING.format(others=_STAYS if options.groups else _LEAVES))
         return 1
     print("done; start this node, and let new nodes join it, with new ids and empty directories")
+    return 0
+
+
+def _readmit(options: Namespace) -> int:
+    if not options.yes:
+        print(f"{show(options.directory)}\n{_READMIT}")
+        return 1
+    readmit(options.directory)
+    print("done; start the node with this directory, and never with another copy of it")
     return 0
 
 

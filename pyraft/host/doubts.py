@@ -8,8 +8,9 @@ An accusation may be wrong, so these do not count:
     is known here with a directory         its directory, or has learned from a node that has
     a removed node says so                 it has no part in any group here
 
-An accusation ends when the accuser accepts this node, and with the process. It does not end when the accuser falls
-silent: it may be the only node that has the data.
+An accusation ends when the accuser accepts this node. It does not end when the accuser falls silent: it may be the only
+node that has the data. That of another directory ends with the process. That of a later start is kept in the directory,
+until `pyraft readmit` or `pyraft recover`: a restart makes an old copy no newer.
 """
 
 from __future__ import annotations
@@ -23,9 +24,17 @@ from pyraft.host.nodes import NodeTable, Refusal
 logger = logging.getLogger(__name__)
 
 _ACCUSATIONS: Final = {
-    Refusal.OTHER_DIRECTORY: "with another data directory",
-    Refusal.STALE: "from a later start of its data directory, or from another process",
+    Refusal.OTHER_DIRECTORY: (
+        "with another data directory. Start it with the directory that it had last (is the volume mounted?)",
+        "the directory of node {accuser} is the wrong one: stop node {accuser}, then restart this one",
+    ),
+    Refusal.STALE: (
+        "from a later start of its data directory, or from another process. This directory is an old copy, and stays "
+        "refused after a restart: start the node with the directory that the cluster has accepted last",
+        "this directory has all that the node ever acknowledged: stop the node, and use `pyraft readmit`",
+    ),
 }
+"""What the accuser knows and what to do; then the way out of a wrong accusation."""
 
 
 class Doubts:
@@ -38,6 +47,10 @@ class Doubts:
         self._nodes = nodes
         self._changed = changed
         self._accusers: dict[int, Refusal] = {}
+        if nodes.stale_for:
+            self._accusers[nodes.stale_for] = Refusal.STALE
+            self.reason = self._explain(nodes.stale_for)
+            logger.error("%s", self.reason)
         nodes.watch(self._judge)
 
     def note_verdict(self, id: int, refusal: Refusal | None) -> None:
@@ -54,7 +67,9 @@ class Doubts:
         return not self._nodes.is_removed(id) and (is_stranger or self._accusers[id] is Refusal.STALE)
 
     def _judge(self) -> None:
-        accuser = min(filter(self._counts, self._accusers), default=0)
+        accusers = sorted(filter(self._counts, self._accusers))
+        self._nodes.mark_stale(next((id for id in accusers if self._accusers[id] is Refusal.STALE), 0))
+        accuser = self._nodes.stale_for or min(accusers, default=0)
         reason = self._explain(accuser) if accuser else ""
         if reason == self.reason:
             return
@@ -66,11 +81,9 @@ class Doubts:
         self._changed(reason)
 
     def _explain(self, accuser: int) -> str:
-        me = self._nodes.me.id
+        known, otherwise = _ACCUSATIONS[self._accusers[accuser]]
         return (
-            f"node {me} neither votes nor serves, because node {accuser} knows it "
-            f"{_ACCUSATIONS[self._accusers[accuser]]}. Start it with the directory that it had last (is the volume "
-            "mounted?). If that is lost, replace the node by one with a new id; if a quorum is lost, use "
-            f"`pyraft recover` on a node that has the data. Only if the directory of node {accuser} is the wrong one: "
-            f"stop node {accuser}, then restart this one"
+            f"node {self._nodes.me.id} neither votes nor serves, because node {accuser} knows it {known}. If that is "
+            "lost, replace the node by one with a new id; if a quorum is lost, use `pyraft recover` on a node that has "
+            f"the data. Only if {otherwise.format(accuser=accuser)}"
         )

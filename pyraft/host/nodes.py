@@ -135,6 +135,8 @@ class NodeTable:
         self._promises: dict[int, int] = {}
         self._replaced: set[str] = set()
         """The ids of clusters whose place this one has taken, by a restore, a recovery or a conversion."""
+        self.stale_for = 0
+        """The node that has refused this directory as an old copy, in this process or an earlier one; 0 if none."""
         self._was_full = False
         self._watchers: list[Callable[[], None]] = []
         self._address_watchers: list[Callable[[int], None]] = []
@@ -234,6 +236,15 @@ class NodeTable:
         """Take note that this cluster takes the place of the one with that id: nobody is to found that again."""
         self._replaced.add(cluster_id)
         self._tell()
+
+    def mark_stale(self, accuser: int) -> None:
+        """Keep that `accuser` refuses this directory as an old copy; 0: nobody does.
+
+        Later processes then say the incarnation of this one: by restarts a copy would overtake the real directory.
+        """
+        if accuser != self.stale_for:
+            self.stale_for = accuser
+            self._tell()
 
     def merge(self, nodes: Iterable[Node]) -> None:
         """Learn what another node knows. Newer incarnations win; what contradicts a known directory is left out."""
@@ -370,7 +381,8 @@ class NodeTable:
     def encode(self) -> str:
         """Return all that must survive a restart, as JSON text."""
         nodes = [[n.id, n.address, n.client, n.directory, n.incarnation, n.nonce] for n in self._nodes.values()]
-        optional = {"promises": sorted(self._promises.items()), "replaced": sorted(self._replaced)}
+        stale = [self.stale_for, self._me.incarnation] if self.stale_for else []
+        optional = {"promises": sorted(self._promises.items()), "replaced": sorted(self._replaced), "stale": stale}
         more = {key: value for key, value in optional.items() if value}
         return json.dumps({"format": _FORMAT, "nodes": nodes, "removed": sorted(self._removed), **more})
 
@@ -386,12 +398,15 @@ class NodeTable:
             removed = {_number(id, 1, MAX_ID) for id in kept["removed"]}
             promises = {_number(key, 1, MAX_ID): _number(n, 1, _MAX_NUMBER) for key, n in kept.get("promises", ())}
             replaced = set(map(str, kept.get("replaced", ())))
+            accuser, start = kept.get("stale", (0, self._me.incarnation))
+            accuser, start = _number(accuser, 0, MAX_ID), _number(start, 1, _MAX_NUMBER)
         except (KeyError, TypeError, RecursionError) as error:
             raise ValueError(f"expected a table of nodes, got {text[:60]!a}") from error
         self._nodes = {node.id: node for node in nodes if node.id != self._me.id}
         self._removed = removed - {self._me.id}
         self._promises = promises
         self._replaced = replaced
+        self.stale_for, self._me = accuser, replace(self._me, incarnation=start)
 
     def _put(self, node: Node) -> bool:
         """Remember `node`; False if there is no space for it."""

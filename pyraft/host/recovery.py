@@ -2,6 +2,7 @@
 
     show       what the directory holds, and how far its logs go (`pyraft.host.survivors` compares several)
     move       write down where other nodes are now, when all of them have moved at once
+    readmit    let a directory count as the newest of its node, after it was refused as an old copy
     recover    let this node alone decide, when a quorum is lost for good
 
 A node whose own address changes needs none of this: it says so itself, to whichever node it still finds.
@@ -51,6 +52,8 @@ from raftpb import (
 )
 
 _PAGE_BYTES: Final = 4 << 20
+_STARTS_AHEAD: Final = 1_000_000
+"""No copy of a directory was started so much more often than the directory itself."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,7 +143,10 @@ def show(directory: StrPath) -> str:
             f"cluster {identity.cluster!r}, id {identity.cluster_id or 'none: no member has let it in yet'}",
             f"node {identity.node}, started {identity.incarnation} times",
         ]
-        for node in _table(identity, view.contents.nodes):
+        table = _table(identity, view.contents.nodes)
+        if table.stale_for:
+            lines.append(f"refused as an old copy by node {table.stale_for}, since start {table.me.incarnation}")
+        for node in table:
             lines.append(f"node {node.id} is at {node.address or 'an unknown address'}")
         for record in sorted(view.contents.groups.values(), key=lambda record: record.name):
             lines.append(f"group {record.name}: {_describe(directory, view, record)}")
@@ -182,6 +188,22 @@ def move(directory: StrPath, addresses: Mapping[int, str]) -> None:
         transaction.nodes = table.encode()
 
 
+def readmit(directory: StrPath) -> None:
+    """Let `directory`, which was refused as an old copy, count as newer than all other copies of it.
+
+    It must have all that its node ever acknowledged, or the cluster may lose that. Raises DataDirectoryError;
+    ValueError if it was not refused.
+    """
+    directory = as_path(directory, "directory")
+    with changing(directory) as store, store.transaction(sync=True) as transaction:
+        table = _table(store.identity, transaction.nodes)
+        if not table.stale_for:
+            raise ValueError(f"{directory} is not refused as an old copy: start its node as it is")
+        table.mark_stale(0)
+        transaction.nodes = table.encode()
+        transaction.identity = replace(store.identity, incarnation=store.identity.incarnation + _STARTS_AHEAD)
+
+
 def _table(identity: Identity, text: str) -> NodeTable:
     """Return the table of nodes that a stopped node has kept; it meets nobody here."""
 
@@ -218,9 +240,11 @@ def recover(
             raise ValueError(f"another process has used {directory} just now: stop it, and try again")
         cluster_id = secrets.token_hex(16) if groups is None else identity.cluster_id
         transaction.identity = replace(identity, cluster_id=cluster_id, node=new_id or identity.node)
+        table = _table(identity, transaction.nodes)
         if groups is None:
-            table = _table(identity, transaction.nodes)
             table.note_replaced(identity.cluster_id)
+        if groups is None or transaction.identity.node != identity.node:  # nobody knows a later start of that node
+            table.mark_stale(0)
             transaction.nodes = table.encode()
         for plan in plans:
             transaction.refound(plan.record)

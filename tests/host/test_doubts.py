@@ -4,11 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import math
+import shutil
+from pathlib import Path
 
 import pytest
+from real_hosts import cluster, run, until
 from virtual_hosts import Hosts, address, play
 
 from pyraft.host import NotServedError
+from pyraft.host.__main__ import main
+from pyraft.host.log.kinds import find_kind
+from pyraft.host.log.offline import describe
 
 
 async def with_a_write(hosts: Hosts) -> None:
@@ -33,7 +39,8 @@ async def assert_stopped(hosts: Hosts, id: int, accuser: int, name: str = "main"
         with pytest.raises(NotServedError, match=f"neither votes nor serves, because node {accuser} knows") as error:
             await hosts.on(id, call)
         assert not error.value.may_still_happen
-    assert f"stop node {accuser}, then restart this one" in group.status().why_waiting
+    why = group.status().why_waiting
+    assert ("pyraft readmit" if "old copy" in why else f"stop node {accuser}, then restart this one") in why
     assert not group.leader
 
 
@@ -151,3 +158,71 @@ def test_a_quorum_with_old_copies_serves_nothing() -> None:
             await assert_stopped(hosts, id, 3)
 
     play(scenario)
+
+
+async def restart(hosts: Hosts, id: int) -> None:
+    hosts.kill(id)
+    await hosts.start(id, "main")
+    await asyncio.sleep(1)
+
+
+def test_an_old_copy_stays_refused_and_the_real_directory_is_admitted() -> None:
+    async def scenario(hosts: Hosts) -> None:
+        await with_a_write(hosts)
+        copy = hosts.disks[3].copy()
+        for _ in range(2):
+            await restart(hosts, 3)
+        await hosts.propose(3, b"later")
+        hosts.kill(3)
+        real, hosts.disks[3] = hosts.disks[3], copy
+        await hosts.start(3, "main")
+        await asyncio.sleep(1)
+        for _ in range(5):
+            await restart(hosts, 3)
+            await assert_stopped(hosts, 3, 1)
+        hosts.cut_off(3)
+        await restart(hosts, 3)
+        await assert_stopped(hosts, 3, 1)
+        hosts.network.open(set(hosts.network.cut))
+        for id in (2, 3):
+            hosts.kill(id)
+        hosts.disks[3] = real
+        await hosts.start(3, "main")
+        assert await hosts.serves(3)
+        assert await hosts.read(3) == [b"kept", b"later"]
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("command", ["readmit", "recover"])
+def test_the_ways_out_when_a_copy_was_taken_for_newer(
+    tmp_path: Path, command: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    real, aside = tmp_path / "3", tmp_path / "aside"
+
+    async def scenario() -> None:
+        async with cluster(tmp_path, "main") as nodes:
+            await nodes.group(3).propose(b"kept")
+            await nodes.stop(3)
+            assert main(["readmit", str(real), "--yes"]) == 1
+            assert "is not refused" in capsys.readouterr().err
+            shutil.copytree(real, aside)
+            who = describe(real).identity
+            for _ in range(3):  # starts of the copy that no other node sees
+                find_kind("sqlite").open(real, cluster=who.cluster, cluster_id=who.cluster_id, node=3).close()
+            await nodes.start(3, "main")
+            await nodes.group(3).read()
+            await nodes.stop(3)
+            shutil.rmtree(real)
+            aside.rename(real)
+            await nodes.start(3, "main")
+            await until(lambda: "pyraft readmit" in nodes.group(3).status().why_waiting)
+            await nodes.group(1).propose(b"meanwhile")
+            await nodes.stop(3)
+            assert main(["readmit", str(real)]) == 1
+            assert "refused as an old copy by node" in capsys.readouterr().out
+            assert main([command, str(real), "--yes"]) == 0
+            await nodes.start(3, "main")
+            assert await nodes.group(3).propose(b"again") == (b"3" if command == "readmit" else b"2")
+
+    run(scenario())
