@@ -103,8 +103,7 @@ def segments(data, directory):
 
 def read_entries(storage):
     if storage.last_index() >= storage.first_index():
-        with suppress(OSError):
-            storage.entries(storage.first_index(), storage.last_index() + 1, 1 << 20)
+        storage.entries(storage.first_index(), storage.last_index() + 1, 1 << 20)
 
 
 def recordings(data):

@@ -4,6 +4,7 @@ The child ends as programs do, through `with` blocks and the interpreter's exit.
 """
 
 import asyncio
+import importlib
 import os
 import socket
 import sys
@@ -19,6 +20,9 @@ from pyraft.host import (
     SqliteStateMachine,
     serve_clients,
 )
+
+if os.environ.get("PYRAFT_TESTS_ON") == "uvloop":
+    asyncio.set_event_loop_policy(importlib.import_module("uvloop").EventLoopPolicy())
 
 root, log, state = Path(sys.argv[1]).resolve(), sys.argv[2], sys.argv[3]
 

@@ -60,6 +60,7 @@ ILLEGAL: dict[str, list[Op]] = {
 @pytest.mark.parametrize("history", LEGAL.values(), ids=LEGAL)
 def test_legal(history: list[Op]) -> None:
     assert judge(history).verdict is Verdict.LEGAL
+    assert judge(history)
 
 
 @pytest.mark.parametrize("history", ILLEGAL.values(), ids=ILLEGAL)
@@ -70,6 +71,7 @@ def test_illegal(history: list[Op]) -> None:
 def test_what_is_told_about_an_illegal_history() -> None:
     first, second, stale = put(1, 0, 1, "b"), put(2, 2, 3, "b"), get(1, 4, 5, "b")
     finding = judge([put(7, 0, 1, "a"), stale, second, first])
+    assert not finding
     assert finding.key == "b"
     assert finding.done == (first, second)
     assert finding.stuck == (stale,)

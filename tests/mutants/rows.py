@@ -43,6 +43,7 @@ FILES: Final = (
     "operating.toml",
     "input.toml",
     "stored.toml",
+    "calls.toml",
 )
 
 

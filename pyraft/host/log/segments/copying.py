@@ -69,7 +69,7 @@ class Copier:
                 if needed == count:
                     yield frames.COPIED, group, self._checked(content, location)
                 elif needed > 0:
-                    entries = frames.decode_entries(self._checked(content, location))[:needed]
+                    entries = frames.decode_entries(self._checked(content, location), self.segment.path)[:needed]
                     yield from ((frames.COPIED, group, item) for item in frames.encode_entries(entries, first))
 
     def _checked(self, content: memoryview, location: Location) -> bytes:

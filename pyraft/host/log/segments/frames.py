@@ -19,8 +19,10 @@ from __future__ import annotations
 import struct
 import zlib
 from collections.abc import Iterator, Sequence
+from pathlib import Path
 from typing import Final, NamedTuple
 
+from pyraft.host.log.directory import damaged
 from raftpb import Entry, EntryType
 
 FORMAT: Final = 1
@@ -152,16 +154,21 @@ def _item(first: Entry, parts: list[bytes], commit: int) -> bytes:
     return b"".join([ENTRIES_HEAD.pack(first.index, first.term, len(parts) // 2, commit - first.index), *parts])
 
 
-def decode_entries(data: bytes | memoryview) -> list[Entry]:
-    """Return the entries of an item."""
-    first, term, count, _ = ENTRIES_HEAD.unpack_from(data)
-    at = ENTRIES_HEAD.size
+def decode_entries(data: bytes | memoryview, path: Path) -> list[Entry]:
+    """Return the entries of an item of the segment at `path`. Raises DataDirectoryError if it has none such."""
     entries = []
-    for index in range(first, first + count):
-        type, length = _ENTRY.unpack_from(data, at)
-        at += _ENTRY.size
-        entries.append(Entry(EntryType(type), term, index, bytes(data[at : at + length])))
-        at += length
+    try:
+        first, term, count, _ = ENTRIES_HEAD.unpack_from(data)
+        at = ENTRIES_HEAD.size
+        for index in range(first, first + count):
+            type, length = _ENTRY.unpack_from(data, at)
+            at += _ENTRY.size
+            entries.append(Entry(EntryType(type), term, index, bytes(data[at : at + length])))
+            at += length
+    except (struct.error, ValueError, OverflowError) as error:
+        raise damaged(path, f"a record of it cannot be read: {error}") from error
+    if at != len(data):
+        raise damaged(path, f"a record of it has {len(data)} bytes, but its entries have {at}")
     return entries
 
 

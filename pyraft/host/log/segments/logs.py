@@ -13,6 +13,7 @@ from pyraft import CompactedError, WritableStorage
 from pyraft.host.log import records
 from pyraft.host.log.directory import damaged
 from pyraft.host.log.segments import frames
+from pyraft.host.log.segments.files import Segment
 from pyraft.host.log.segments.locations import Location
 from pyraft.host.log.segments.reading import Found
 from pyraft.host.log.tail import Memory, TailStorage
@@ -65,15 +66,19 @@ class Logs:
         while here is not None and item >= 0 and lo < hi:
             is_last = item + 1 == len(here.firsts)
             end = hi if is_last else min(hi, here.firsts[item + 1])
-            for entry in frames.decode_entries(self._content(here.location(item))):
+            location = here.location(item)
+            for entry in frames.decode_entries(self._content(location), self._segment(location).path):
                 if lo <= entry.index < end:
                     yield entry
             lo = end
             item = -1 if is_last else item + 1
 
+    def _segment(self, location: Location) -> Segment:
+        return self._segments[bisect_left(self._segments, location.segment, key=attrgetter("number"))]
+
     def _content(self, location: Location) -> bytes:
         """Read an item, and check it."""
-        segment = self._segments[bisect_left(self._segments, location.segment, key=attrgetter("number"))]
+        segment = self._segment(location)
         content = segment.read(location.at, location.length)
         if zlib.crc32(content) != location.crc:
             raise damaged(segment.path, f"the record at byte {location.at} is not what was written")
