@@ -25,7 +25,7 @@ atheris = importlib.import_module("atheris") if __name__ == "__main__" else None
 with atheris.instrument_imports(include=["pyraft", "raftpb", "rafttest", "tarfile"]) if atheris else nullcontext():
     from host_cluster import Notebook
 
-    from pyraft.host import BlockingHost, DataDirectoryError, HostOptions, announcements
+    from pyraft.host import BlockingHost, DataDirectoryError, HostOptions, LogError, announcements
     from pyraft.host.log.segments import frames as segment_frames
     from pyraft.host.log.segments.logs import Logs
     from pyraft.host.log.segments.reading import read_segments
@@ -94,7 +94,7 @@ def segments(data, directory):
         pieces.append(segment_frames.encode_frame(7, sequence, sequence - 1, previous, [item]))
         previous = segment_frames.checksum_of(pieces[-1])
     (directory / "00000001.log").write_bytes(b"".join(pieces) + data[-64:])
-    with suppress(DataDirectoryError):
+    with suppress(DataDirectoryError, LogError):
         if (found := read_segments(directory, 0)) is not None:
             with closing(found):
                 for storage in map(Logs(found, Lock()).load, found.contents.logs.values()):

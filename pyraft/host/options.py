@@ -17,7 +17,6 @@ from pyraft.user_input import StrPath, as_path, typed_list, typed_text
 
 _LONGEST_SECONDS: Final = 365 * 86400
 _SHORTEST_TICK_SECONDS: Final = 1e-6
-_MOST_ELECTION_TICKS: Final = 2**60
 
 if TYPE_CHECKING:
 
@@ -215,8 +214,8 @@ class GroupOptions:
         _check_counts(self, "election_ticks", "max_request_bytes", "max_requests", "max_waiting_bytes", "max_reads")
         _check_counts(self, "max_client_sessions", "snapshot_entries", "snapshot_bytes", "keep_snapshots")
         _check_counts(self, "batch_bytes", "inflight_bytes")
-        if not 2 <= self.election_ticks <= _MOST_ELECTION_TICKS:
-            raise ValueError(f"election_ticks is {self.election_ticks}; expected at least 2, and at most 2^60")
+        if not 2 <= self.election_ticks < 2**60:
+            raise ValueError(f"election_ticks is {self.election_ticks}; expected at least 2, and less than 2^60")
         if not self.learner_margin >= 0:
             raise ValueError(f"learner_margin is {self.learner_margin}; expected at least 0")
         if self.idle_ticks < 0:

@@ -13,7 +13,7 @@ from virtual_hosts import Hosts, address, play
 
 from pyraft.host import Client, ClientLimits, GroupOptions, HostOptions, Limits, serve_clients
 
-COUNTS = [-1, 0, 1, 2, 2**31, 2**32, 2**60, 2**64, math.inf]
+COUNTS = [-1, 0, 1, 2, 2**31, 2**32, 2**60 - 1, 2**64, math.inf]
 TIMES = [math.nan, -1.0, 0.0, 1e300, math.inf]
 """A time that is merely shorter than the network needs is not among them."""
 BASES = {
