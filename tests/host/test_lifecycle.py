@@ -37,7 +37,7 @@ class Hanging(Sums):
 
     def save(self, saved):
         self.is_saving = True
-        assert self.may_save.wait(30)
+        assert self.may_save.wait(10)
         super().save(saved)
         self.is_saving = False
 
@@ -98,11 +98,13 @@ def test_a_call_may_be_cancelled_at_any_point(name, cancel):
         if name == "close":
             await hosts.on(1, host.close())
             host = await hosts.start(1, "other")
+        deadline = hosts.loop.time() + 1
         while "main" not in host.groups:
             try:
                 await hosts.open_group(1, "main")
             except GroupBusyError:
                 await asyncio.sleep(0.001)
+                assert hosts.loop.time() < deadline, "the group stays busy"
             except GroupError as error:
                 if name != "destroy_group" or "destroyed here" not in str(error):
                     raise
