@@ -6,6 +6,7 @@ The child ends as programs do, through `with` blocks and the interpreter's exit.
 import asyncio
 import importlib
 import os
+import signal
 import socket
 import sys
 from contextlib import closing, suppress
@@ -93,6 +94,7 @@ with closing(Count(root / "state")) as machine, BlockingHost(options) as host:
     waiting = host.call(asyncio.Event().wait())
 
     if (child := os.fork()) == 0:  # this one tries everything, and exits while the host runs
+        signal.alarm(30)  # if a call hangs, no process is left
         for call in (group.status, lambda: group.propose(b"x"), waiting.result, machine.count, machine.sync):
             raises(NotServedError, call)
         raises(NotServedError, lambda: asyncio.run(write()))
