@@ -213,6 +213,7 @@ def test_what_makes_no_sense_is_a_usage_error(arguments: list[str]) -> None:
     assert ended.value.code == 2
 
 
+@pytest.mark.long
 def test_a_node_that_ends_by_itself_is_shown(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert chaos.main(["--kills", "1", "--tick-ms", "0", "--directory", str(tmp_path)]) == 1
     said = capsys.readouterr().out

@@ -212,6 +212,7 @@ def test_a_follower_of_durable_states_gets_all_of_it_in_files(tmp_path: Path, ki
     run(scenario())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "left"),
     [(Sums, "nothing"), *((kind, "an old copy") for kind in KINDS.values())],

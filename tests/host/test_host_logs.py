@@ -19,6 +19,7 @@ KINDS = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_node_that_was_away_catches_up_from_the_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str

@@ -247,6 +247,7 @@ def test_a_full_store_says_so(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.long
 def test_bodies_that_dawdle_do_not_keep_others_out(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
@@ -296,6 +297,7 @@ def test_while_closing_requests_are_turned_away(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("error", "code", "words"),
     [
@@ -446,6 +448,7 @@ def test_a_client_that_is_being_served_does_not_make_way(tmp_path: Path) -> None
     run(scenario())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("first", "status", "is_given_up"),
     [

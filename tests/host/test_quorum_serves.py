@@ -14,6 +14,7 @@ from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotStore
 from raftpb.enums import MSG_APP, MSG_HEARTBEAT
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("restarts", [False, True], ids=["cut off", "down"])
 def test_a_node_that_left_one_group_is_heard_in_another_that_it_joined_unseen(restarts: bool) -> None:
     async def scenario(hosts: Hosts) -> None:

@@ -198,6 +198,7 @@ def test_a_port_that_is_taken_is_told(tmp_path: Path, option: str) -> None:
     assert str(port) in told
 
 
+@pytest.mark.long
 def test_programs_use_the_store_by_its_stream(tmp_path: Path) -> None:
     async def scenario() -> None:
         port = free_ports(1)[0]

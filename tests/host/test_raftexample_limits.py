@@ -13,6 +13,7 @@ from processes import Scenario, run, running
 from examples.raftexample.cluster_processes import ClusterProcesses
 
 
+@pytest.mark.long
 def test_idle_clients_cost_neither_descriptors_nor_lines(tmp_path: Path) -> None:
     async def scenario() -> None:
         with ClusterProcesses(tmp_path, 1, ["--tick-ms", "50"]) as cluster:

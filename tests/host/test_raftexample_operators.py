@@ -216,6 +216,7 @@ def test_the_wrong_node_names_the_leader_to_clients_that_ask_for_it(tmp_path: Pa
     run(scenario())
 
 
+@pytest.mark.long
 def test_strangers_at_the_port_for_nodes_cost_few_lines(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path, 1) as at:

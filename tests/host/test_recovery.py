@@ -78,6 +78,7 @@ def test_all_nodes_moved_at_once(tmp_path: Path, capsys: pytest.CaptureFixture[s
     assert "start each node with its own new address" in capsys.readouterr().out
 
 
+@pytest.mark.long
 def test_a_lost_quorum(tmp_path: Path, capsys: pytest.CaptureFixture[str], caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         nodes = await stopped(tmp_path)
@@ -185,6 +186,7 @@ def test_show_says_what_is_there(tmp_path: Path, capsys: pytest.CaptureFixture[s
     assert "group main: term 2, entries 1 to" in text
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("arguments", "reason"),
     [

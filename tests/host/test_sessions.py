@@ -247,6 +247,7 @@ def histories(draw: st.DrawFn) -> list[Registration | Batch]:
     return log
 
 
+@pytest.mark.long
 @given(histories(), st.data())
 def test_runs_and_snapshots_make_no_difference(log: Sequence[Registration | Batch], data: st.DataObject) -> None:
     one_by_one, in_runs = Member(), Member()

@@ -164,6 +164,7 @@ class FilesThatEnd:
         return count
 
 
+@pytest.mark.long
 def test_an_end_between_any_two_steps_leaves_a_snapshot_or_nothing() -> None:
     whole = 0
     later = make(SnapshotStore(), index=9)
@@ -248,6 +249,7 @@ def arriving(source: SnapshotStore, snapshot: Snapshot) -> tuple[SnapshotReader,
     return reader, ((number, reader.block(file, block)) for number, file, block in Blocks(reader.manifest).all())
 
 
+@pytest.mark.long
 def test_what_has_arrived_survives_a_restart_and_what_is_damaged_comes_again(files: Files) -> None:
     reader, blocks = arriving(source := SnapshotStore(), snapshot := make(source, state=4 * STATE))
     partial = SnapshotStore(files).receive(GROUP, reader.manifest)

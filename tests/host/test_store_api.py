@@ -269,6 +269,7 @@ def test_a_node_that_cannot_be_reached_has_done_nothing() -> None:
     run(scenario())
 
 
+@pytest.mark.long
 def test_a_page_may_have_the_longest_keys(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask, client_of(ask) as client:
@@ -343,6 +344,7 @@ def test_a_write_with_several_tags_counts_once(tmp_path):
     run(scenario())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("own", "is_ended"), [(0, False), (4, False), (40, True)])
 def test_only_its_own_keys_can_overrun_a_watch(tmp_path, monkeypatch, own, is_ended):
     """All writes are applied at once, so the watch has no turn before the history drops them."""

@@ -122,6 +122,7 @@ def test_alerts_name_metrics_that_there_are() -> None:
     assert job["metrics_path"] == "/-/metrics"
 
 
+@pytest.mark.long
 def test_a_node_is_ready_while_it_serves(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(health, "MAX_AGE_SECONDS", 0.2)
     with StoreCluster(tmp_path, 2) as cluster:
@@ -181,6 +182,7 @@ def test_no_request_is_lost_when_the_leader_stops(tmp_path: Path, monkeypatch: p
         assert refused[0] > 0, "some were sent away"
 
 
+@pytest.mark.long
 def test_a_node_that_is_stopping_asks_no_others(tmp_path: Path) -> None:
     """A dashboard that is open asks on, until the very end."""
     with StoreCluster(tmp_path, 2) as cluster:

@@ -204,6 +204,7 @@ def test_the_shell_and_programs_show_their_token(
     assert "a token is needed" in capsys.readouterr().err
 
 
+@pytest.mark.long
 def test_nodes_ask_each_other_with_the_token_of_whoever_asks(folder: Path, tmp_path: Path) -> None:
     async def transfer() -> None:
         """By way of a follower, which sends the client to the leader."""
@@ -450,6 +451,7 @@ def test_noise_at_the_port_for_nodes_does_no_harm(plain: StoreCluster, seed: int
     plain.run(write(plain))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "path", ["/../../outside", "/%2e%2e%2f%2e%2e%2foutside", "/..%5coutside", "//etc/passwd", "/%00"]
 )

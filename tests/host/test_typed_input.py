@@ -33,6 +33,7 @@ class Count:
         self.value = int(data)
 
 
+@pytest.mark.long
 def test_a_group_with_an_odd_name_opens_again_and_stays_text_in_the_log(tmp_path, monkeypatch, caplog):
     monkeypatch.setenv("HOME", str(tmp_path))
     caplog.set_level(logging.DEBUG)

@@ -97,6 +97,7 @@ def test_the_command_counts_and_goes_on_after_its_results(tmp_path: Path, capsys
     assert capsys.readouterr().out.rpartition(";")[0] == first.rpartition(";")[0]
 
 
+@pytest.mark.long
 @pytest.mark.skipif(COMPILED, reason="compiled code does not see the planted bug")
 def test_a_planted_bug_is_found_shrunk_and_shown(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]

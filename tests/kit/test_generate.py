@@ -81,6 +81,7 @@ def test_nodes_are_created_before_they_are_named(seed: int) -> None:
         assert all(1 <= node <= created for node in named_nodes(command)), directive.text
 
 
+@pytest.mark.long
 def test_every_command_appears() -> None:
     assert {command.name for seed in MANY for command in commands(seed)} == set(COMMANDS)
 

@@ -32,6 +32,7 @@ def test_a_user_drives_a_cluster() -> None:
     assert env.messages == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("command", "complaint"),
     [
@@ -108,6 +109,7 @@ def test_commands_that_say_nothing_say_ok() -> None:
     assert InteractionEnv().handle("_breakpoint") == "ok"
 
 
+@pytest.mark.long
 def test_a_node_that_would_work_for_ever_is_stopped() -> None:
     """Here it is only long: one entry a pass, and more entries than passes."""
     env = led(1, "max-committed-size-per-ready=1")

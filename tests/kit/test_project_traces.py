@@ -60,6 +60,7 @@ def commands(called: str) -> list[Command]:
     return [directive.command for directive in directives("interaction") if directive.command.name == called]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("path", FILES, ids=name)
 def test_replay(path: Path) -> None:
     result = run_trace(path)

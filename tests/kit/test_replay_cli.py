@@ -238,6 +238,7 @@ def test_a_malformed_trace_is_not_rewritten(here: Path, shell: Shell) -> None:
     assert path.read_text() == text
 
 
+@pytest.mark.long
 def test_a_failed_run_is_not_rewritten(here: Path, shell: Shell) -> None:
     """More entries than passes, one a pass: `stabilize` gives up."""
     text = "add-nodes 1 voters=(1) index=2 max-committed-size-per-ready=1\n----\nok\n\ncampaign 1\n----\nok\n\n"

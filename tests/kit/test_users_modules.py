@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+import pytest
+
 BANK = """
 from rafttest.host_sim.application import Ledger
 
@@ -11,6 +13,7 @@ class Bank(Ledger):
 """
 
 
+@pytest.mark.long
 def test_a_module_of_the_current_directory_is_found(tmp_path):
     (tmp_path / "bank.py").write_text(BANK)
     script = "import sys; from rafttest.__main__ import cli; sys.exit(cli())"

@@ -98,6 +98,7 @@ def test_a_blocking_group(tmp_path):
         next(begun)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("arguments", "reason"),
     [

@@ -273,6 +273,7 @@ def test_a_survivor_whose_snapshot_is_damaged_fetches_the_state_first(tmp_path):
     simulate(scenario, tmp_path)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("log", LOGS)
 def test_looking_changes_no_byte(log, tmp_path):
     async def scenario(cluster):

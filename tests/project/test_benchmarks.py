@@ -143,6 +143,7 @@ class TestTheProtocol:
         assert hello["name"] == "pyraft"
         assert hello["compiled_driver"] is False
 
+    @pytest.mark.long
     def test_counts_from_the_beginning_of_a_run(self) -> None:
         prepare = {"do": "prepare", "workload": "cluster", "shape": CLUSTER}
         prepared, first, second = ask(prepare, {"do": "run", "operations": 2}, {"do": "run", "operations": 4})
@@ -165,6 +166,7 @@ class TestTheProtocol:
         assert kind in bad
         assert "name" in good
 
+    @pytest.mark.long
     def test_refuses_part_of_a_batch(self) -> None:
         _, answer = ask({"do": "prepare", "workload": "cluster", "shape": CLUSTER}, {"do": "run", "operations": 3})
         assert "multiple of 2" in str(answer["error"])

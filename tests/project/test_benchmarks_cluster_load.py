@@ -119,6 +119,7 @@ class TestLatencies:
         latencies = Histogram(run(put_load(clients=4, rate=0)).latencies)
         assert latencies.percentile(100) == pytest.approx(2000, rel=0.03)
 
+    @pytest.mark.long
     def test_tell_that_a_server_is_too_slow_for_the_rate(self) -> None:
         """One client can have 1,000 answers a second, and 4,000 requests come."""
         seen = run(put_load(clients=1, rate=4000))

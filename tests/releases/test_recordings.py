@@ -28,6 +28,7 @@ def test_replay_finds_no_difference(release, count, capsys):
     assert f"{count} of {count} segments replay the same" in capsys.readouterr().out
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("path", FILES, ids=lambda path: str(path.relative_to(RECORDINGS)))
 def test_the_viewer_shows_it_to_its_end(path):
     kinds = {event.kind for event in timeline_of_recording(path).events}

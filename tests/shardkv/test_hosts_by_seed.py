@@ -30,6 +30,7 @@ def test_a_campaign_counts_crashes_by_step_and_role(capsys: pytest.CaptureFixtur
     assert "1 seeds" in printed
 
 
+@pytest.mark.long
 def test_what_is_left_out_does_not_happen() -> None:
     counts = simulate(SeededShards(3, FAULTS, until=2)).counts
     assert not counts.keys() - {"additions"}

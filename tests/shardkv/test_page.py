@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
 from aiohttp import ClientSession
 from free_ports import free_ports
 from test_store_on_hosts import KEYS, rest, run, store
@@ -30,6 +31,7 @@ def test_a_slot_has_the_colour_of_its_owner_and_a_dot_in_that_of_where_it_goes()
     assert "&lt;host&gt;" in text
 
 
+@pytest.mark.long
 def test_a_node_shows_the_map_and_its_figures(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with store(tmp_path, 1) as (nodes, routes):

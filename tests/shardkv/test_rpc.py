@@ -116,6 +116,7 @@ async def failure_of(call):
     return raised.value.code().name, NOTHING_DONE in tuple(raised.value.trailing_metadata() or ())
 
 
+@pytest.mark.long
 def test_nothing_done_is_only_said_when_it_is_known(tmp_path, monkeypatch):
     put = pb.KvOpPair(op_type=pb.PUT, key=KEYS[0], value=b"text")
     add = pb.KvOpPair(op_type=pb.ADD, key=KEYS[0], value=b"1")
@@ -144,6 +145,7 @@ def test_nothing_done_is_only_said_when_it_is_known(tmp_path, monkeypatch):
     run(scenario())
 
 
+@pytest.mark.long
 def test_a_connection_that_breaks_after_a_write_does_not_say_nothing_done(tmp_path):
     async def scenario():
         async with store(tmp_path, 1) as (_, routes):

@@ -178,6 +178,7 @@ def test_no_idle_cluster_stays_in_a_joint_configuration(end: str, on: bool, asyn
 # Changes that nobody can apply
 
 
+@pytest.mark.long
 @BOTH_WAYS
 @pytest.mark.parametrize(
     "impossible",

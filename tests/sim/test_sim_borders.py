@@ -52,6 +52,7 @@ def test_the_last_history_that_is_allowed(name: str) -> None:
     allowed(MadeHistory())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", BORDERS)
 def test_the_first_history_that_is_not(name: str) -> None:
     law, _, beyond = BORDERS[name]

@@ -120,6 +120,7 @@ def play(disk: SimDisk, moves: list[tuple[str, int]]) -> tuple[HardState, list[E
     return synced
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("flush", [BYTES, FILES])
 @given(moves=steps, seed=st.integers(0, 1 << 30))
 def test_a_start_after_any_crash_finds_a_log_that_a_core_accepts(

@@ -49,6 +49,7 @@ def told(options: Options, node: int = 1) -> Config:
     return config_of(options, node, MemoryStorage(), Random(1), (options.pre_vote, options.check_quorum))
 
 
+@pytest.mark.long
 def test_every_knob_is_drawn_both_ways_or_named() -> None:
     configs = [told(options, node) for options in DRAWN for node in (1, 2)]
     fields = {field.name for field in dataclasses.fields(Config)}

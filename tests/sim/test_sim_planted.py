@@ -33,6 +33,7 @@ def test_a_read_of_what_happens_to_be_there_is_not_linearizable(monkeypatch: pyt
     assert laws_broken() == {"S18"}
 
 
+@pytest.mark.long
 def test_a_write_that_was_only_proposed_is_not_acknowledged(monkeypatch: pytest.MonkeyPatch) -> None:
     """The application says that it is done as soon as it is in somebody's hands."""
 

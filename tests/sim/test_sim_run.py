@@ -133,6 +133,7 @@ def test_the_whole_trace_can_be_kept() -> None:
     assert whole.trace_hash == run(3).trace_hash
 
 
+@pytest.mark.long
 def test_a_disk_that_does_not_sync_is_found(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -220,6 +221,7 @@ def test_what_is_left_out_does_not_happen() -> None:
     assert one.arguments() == "--seed 3 --without crash,clog --spares 0 --until 30"
 
 
+@pytest.mark.long
 def test_every_event_can_be_printed(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["sim", "--seed", "3", "--until", "20", "--trace"]) == 0
     assert len(capsys.readouterr().out.splitlines()) > run(3, options=Run(3, until=20).options()).events

@@ -101,6 +101,7 @@ def test_our_log_stores_survive_power_failures(name: str) -> None:
     assert report.histories > 3
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("store", "law"), WRONG_IN_ORDER.items(), ids=lambda one: getattr(one, "__name__", ""))
 def test_a_wrong_log_store_is_refused_by_the_law_that_it_breaks(store: type[OneFileLog], law: str) -> None:
     with pytest.raises(BrokenLawError) as caught:
@@ -142,6 +143,7 @@ def test_the_guide_has_every_law(law: str, meaning: str) -> None:
 # -- the command line
 
 
+@pytest.mark.long
 @needs_recorder
 def test_the_command_prints_a_line_for_each_law(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["storage", "examples.one_file_log:OneFileLog", "--states", "40", "--examples", "2"]) == 0

@@ -171,6 +171,7 @@ class TestSplitting:
 
 
 class TestBodies:
+    @pytest.mark.long
     @pytest.mark.parametrize("decode", DECODERS.values(), ids=DECODERS)
     @given(data=st.data())
     def test_arbitrary_bytes_decode_or_raise_one_error(

@@ -113,6 +113,7 @@ MISTAKES = {
 
 
 class TestMistakes:
+    @pytest.mark.long
     @pytest.mark.parametrize("mistake", MISTAKES.values(), ids=MISTAKES)
     def test_both_sides_say_why_once_and_count(self, mistake: Mistake, caplog: pytest.LogCaptureFixture) -> None:
         async def test() -> None:

@@ -46,6 +46,7 @@ def node(folder, signer, trusted, save=str.encode):
     return TlsFiles(*(str(folder / name) for name in texts))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_in_memory", [True, False])
 @pytest.mark.parametrize(
     "save",

@@ -378,6 +378,7 @@ def test_a_node_that_has_lost_its_state_asks_for_one() -> None:
     run(test())
 
 
+@pytest.mark.long
 def test_snapshots_that_are_asked_for_and_one_that_is_offered_do_not_end_each_other() -> None:
     """A node may have lost the states of many groups, and lead others whose followers need theirs."""
 
