@@ -436,15 +436,23 @@ class Host:
         """Wait for the groups, and close the port and the log. The port does not wait for a disk that hangs."""
         self._peers.close()
         groups = asyncio.ensure_future(self._table.wait_closed())
-        try:
+
+        async def close_port() -> None:
             await asyncio.wait([groups], timeout=min(_PORT_SECONDS, self.options.close_seconds / 2))
             await self._transport.close()
-        finally:
+
+        async def close_log() -> None:
+            self._workers.close()
+            await self._log.close()
+
+        errors: list[BaseException] = []
+        for step in (close_port, lambda: groups, close_log):
             try:
-                await groups
-            finally:
-                self._workers.close()
-                await self._log.close()
+                await step()
+            except (Exception, asyncio.CancelledError) as error:  # not `finally`: a dropped coroutine must not await
+                errors.append(error)
+        if errors:
+            raise errors[-1]
 
     def fail(self, error: BaseException) -> None:
         """Stop everything, because of an error that cannot be mended."""
