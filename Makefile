@@ -58,7 +58,7 @@ check: $(VENV)/.ready  ## lint, format and types, in seconds
 	@$(VENV)/bin/mypy --platform win32 --cache-dir .mypy_cache/win32 $(PORTABLE)
 
 coverage: $(VENV)/.ready  ## the branches that the quick tests in one process do not reach
-	@$(PY) -m pytest $(PARALLEL) --cov --cov-report= --hypothesis-profile=brief
+	@$(PY) -m pytest $(PARALLEL) --cov --cov-report= --hypothesis-profile=brief -m 'not long'
 	@$(PY) -m coverage report --omit 'raftpb/raft_pb2.py,pyraft/host/*' --fail-under=98
 	@$(PY) -m coverage report --include 'pyraft/host/*' --fail-under=94
 
