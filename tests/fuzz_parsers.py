@@ -121,7 +121,7 @@ def recordings(data):
 def frame_samples():
     node = Node(id=1, address="a:1", client="a:2", directory=1, incarnation=1, nonce=1)
     hello = Hello(cluster="c", cluster_id="f", to=2, node=node)
-    message = encode_message(Message(MessageType.MsgApp, to=2, from_=1, term=1, entries=(Entry(data=b"x"),)))
+    message = encode_message(Message(MessageType.MsgApp, to=2, from_=1, term=1, entries=[Entry(data=b"x")]))
     numbered = [client_frames.Numbered(1, 2, b"x")]
     whole = [
         frames.encode_hello(frames.Kind.HELLO, frames.Lane.MESSAGES, hello),
