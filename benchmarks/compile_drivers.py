@@ -28,7 +28,7 @@ def main(drivers: list[str]) -> None:
 
     os.environ["PYRAFT_COMPILE"] = "1"
     core.MODULES.extend(drivers)
-    modules: list[Extension] = core.extensions()
+    modules: list[Extension] = core.translate()
     setuptools.setup(
         name="pyraft-benchmarks",
         ext_modules=modules,
