@@ -54,6 +54,7 @@ test-long: $(VENV)/.ready  ## the long tests, all random histories, and each sim
 check: $(VENV)/.ready  ## lint, format and types, in seconds
 	@$(VENV)/bin/ruff check $(CODE)
 	@$(VENV)/bin/ruff format --check $(CODE)
+	@said=$$($(VENV)/bin/lint-imports --no-cache) || { echo "$$said"; exit 1; }
 	@$(VENV)/bin/mypy
 	@$(VENV)/bin/mypy --platform win32 --cache-dir .mypy_cache/win32 $(PORTABLE)
 

@@ -61,7 +61,10 @@ MODULES = [
     ),
     *(
         f"pyraft/host/{name}.py"
-        for name in ("requests", "sessions", "state", "outbox", "connected_client", "net/client_frames")
+        for name in (
+            *("base/requests", "base/sessions", "replica/state", "replica/outbox"),
+            *("connected_client", "net/client_frames"),
+        )
     ),
 ]
 

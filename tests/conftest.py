@@ -37,7 +37,15 @@ os.environ.setdefault("SSL_CERT_DIR", os.devnull)
 _LONGEST_FIRST: Final = (
     "tests/core/test_core_state",
     *("tests/procedures/", "tests/releases/"),
-    *("tests/sim/", "tests/kit/", "tests/host/", "tests/shardkv/", "tests/project/", "tests/storage/"),
+    *(
+        "tests/sim/",
+        "tests/kit/",
+        "tests/examples/",
+        "tests/host/",
+        "tests/shardkv/",
+        "tests/project/",
+        "tests/storage/",
+    ),
     *("tests/core/test_applying", "tests/core/test_hostile_fuzz", "tests/wire/test_codec"),
 )
 """Files and folders by the time that they take. A slow file that began last would keep one process busy alone."""
@@ -46,8 +54,7 @@ _NOT_COVERED: Final = (
     *("tests/sim/", "tests/kit/", "tests/shardkv/", "tests/project/", "tests/storage/", "tests/host_sim/"),
     *("tests/releases/test_rolling_upgrade", "tests/releases/test_convert", "tests/procedures/test_store"),
     *("tests/core/test_core_state", "tests/core/test_applying", "tests/core/test_hostile_fuzz"),
-    *("tests/host/test_raftexample", "tests/host/test_operating_the_store", "tests/host/test_store_"),
-    *("tests/host/test_lock", "tests/host/test_counter", "tests/host/test_chaos", "tests/host/test_snapshot_kills"),
+    *("tests/examples/", "tests/host/test_snapshot_kills"),
 )
 """Long histories, which coverage would make two or three times as slow, and processes, which it does not see."""
 

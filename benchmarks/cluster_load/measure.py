@@ -24,7 +24,7 @@ from benchmarks.cluster_load.generator import Job, Seen
 from benchmarks.cluster_load.histogram import Histogram
 from benchmarks.cluster_load.systems.base import Cluster, ClusterError, System
 from benchmarks.cluster_load.usage import Usage, usage
-from pyraft.host.figures import LATE_MILLISECONDS
+from pyraft.host.base.figures import LATE_MILLISECONDS
 
 VALUE_BYTES: Final = 128
 _MIN_FOR_QUARTILES: Final = 4
@@ -66,7 +66,7 @@ class Sample:
     cpu_microseconds: Mapping[str, float]
     """Of the leader, of a follower, and of the client, for each request."""
     figures: Mapping[str, float]
-    """The work of all nodes for each request, by the names in `pyraft.host.figures`."""
+    """The work of all nodes for each request, by the names in `pyraft.host.base.figures`."""
     ticks: Mapping[str, float]
     """The ticks of all nodes, and how many were late by more than so many milliseconds."""
     resident_bytes: int

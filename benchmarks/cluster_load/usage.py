@@ -18,7 +18,7 @@ class Usage:
     cpu_seconds: float
     resident_bytes: int
     figures: Mapping[str, float]
-    """By the names in `pyraft.host.figures`, as far as the node knows them."""
+    """By the names in `pyraft.host.base.figures`, as far as the node knows them."""
 
     def since(self, before: Usage) -> Usage:
         """Return what was used after `before`; memory as it is now."""

@@ -7,14 +7,17 @@
 A host is one process of a cluster: one port, one log store, any number of Raft groups. It drives a `pyraft.RawNode` for
 each, and needs nothing but the standard library. The core knows nothing of it.
 
-Read in this order: `machine` (what an application brings), `large`, `durable` and `durable_rocksdb` (help with that),
-`group` (what it may ask), `host`, `options`, `errors`; then how it works: `turns` (the loop around the cores), `driver`
-(the duties of one group), `replica` (its lifecycle, and who may use its state machine), `runtime` (the table of
-groups), `network`, `routing`, `group_log`, `requests`, `sessions`, `outbox`, `reads`, `lease_clock`, `promises`,
-`announcements`, `membership`, `steps`, `state`, `snapshots`, `repair`, `digests`, `leadership`, `rest`, `core_config`,
-`core_log`, `complaints`; `identity`, `nodes`, `doubts` and `peers` (who is who), `log` (the disk), `net` (the wire);
-`event_loop`; `clients` and `client`: a port for programs elsewhere, and what they use it with; `recovery` and `backup`:
-what operators need.
+Read `machine` (what an application brings), `group` (what it may ask), `host`, `options` and `errors` first.
+The modules beside them are the public side. The folders are the layers below it, from the top:
+
+    runtime/    what a process has once: the table of groups, routing, ticks, repair
+    replica/    what each group has: its driver, state, requests under way, reads, leadership
+    net/        the wire
+    snapshots/  the files of snapshots
+    log/        the disk
+    base/       threads, forks, counters, the bytes of requests and sessions
+
+docs/design.md has the threads, who owns what, and the way of a proposal.
 """
 
 from __future__ import annotations
@@ -24,6 +27,7 @@ try:
 except ModuleNotFoundError:
     raise ModuleNotFoundError("pyraft.host needs a POSIX system, such as Linux or macOS", name="fcntl") from None
 
+from pyraft.host.base.requests import ClientNumber
 from pyraft.host.client import Client
 from pyraft.host.clients import ClientServer, serve_clients
 from pyraft.host.durable import SqliteStateMachine
@@ -58,16 +62,17 @@ from pyraft.host.machine import (
     StateMachine,
 )
 from pyraft.host.membership import Members
+from pyraft.host.moved import keep_old_paths
 from pyraft.host.net.limits import Limits
 from pyraft.host.net.tls import TlsFiles
 from pyraft.host.net.transport import PeerStatus
 from pyraft.host.options import ClientLimits, GroupOptions, HostOptions
-from pyraft.host.requests import ClientNumber
 from pyraft.host.snapshots.files import DiskFiles, MemoryFiles
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotReader, SnapshotStore, SnapshotWriter
 from pyraft.host.threads import BlockingGroup, BlockingHost
 from pyraft.user_input import escape_logs
 
+keep_old_paths()
 escape_logs(__name__)  # names of groups, addresses and what peers say reach the log in many places
 
 __all__ = [

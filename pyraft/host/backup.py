@@ -29,7 +29,7 @@ from pyraft.host.log.interface import GroupRecord, NodesRecord, Write
 from pyraft.host.log.kinds import find_kind
 from pyraft.host.log.offline import describe
 from pyraft.host.membership import Members
-from pyraft.host.nodes import table_replacing
+from pyraft.host.net.nodes import table_replacing
 from pyraft.host.options import HostOptions
 from pyraft.host.snapshots.archive import Archive, ArchiveError
 from pyraft.host.snapshots.manifest import Manifest

@@ -23,7 +23,8 @@ from random import random
 from types import TracebackType
 from typing import Final
 
-from pyraft.host import forks
+from pyraft.host.base import forks
+from pyraft.host.base.sessions import MAX_REPLIES
 from pyraft.host.errors import NotServedError, SessionExpiredError
 from pyraft.host.net.client_frames import (
     APPLIED_BUT,
@@ -44,11 +45,10 @@ from pyraft.host.net.client_frames import (
 from pyraft.host.net.connection import Connection
 from pyraft.host.net.frames import BATCH_BYTES, FrameError, Kind, decode_refusal
 from pyraft.host.net.limits import Limits
+from pyraft.host.net.nodes import PeerRefusedError
 from pyraft.host.net.problems import describe, report_crash
 from pyraft.host.net.resolver import split_address
 from pyraft.host.net.tls import TlsFiles
-from pyraft.host.nodes import PeerRefusedError
-from pyraft.host.sessions import MAX_REPLIES
 from pyraft.user_input import typed_list, typed_text
 
 _ATTEMPT_SECONDS: Final = 10.0

@@ -10,7 +10,9 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Final
 
-from pyraft.host import forks
+from pyraft.host.base import forks
+from pyraft.host.base.system import System
+from pyraft.host.base.workers import outlive
 from pyraft.host.connected_client import Check, ClientPort, ConnectedClient, Query, Served
 from pyraft.host.group import Group
 from pyraft.host.machine_checks import check_plain
@@ -19,11 +21,9 @@ from pyraft.host.net.client_frames import ClientKind, decode_client_hello
 from pyraft.host.net.connection import Connection
 from pyraft.host.net.frames import FrameError
 from pyraft.host.net.handshake import name_stranger
+from pyraft.host.net.nodes import Refusal
 from pyraft.host.net.tls import TlsFiles
-from pyraft.host.nodes import Refusal
 from pyraft.host.options import ClientLimits
-from pyraft.host.system import System
-from pyraft.host.workers import outlive
 
 _GOODBYE_SECONDS: Final = 1.0
 

@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from mypy_extensions import mypyc_attr
 
+from pyraft.host.base.requests import ClientNumber
 from pyraft.host.errors import HostError, NotLeaderError, NotServedError, RemovedError, SessionExpiredError
 from pyraft.host.group import Group
 from pyraft.host.net.client_frames import (
@@ -43,11 +44,10 @@ from pyraft.host.net.frames import (
     encode_frame,
     encode_refusal,
 )
+from pyraft.host.net.nodes import Refusal
 from pyraft.host.net.quiet_log import QuietLog
-from pyraft.host.nodes import Refusal
 from pyraft.host.options import ClientLimits
-from pyraft.host.outbox import Pending
-from pyraft.host.requests import ClientNumber
+from pyraft.host.replica.outbox import Pending
 
 logger = logging.getLogger(__name__)
 

@@ -23,7 +23,7 @@ from itertools import count
 from pathlib import Path
 from typing import Final, TypeVar
 
-from pyraft.host import forks
+from pyraft.host.base import forks
 from pyraft.host.durable_connection import StateConnection
 from pyraft.host.log.directory import DataDirectoryError, holds_data, sync_directory
 from pyraft.host.log.watch import Watch

@@ -22,7 +22,7 @@ from functools import lru_cache, wraps
 from types import TracebackType
 from typing import Any, Final, Literal, Self
 
-from pyraft.host import forks
+from pyraft.host.base import forks
 
 _GAP: Final = r"(?:[\s;\ufeff]|--[^\n]*+|/\*.*?\*/)*+"
 _CONTROL: Final = re.compile(

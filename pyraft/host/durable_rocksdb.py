@@ -28,7 +28,7 @@ from pathlib import Path
 from typing import Final
 
 from pyraft.command import what_is_missing
-from pyraft.host import forks
+from pyraft.host.base import forks
 from pyraft.host.log.directory import DataDirectoryError, sync_directory
 from pyraft.host.log.rocks_files import RocksFiles, has_records
 from pyraft.host.machine import Request

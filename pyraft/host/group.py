@@ -17,15 +17,15 @@ import math
 from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from pyraft.host import forks
-from pyraft.host.driver import REMOVED, Driver
+from pyraft.host.base import forks
+from pyraft.host.base.requests import ClientNumber, Kind, check_number
 from pyraft.host.errors import ChangeRefusedError, NotLeaderError, NotServedError, RemovedError
 from pyraft.host.identity import normalize_address
 from pyraft.host.membership import ENDED_UNSEEN, Goal, Members, Wish
 from pyraft.host.options import GroupOptions
-from pyraft.host.outbox import Pending, W
+from pyraft.host.replica.driver import REMOVED, Driver
+from pyraft.host.replica.outbox import Pending, W
 from pyraft.host.replica.status import GroupStatus as GroupStatus  # noqa: PLC0414
-from pyraft.host.requests import ClientNumber, Kind, check_number
 from pyraft.host.snapshots.archive import About, pack
 
 logger = logging.getLogger(__name__)

@@ -18,40 +18,40 @@ from random import Random
 from types import TracebackType
 
 from pyraft import Config, NodeProxy, RawNode
-from pyraft.host import forks
-from pyraft.host.announcements import NOTHING, REQUEST_BYTES, Announcements, Levels
-from pyraft.host.complaints import Complaints
-from pyraft.host.doubts import Doubts
-from pyraft.host.driver import Driver
+from pyraft.host.base import forks
+from pyraft.host.base.figures import Figures
+from pyraft.host.base.system import System
+from pyraft.host.base.workers import Workers
 from pyraft.host.errors import GroupError
-from pyraft.host.figures import Figures
-from pyraft.host.founding import founders_here
 from pyraft.host.group import Group, NodeAddresses
 from pyraft.host.identity import MAX_ID, cluster_id, founding_number
 from pyraft.host.log.interface import Admission, GroupRecord, LogStore, NodesRecord
 from pyraft.host.log.memory import MemoryLog
-from pyraft.host.log.opening import open_store
 from pyraft.host.log.writer import LogError, LogWriter
-from pyraft.host.lost_leaders import LostLeaders
 from pyraft.host.machine import Listener
 from pyraft.host.machine_checks import check_machine
+from pyraft.host.net.nodes import MAX_NAME_BYTES, NodeTable
 from pyraft.host.net.snapshot_frames import Ask
 from pyraft.host.net.transport import PeerStatus, Transport
-from pyraft.host.nodes import MAX_NAME_BYTES, NodeTable
 from pyraft.host.options import GroupOptions, HostOptions
-from pyraft.host.owned_state import owned
-from pyraft.host.peers import GroupPeers
-from pyraft.host.promises import promise_of, record_promise
-from pyraft.host.repair import Opening
+from pyraft.host.replica.announcements import NOTHING, REQUEST_BYTES, Announcements, Levels
+from pyraft.host.replica.driver import Driver
 from pyraft.host.replica.lifecycle import Lifecycle, Phase
+from pyraft.host.replica.owned_state import owned
+from pyraft.host.replica.promises import promise_of, record_promise
 from pyraft.host.replica.scope import Scope
-from pyraft.host.routing import Routing
+from pyraft.host.replica.state import Machine
+from pyraft.host.replica.turns import ApplyError, Turns
+from pyraft.host.runtime.complaints import Complaints
+from pyraft.host.runtime.doubts import Doubts
+from pyraft.host.runtime.founding import founders_here
 from pyraft.host.runtime.groups import Entry, GroupTable
+from pyraft.host.runtime.lost_leaders import LostLeaders
+from pyraft.host.runtime.opening import open_store
+from pyraft.host.runtime.peers import GroupPeers
+from pyraft.host.runtime.repair import Opening
+from pyraft.host.runtime.routing import Routing
 from pyraft.host.snapshots.store import SnapshotStore, snapshots_in
-from pyraft.host.state import Machine
-from pyraft.host.system import System
-from pyraft.host.turns import ApplyError, Turns
-from pyraft.host.workers import Workers
 from raftpb import Message, Snapshot
 from raftpb.enums import MSG_HEARTBEAT_RESP
 
@@ -221,7 +221,7 @@ class Host:
         return self._transport.peers()
 
     def figures(self) -> dict[str, int]:
-        """Return counts of syncs, frames and other events since the start, by name (`pyraft.host.figures`)."""
+        """Return counts of syncs, frames and other events since the start, by name (`pyraft.host.base.figures`)."""
         return self._figures.as_dict()
 
     # -- groups

@@ -2,7 +2,7 @@
 
 Raft trusts that an id stands for one log, and that all who speak to each other share one history. Mistakes of operators
 break both: a founder with another list, an emptied directory under a used id, two processes under one id. So every
-handshake carries an identity, and both sides check it (`pyraft.host.nodes`). This guards against mistakes, not against
+handshake carries an identity, and both sides check it (`net.nodes`). This guards against mistakes, not against
 attackers: whoever reaches the port may say what he likes, unless certificates are used.
 """
 

@@ -1,7 +1,7 @@
 """Members: who takes part in a group, who shall take part, and the next step from the one to the other.
 
 A change of membership is a goal in the log: these voters, those learners. Whoever leads works towards it, one
-membership change of Raft at a time (`pyraft.host.steps`), so it goes on when the leader or the asking node dies:
+membership change of Raft at a time (`replica.steps`), so it goes on when the leader or the asking node dies:
 
     new members ─> learners ─> (caught up) ─> one joint change to the voters of the goal ─> goal reached
 
@@ -12,7 +12,7 @@ Invariants:
       first. `version` grows with each change.
 
 Addresses are here so that a newcomer finds the others; they decide nothing. Where a node is now, it says itself
-(`pyraft.host.nodes`).
+(`pyraft.host.net.nodes`).
 
 Source: thesis §4.1 to §4.3; etcd's learners; braft change_peer.
 """

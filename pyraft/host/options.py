@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 from pyraft.host.identity import MAX_ADDRESS_BYTES, MAX_ID, normalize_address
 from pyraft.host.log.directory import DATA
 from pyraft.host.net.limits import Limits
+from pyraft.host.net.nodes import MAX_NAME_BYTES
 from pyraft.host.net.tls import TlsFiles
-from pyraft.host.nodes import MAX_NAME_BYTES
 from pyraft.user_input import StrPath, as_path, typed_list, typed_text
 
 _LONGEST_SECONDS: Final = 365 * 86400
@@ -192,7 +192,7 @@ class GroupOptions:
 
     idle_ticks: int = 20
     """After so many ticks in which nothing happens, a group rests: its leader sends no heartbeats until the next
-    request (`pyraft.host.rest`). 0: never. Groups with `lease_reads` or `promise_lease` never rest."""
+    request (`pyraft.host.runtime.rest`). 0: never. Groups with `lease_reads` or `promise_lease` never rest."""
 
     learner_margin: int = 0
     """A learner may become a voter if it is at most so many entries behind the commit index of one tick ago."""

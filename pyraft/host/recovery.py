@@ -26,19 +26,19 @@ from pathlib import Path
 from typing import Final
 
 from pyraft import ConfChangeError, Config, NullLogger, RawNode, Storage
+from pyraft.host.base.requests import Batch, Item, Kind, Registration
 from pyraft.host.identity import MAX_ID, Identity, normalize_address
 from pyraft.host.log.interface import GroupRecord, Write
 from pyraft.host.log.offline import changing, place_of, reading
 from pyraft.host.log.transaction import View
 from pyraft.host.machine import Request
 from pyraft.host.membership import Context, Members, list_ids
-from pyraft.host.nodes import NodeTable
-from pyraft.host.outbox import MAX_PROCESSES
-from pyraft.host.requests import Batch, Item, Kind, Registration
+from pyraft.host.net.nodes import NodeTable
+from pyraft.host.replica.outbox import MAX_PROCESSES
+from pyraft.host.replica.state import ReplicaState
 from pyraft.host.snapshots.inline import is_inline, with_files
 from pyraft.host.snapshots.saved import read_saved
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotReader, snapshots_in
-from pyraft.host.state import ReplicaState
 from pyraft.user_input import StrPath, as_path, printable
 from raftpb import (
     ConfChangeSingle,

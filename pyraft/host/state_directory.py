@@ -13,7 +13,7 @@ from collections import Counter, defaultdict
 from pathlib import Path
 from typing import Final
 
-from pyraft.host import forks
+from pyraft.host.base import forks
 from pyraft.host.log.directory import DataDirectoryError, in_use, make_directory, refuse_inherited
 
 _STATE_IS_LOST: Final = (

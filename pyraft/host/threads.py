@@ -20,7 +20,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Final, TypeVar
 
-from pyraft.host import forks
+from pyraft.host.base import forks
 from pyraft.host.errors import NotServedError
 from pyraft.host.group import Group, GroupStatus
 from pyraft.host.host import Host

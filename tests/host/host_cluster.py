@@ -10,20 +10,20 @@ from random import Random
 from typing import Any
 
 from pyraft import CompactedError, MemoryStorage, StepError, UnavailableError
-from pyraft.host.driver import Driver
+from pyraft.host.base.workers import Workers
 from pyraft.host.group import Group, NodeAddresses
 from pyraft.host.log.interface import Record, Write
 from pyraft.host.log.writer import Done, LogError
 from pyraft.host.machine import Listener, Request
 from pyraft.host.membership import Members
 from pyraft.host.options import GroupOptions
+from pyraft.host.replica.driver import Driver
 from pyraft.host.replica.lifecycle import Lifecycle
 from pyraft.host.replica.scope import Scope
-from pyraft.host.snapshots.loading import load
+from pyraft.host.replica.snapshots.loading import load
+from pyraft.host.replica.turns import Turns
 from pyraft.host.snapshots.manifest import Blocks
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotReader, SnapshotStore
-from pyraft.host.turns import Turns
-from pyraft.host.workers import Workers
 from raftpb import HardState, Message, MessageType, Snapshot, SnapshotMetadata, decode_message, encode_message
 
 TICK_SECONDS = 0.1

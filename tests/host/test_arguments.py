@@ -10,7 +10,7 @@ from host_cluster import Cluster
 from virtual_time import run
 
 from pyraft.host import ClientNumber, NotServedError, TermChangedError
-from pyraft.host.sessions import Refusal
+from pyraft.host.base.sessions import Refusal
 
 
 @pytest.mark.parametrize("field", ["session", "number", "low"])

@@ -35,6 +35,7 @@ from pyraft.host import (
     SessionExpiredError,
     serve_clients,
 )
+from pyraft.host.base.requests import Item
 from pyraft.host.net.client_frames import (
     MAX_ANSWER_BYTES,
     Ask,
@@ -47,8 +48,7 @@ from pyraft.host.net.client_frames import (
     encode_requests,
 )
 from pyraft.host.net.frames import Kind, decode_refusal, encode_frame, split_frame
-from pyraft.host.outbox import Pending
-from pyraft.host.requests import Item
+from pyraft.host.replica.outbox import Pending
 
 
 class StandIn:

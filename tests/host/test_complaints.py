@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from pyraft.host.complaints import Complaints
 from pyraft.host.membership import Members
+from pyraft.host.runtime.complaints import Complaints
 from raftpb import ConfState
 
 PATIENCE = 50

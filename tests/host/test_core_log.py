@@ -6,7 +6,7 @@ import pytest
 from host_cluster import Cluster
 from virtual_time import run
 
-from pyraft.host.core_log import CoreLog
+from pyraft.host.replica.core_log import CoreLog
 
 
 def test_an_operator_reads_who_leads_and_no_more(caplog: pytest.LogCaptureFixture) -> None:

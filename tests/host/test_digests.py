@@ -10,9 +10,9 @@ import pytest
 from host_cluster import Cluster, Notebook
 from virtual_time import run
 
-from pyraft.host.digests import EVERY, Digests
 from pyraft.host.membership import Members
-from pyraft.host.state import ReplicaState
+from pyraft.host.replica.digests import EVERY, Digests
+from pyraft.host.replica.state import ReplicaState
 from raftpb import ConfState
 
 

@@ -28,8 +28,8 @@ from pyraft.host import (
 from pyraft.host.backup import restore
 from pyraft.host.large import LargeDict
 from pyraft.host.log import directory as log_directory
+from pyraft.host.replica.state import ReplicaState
 from pyraft.host.snapshots.store import SnapshotStore
-from pyraft.host.state import ReplicaState
 
 FEW = GroupOptions(snapshot_entries=20, catch_up_entries=5, slow_follower_bytes=0)
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from real_hosts import TICK, cluster, run, until
 
-from pyraft.host.figures import Figures
+from pyraft.host.base.figures import Figures
 
 
 def test_every_node_counts_what_a_write_costs_it(tmp_path: Path) -> None:

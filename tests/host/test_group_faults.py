@@ -17,10 +17,10 @@ import pytest
 from host_cluster import Cluster, Node
 from virtual_time import VirtualLoop, run
 
-from pyraft.host import digests
+from pyraft.host.base.requests import ClientNumber
 from pyraft.host.errors import ChangeRefusedError, NotServedError, RemovedError
 from pyraft.host.options import GroupOptions
-from pyraft.host.requests import ClientNumber
+from pyraft.host.replica import digests
 from raftpb import Message, decode_message, encode_message
 
 SEEDS = range(12)

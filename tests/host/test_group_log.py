@@ -9,10 +9,10 @@ from host_cluster import Cluster
 from virtual_time import run
 
 from pyraft import LogWrite
-from pyraft.host.group_log import COMMIT_TICKS, GroupLog
 from pyraft.host.log.interface import Record, Write
 from pyraft.host.log.writer import Done, LogError
-from pyraft.host.turns import Turns
+from pyraft.host.replica.group_log import COMMIT_TICKS, GroupLog
+from pyraft.host.replica.turns import Turns
 from raftpb import Entry, EntryType, HardState
 
 

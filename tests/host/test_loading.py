@@ -15,20 +15,20 @@ from real_hosts import Cluster, cluster, run, until
 
 from pyraft import MemoryStorage
 from pyraft.host import GroupError, GroupOptions, Host, HostOptions
+from pyraft.host.base.sessions import Sessions
+from pyraft.host.base.workers import Workers
 from pyraft.host.log.interface import GroupRecord, Write
 from pyraft.host.log.memory import MemoryLog
 from pyraft.host.log.writer import LogWriter
 from pyraft.host.membership import Members
 from pyraft.host.net.asking import NoSnapshotError
 from pyraft.host.net.limits import Limits
-from pyraft.host.repair import Opening
 from pyraft.host.replica.scope import Scope
-from pyraft.host.sessions import Sessions
+from pyraft.host.replica.snapshots.loading import load
+from pyraft.host.replica.state import ReplicaState
+from pyraft.host.runtime.repair import Opening
 from pyraft.host.snapshots.inline import with_files
-from pyraft.host.snapshots.loading import load
 from pyraft.host.snapshots.store import SnapshotStore
-from pyraft.host.state import ReplicaState
-from pyraft.host.workers import Workers
 from raftpb import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
 
 GROUP = 7

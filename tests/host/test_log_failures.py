@@ -10,8 +10,8 @@ import pytest
 from free_ports import free_ports
 
 from pyraft.host import Host, HostOptions, LogError, MemoryLog, cluster_id
-from pyraft.host.group_log import GroupLog
 from pyraft.host.log.interface import Admission, GroupRecord, Record
+from pyraft.host.replica.group_log import GroupLog
 from rafttest.host_sim import Ledger
 
 

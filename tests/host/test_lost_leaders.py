@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from pyraft.host import GroupOptions
-from pyraft.host.lost_leaders import LostLeaders
+from pyraft.host.runtime.lost_leaders import LostLeaders
 
 MEMBERS = frozenset({1, 2, 3})
 

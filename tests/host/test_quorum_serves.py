@@ -9,7 +9,7 @@ import pytest
 from virtual_hosts import Hosts, address, play
 
 from pyraft.host import GroupOptions, NotLeaderError
-from pyraft.host.rest import BEAT, WAKE
+from pyraft.host.runtime.rest import BEAT, WAKE
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotStore
 from raftpb.enums import MSG_APP, MSG_HEARTBEAT
 

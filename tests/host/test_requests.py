@@ -11,11 +11,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 from virtual_time import run
 
+from pyraft.host.base.requests import REQUEST_BYTES, Batch, ClientNumber, Item, Kind, Registration, decode_entry
+from pyraft.host.base.sessions import Outcome, Refusal, Session
 from pyraft.host.errors import NotServedError, SessionExpiredError, TermChangedError
 from pyraft.host.options import GroupOptions
-from pyraft.host.outbox import Outbox, Pending
-from pyraft.host.requests import REQUEST_BYTES, Batch, ClientNumber, Item, Kind, Registration, decode_entry
-from pyraft.host.sessions import Outcome, Refusal, Session
+from pyraft.host.replica.outbox import Outbox, Pending
 
 NUMBERS = st.integers(0, 2**64 - 1)
 ITEMS = st.builds(

@@ -12,7 +12,7 @@ import pytest
 from real_hosts import QUICK, TICK, Cluster, cluster, run, until
 
 from pyraft.host import GroupOptions
-from pyraft.host.rest import ASK, RESTS, WAKE
+from pyraft.host.runtime.rest import ASK, RESTS, WAKE
 
 SOON = replace(QUICK, idle_ticks=5)
 

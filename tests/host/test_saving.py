@@ -14,10 +14,10 @@ from host_cluster import life_of
 from real_hosts import TICK, free_addresses, run, until
 
 from pyraft.host import Group, GroupOptions, Host, HostOptions, NotServedError, Request
+from pyraft.host.base.requests import Batch, Item, Registration
 from pyraft.host.replica.machine_owner import MachineOwner
-from pyraft.host.requests import Batch, Item, Registration
+from pyraft.host.replica.state import ReplicaState
 from pyraft.host.snapshots.store import SnapshotStore
-from pyraft.host.state import ReplicaState
 from raftpb import Entry, EntryType
 
 

@@ -12,13 +12,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 from virtual_time import run
 
+from pyraft.host.base.requests import Batch, ClientNumber, Item, Kind, Registration
+from pyraft.host.base.sessions import MAX_REPLIES, Outcome, Refusal, Sessions
 from pyraft.host.errors import SessionExpiredError, TermChangedError
 from pyraft.host.options import GroupOptions
-from pyraft.host.outbox import MAX_PROCESSES
-from pyraft.host.requests import Batch, ClientNumber, Item, Kind, Registration
-from pyraft.host.sessions import MAX_REPLIES, Outcome, Refusal, Sessions
+from pyraft.host.replica.outbox import MAX_PROCESSES
+from pyraft.host.replica.state import Decided, Registered, ReplicaState
 from pyraft.host.snapshots.store import SnapshotStore
-from pyraft.host.state import Decided, Registered, ReplicaState
 from raftpb import Entry, Message, MessageType
 
 FEW = GroupOptions(snapshot_entries=20, catch_up_entries=5, slow_follower_bytes=0)

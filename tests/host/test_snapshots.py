@@ -13,6 +13,9 @@ from hypothesis import strategies as st
 from virtual_time import run
 
 from pyraft import MemoryStorage, ProgressState
+from pyraft.host.base.requests import Batch, Item, Registration
+from pyraft.host.base.sessions import Refusal, Sessions
+from pyraft.host.base.workers import Workers
 from pyraft.host.log.interface import Write
 from pyraft.host.log.writer import LogError
 from pyraft.host.membership import Members
@@ -20,15 +23,12 @@ from pyraft.host.options import GroupOptions
 from pyraft.host.replica.access import Mode
 from pyraft.host.replica.lifecycle import Lifecycle
 from pyraft.host.replica.machine_owner import MachineOwner
-from pyraft.host.requests import Batch, Item, Registration
-from pyraft.host.sessions import Refusal, Sessions
-from pyraft.host.snapshots.begun import KEPT_TICKS, BegunSnapshots
-from pyraft.host.snapshots.making import Snapshots
+from pyraft.host.replica.snapshots.begun import KEPT_TICKS, BegunSnapshots
+from pyraft.host.replica.snapshots.making import Snapshots
+from pyraft.host.replica.state import ReplicaState
 from pyraft.host.snapshots.manifest import BLOCK_BYTES, Reference
 from pyraft.host.snapshots.saved import SavedState, decode_saved, encode_host, encode_saved
 from pyraft.host.snapshots.store import SnapshotStore, SnapshotWriter
-from pyraft.host.state import ReplicaState
-from pyraft.host.workers import Workers
 from raftpb import ConfState, Entry, Message, MessageType, Snapshot, SnapshotMetadata
 
 GROUP = 7

@@ -10,8 +10,8 @@ from typing import Any, TypeVar, cast
 from host_cluster import Notebook
 
 from pyraft.host import Group, GroupOptions, Host, HostError, HostOptions, MemoryLog, SnapshotStore, cluster_id
+from pyraft.host.base.system import System
 from pyraft.host.snapshots.files import Files
-from pyraft.host.system import System
 from rafttest.host_sim.system.disk import VirtualDisk
 from rafttest.host_sim.system.files import FilesOfProcess
 from rafttest.host_sim.system.loop import VirtualLoop

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from pyraft.host import GroupStatus, Request
-from pyraft.host.driver import Driver
 from pyraft.host.group import Group
 from pyraft.host.log.interface import Write
-from pyraft.host.nodes import NodeTable
+from pyraft.host.net.nodes import NodeTable
+from pyraft.host.replica.driver import Driver
 from pyraft.host.replica.machine_owner import MachineOwner
 from raftpb import Entry, EntryType, HardState, Snapshot, SnapshotMetadata
 from rafttest.host_sim import Application, Call, Ledger, Options, draw, run

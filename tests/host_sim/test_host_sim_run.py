@@ -12,7 +12,7 @@ import pytest
 
 import rafttest.host_sim as hosts
 from pyraft import COMPILED
-from pyraft.host.sessions import Session, Sessions
+from pyraft.host.base.sessions import Session, Sessions
 from rafttest.__main__ import main
 from rafttest.host_sim import HostResult, draw, run
 from rafttest.host_sim.checker.coverage_points import COVERAGE_POINTS

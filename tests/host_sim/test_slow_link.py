@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from pyraft.host import Group, GroupOptions, Host, HostOptions, MemoryLog, Request, SnapshotStore, cluster_id
-from pyraft.host.system import System
+from pyraft.host.base.system import System
 from rafttest.host_sim.system.loop import VirtualLoop
 from rafttest.host_sim.system.network import VirtualNetwork
 from rafttest.host_sim.system.process import Process

@@ -13,7 +13,7 @@ from random import Random
 from manual import copy_now, put_back
 
 from pyraft.host import GroupOptions, Host, HostError, HostOptions, SqliteStateMachine
-from pyraft.host.system import System
+from pyraft.host.base.system import System
 from rafttest.host_sim.system.loop import VirtualLoop
 from rafttest.host_sim.system.network import VirtualNetwork
 from rafttest.host_sim.system.process import PROCESS, Process

@@ -35,10 +35,10 @@ from benchmarks.cluster_load.wire import WireError, ask, split_message
 from examples.raftexample import store
 from pyraft import COMPILED
 from pyraft.host import ClientNumber, Group, GroupOptions, MemoryLog, serve_clients
+from pyraft.host.base.requests import Item
 from pyraft.host.log.interface import GroupRecord, Write
 from pyraft.host.log.writer import LogWriter
-from pyraft.host.outbox import Pending
-from pyraft.host.requests import Item
+from pyraft.host.replica.outbox import Pending
 from raftpb import HardState
 
 LATENCY = 0.001

@@ -184,7 +184,7 @@ DRIVER_PARTS: Final = {
 def test_only_a_driver_uses_its_parts_and_changes_its_state() -> None:
     """Looks at the modules that are given drivers, and at the names that they have for one."""
     found = []
-    for name in (name for name in HOST if GRAPH[name] & {"pyraft.host.driver", "pyraft.host.group"}):
+    for name in (name for name in HOST if GRAPH[name] & {"pyraft.host.replica.driver", "pyraft.host.group"}):
         for node in ast.walk(HOST[name]):
             if not isinstance(node, ast.Attribute):
                 continue
@@ -195,13 +195,8 @@ def test_only_a_driver_uses_its_parts_and_changes_its_state() -> None:
     assert found == []
 
 
-def test_the_host_imports_downward() -> None:
-    """What serves the process holds drivers, never a Group; what serves one group knows no socket and no process."""
-    process = {f"pyraft.host.{name}" for name in ("routing", "rest", "lost_leaders", "complaints", "repair")}
-    process |= {name for name in HOST if name.startswith("pyraft.host.runtime")}
-    entries = {"pyraft.host.host", "pyraft.host.group"}
-    net = {name for name in HOST if name.startswith("pyraft.host.net.")}
-    for name in process:
-        assert not GRAPH[name] & entries, name
-    for name in ("pyraft.host.driver", *(name for name in HOST if name.startswith("pyraft.host.replica"))):
-        assert not GRAPH[name] & (entries | process | net), name
+def test_what_a_group_has_knows_no_socket() -> None:
+    """The layers themselves are import-linter's: see pyproject.toml."""
+    net = {name for name in HOST if name.startswith("pyraft.host.net.")} - {"pyraft.host.net.nodes"}
+    for name in (name for name in HOST if name.startswith("pyraft.host.replica")):
+        assert not GRAPH[name] & net, name

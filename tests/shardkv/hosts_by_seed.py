@@ -35,7 +35,7 @@ from examples.shardkv.shard.records import ALL_BUCKETS
 from examples.shardkv.shard.slot import SlotStatus
 from examples.shardkv.slots import META, slot_of
 from pyraft.host import GroupOptions, Host, HostOptions, Limits, MemoryLog, NotServedError, SnapshotStore, cluster_id
-from pyraft.host.system import System
+from pyraft.host.base.system import System
 from rafttest.host_sim.system.disk import VirtualDisk
 from rafttest.host_sim.system.loop import VirtualLoop
 from rafttest.host_sim.system.network import VirtualNetwork

@@ -139,7 +139,7 @@ class System(Protocol):
         ...
 
     def figures(self, place: Place) -> Mapping[str, float]:
-        """Ask a node for what it has done since it began, by the names in `pyraft.host.figures`, as far as it knows."""
+        """Ask a node for what it has done since it began, by the names of `Host.figures`, as far as it knows."""
         ...
 
 

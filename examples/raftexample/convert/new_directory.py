@@ -13,9 +13,9 @@ from pyraft.host.identity import founding_number, group_number
 from pyraft.host.log.interface import GroupRecord, NodesRecord, Write
 from pyraft.host.log.sqlite import open_sqlite
 from pyraft.host.membership import Goal, Members
-from pyraft.host.nodes import table_replacing
+from pyraft.host.net.nodes import table_replacing
+from pyraft.host.replica.state import ReplicaState
 from pyraft.host.snapshots.store import snapshots_in
-from pyraft.host.state import ReplicaState
 from raftpb import ConfState, HardState
 
 from ..node import GROUP

@@ -27,7 +27,7 @@ from prometheus_client.registry import Collector
 
 import pyraft
 from pyraft.host import Group, GroupStatus, Host
-from pyraft.host.figures import LATE_MILLISECONDS
+from pyraft.host.base.figures import LATE_MILLISECONDS
 
 from ..api.asked import Asked
 from ..store import Store

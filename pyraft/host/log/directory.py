@@ -33,7 +33,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
-from pyraft.host import forks
+from pyraft.host.base import forks
 from pyraft.host.log import format_1
 from pyraft.host.log.watch import Watch
 from raftpb.errors import reduce_error
@@ -364,7 +364,7 @@ def _lock(path: Path) -> int:
 
 
 class _Holder:
-    """Stands for a lock in `pyraft.host.forks`."""
+    """Stands for a lock in `pyraft.host.base.forks`."""
 
 
 @contextlib.contextmanager

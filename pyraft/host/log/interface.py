@@ -60,7 +60,7 @@ class Admission:
 
 @dataclass(frozen=True, slots=True)
 class NodesRecord:
-    """The addresses of the cluster's nodes, as `pyraft.host.nodes` encodes them; replaces the last one. Never synced: a
+    """The addresses of the cluster's nodes, as `net.nodes` encodes them; replaces the last one. Never synced: a
     power failure may bring an older one back.
     """
 

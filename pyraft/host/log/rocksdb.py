@@ -26,7 +26,7 @@ from typing import Any, Final
 from rocksdict import AccessType, DBCompressionType, Options, Rdict, WriteBatch
 
 from pyraft import CompactedError, WritableStorage
-from pyraft.host import forks
+from pyraft.host.base import forks
 from pyraft.host.identity import Identity
 from pyraft.host.log import records
 from pyraft.host.log.directory import (

@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Final
 
 from pyraft import MemoryStorage
-from pyraft.host import forks
+from pyraft.host.base import forks
 from pyraft.host.identity import Identity
 from pyraft.host.log.directory import DataDirectory, DataDirectoryError, damaged
 from pyraft.host.log.owner import check_owner, started

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from pyraft import MemoryStorage, Storage, WritableStorage
-from pyraft.host import forks
+from pyraft.host.base import forks
 from pyraft.host.identity import MAX_ID, Identity
 from pyraft.host.log.interface import Admission, GroupRecord, Record, Write
 from raftpb import Entry, HardState, Snapshot, SnapshotMetadata

@@ -20,10 +20,10 @@ from functools import partial
 from typing import Protocol, TypeVar
 
 from pyraft import WritableStorage
-from pyraft.host.figures import Figures
+from pyraft.host.base.figures import Figures
+from pyraft.host.base.workers import in_thread
 from pyraft.host.log.interface import LogStore, Record
 from pyraft.host.log.transaction import needs_sync
-from pyraft.host.workers import in_thread
 from raftpb.errors import reduce_error
 
 T = TypeVar("T")

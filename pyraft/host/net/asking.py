@@ -16,9 +16,9 @@ from pyraft.host.net.frames import (
 )
 from pyraft.host.net.handshake import FAILURES
 from pyraft.host.net.incoming import read_offer
+from pyraft.host.net.nodes import PeerRefusedError
 from pyraft.host.net.problems import describe
 from pyraft.host.net.snapshot_frames import Ask, decode_not_taken, decode_offer, encode_ask
-from pyraft.host.nodes import PeerRefusedError
 from raftpb import DecodeError, Snapshot, decode_message
 
 

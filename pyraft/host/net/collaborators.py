@@ -7,12 +7,12 @@ from dataclasses import dataclass
 from random import Random
 from typing import Protocol
 
-from pyraft.host.figures import Figures
+from pyraft.host.base.figures import Figures
 from pyraft.host.net.handshake import Dialer
 from pyraft.host.net.limits import Limits
+from pyraft.host.net.nodes import NodeTable, Refusal
 from pyraft.host.net.quiet_log import QuietLog
 from pyraft.host.net.transfer import Transfers
-from pyraft.host.nodes import NodeTable, Refusal
 
 
 class Reporter(Protocol):

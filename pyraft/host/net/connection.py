@@ -12,10 +12,10 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, cast
 
-from pyraft.host import forks
+from pyraft.host.base import forks
+from pyraft.host.base.workers import outlive
 from pyraft.host.net.frames import FrameError, Kind, encode_frame, split_frame
 from pyraft.host.net.limits import Limits
-from pyraft.host.workers import outlive
 
 WRITE_BUFFER_BYTES: Final = 256 * 1024
 """With more than this unsent, writing pauses."""

@@ -16,7 +16,7 @@ from typing import Final
 from zlib import crc32
 
 from pyraft.host.identity import MAX_ADDRESS_BYTES, MAX_ID
-from pyraft.host.nodes import MAX_NAME_BYTES, Hello, Node, Refusal
+from pyraft.host.net.nodes import MAX_NAME_BYTES, Hello, Node, Refusal
 
 PROTOCOL: Final = 1
 MAGIC: Final = b"pyraft\r\n"

@@ -25,9 +25,9 @@ from pyraft.host.net.frames import (
     encode_refusal,
 )
 from pyraft.host.net.limits import Limits
+from pyraft.host.net.nodes import Hello, NodeTable, PeerRefusedError, Refusal, RefusedByPeerError
 from pyraft.host.net.resolver import Resolver, Target
 from pyraft.host.net.tls import TlsFiles, explain
-from pyraft.host.nodes import Hello, NodeTable, PeerRefusedError, Refusal, RefusedByPeerError
 
 FAILURES: Final = (OSError, FrameError, PeerRefusedError)
 """Raised for a peer that is dead, elsewhere, confused or unwilling. TimeoutError is an OSError."""

@@ -21,11 +21,11 @@ from pyraft.host.net.frames import (
     encode_group_refusal,
 )
 from pyraft.host.net.limits import Limits
+from pyraft.host.net.nodes import NodeTable
 from pyraft.host.net.problems import describe
 from pyraft.host.net.quiet_log import QuietLog
 from pyraft.host.net.snapshot_frames import Ask, Offer, decode_ask, decode_offer, encode_not_taken
 from pyraft.host.net.transfer import Transfers
-from pyraft.host.nodes import NodeTable
 from pyraft.host.snapshots.manifest import Manifest
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotReader
 from raftpb import DecodeError, Message, StepError, decode_message, encode_message

@@ -13,8 +13,8 @@ from pyraft.host.net.collaborators import Collaborators
 from pyraft.host.net.connection import Connection
 from pyraft.host.net.frames import CONTROL_BYTES, Kind, Lane, decode_nodes
 from pyraft.host.net.handshake import FAILURES
+from pyraft.host.net.nodes import PeerRefusedError
 from pyraft.host.net.problems import describe
-from pyraft.host.nodes import PeerRefusedError
 
 
 async def introduce(addresses: list[str], shared: Collaborators, is_done: Callable[[], bool]) -> None:

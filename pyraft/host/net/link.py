@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 
-from pyraft.host.figures import Figures
+from pyraft.host.base.figures import Figures
 from pyraft.host.net.collaborators import Collaborators, Reporter
 from pyraft.host.net.connection import Connection
 from pyraft.host.net.frames import (
@@ -30,9 +30,9 @@ from pyraft.host.net.frames import (
 )
 from pyraft.host.net.handshake import FAILURES
 from pyraft.host.net.limits import Limits
+from pyraft.host.net.nodes import PeerRefusedError, Refusal, RefusedByPeerError
 from pyraft.host.net.problems import describe, report_crash
 from pyraft.host.net.snapshot_lane import SnapshotLane
-from pyraft.host.nodes import PeerRefusedError, Refusal, RefusedByPeerError
 
 
 class MessageLane:

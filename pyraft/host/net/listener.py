@@ -25,10 +25,10 @@ from pyraft.host.net.frames import (
 from pyraft.host.net.handshake import name_stranger, read_hello
 from pyraft.host.net.incoming import Incoming
 from pyraft.host.net.limits import Limits
+from pyraft.host.net.nodes import Hello, Node, NodeTable, PeerRefusedError, Refusal, RefusedByPeerError, removed
 from pyraft.host.net.problems import describe
 from pyraft.host.net.quiet_log import QuietLog
 from pyraft.host.net.tls import TlsFiles, explain
-from pyraft.host.nodes import Hello, Node, NodeTable, PeerRefusedError, Refusal, RefusedByPeerError, removed
 
 _TO_HTTP: Final = (
     b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Type: text/plain\r\n\r\n"

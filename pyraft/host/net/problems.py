@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from pyraft.host.nodes import PeerRefusedError
+from pyraft.host.net.nodes import PeerRefusedError
 
 
 def describe(error: Exception) -> str:

@@ -6,7 +6,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable
 
-from pyraft.host.nodes import Refusal
+from pyraft.host.net.nodes import Refusal
 
 
 class Reports:

@@ -13,7 +13,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final
 
-from pyraft.host.workers import outlive
+from pyraft.host.base.workers import outlive
 
 Target = tuple[socket.AddressFamily, tuple[str | int, ...]]
 """A family and an address, as sockets take them."""

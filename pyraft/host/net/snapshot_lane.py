@@ -8,9 +8,9 @@ from collections import deque
 from pyraft.host.net.collaborators import Collaborators
 from pyraft.host.net.frames import CONTROL_BYTES, Kind, Lane, decode_group_refusal, decode_refusal
 from pyraft.host.net.handshake import FAILURES
+from pyraft.host.net.nodes import PeerRefusedError
 from pyraft.host.net.problems import describe
 from pyraft.host.net.snapshot_frames import Offer, decode_not_taken
-from pyraft.host.nodes import PeerRefusedError
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotReader
 from raftpb import EncodeError, Message, encode_message
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from pyraft.host.nodes import PeerRefusedError, Refusal
+from pyraft.host.net.nodes import PeerRefusedError, Refusal
 from pyraft.pem_files import load_authority, load_certificate
 from pyraft.user_input import StrPath, as_path
 

@@ -27,7 +27,8 @@ from dataclasses import dataclass, field
 from itertools import chain, zip_longest
 from typing import Final, TypeVar
 
-from pyraft.host.figures import Figures
+from pyraft.host.base.figures import Figures
+from pyraft.host.base.workers import Workers
 from pyraft.host.net.connection import Connection
 from pyraft.host.net.frames import FrameError, Kind, encode_frame
 from pyraft.host.net.limits import Limits
@@ -46,7 +47,6 @@ from pyraft.host.net.snapshot_frames import (
 from pyraft.host.snapshots.manifest import BLOCK_BYTES, Blocks, Manifest
 from pyraft.host.snapshots.partial import Partial
 from pyraft.host.snapshots.store import SnapshotReader, SnapshotStore
-from pyraft.host.workers import Workers
 from raftpb import Snapshot
 
 logger = logging.getLogger(__name__)

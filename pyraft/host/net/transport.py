@@ -15,7 +15,9 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from dataclasses import dataclass
 
-from pyraft.host.figures import Figures
+from pyraft.host.base.figures import Figures
+from pyraft.host.base.system import System
+from pyraft.host.base.workers import Workers
 from pyraft.host.identity import normalize_address
 from pyraft.host.net.asking import NoSnapshotError, ask_for_snapshot
 from pyraft.host.net.collaborators import Collaborators
@@ -27,16 +29,14 @@ from pyraft.host.net.introduction import introduce
 from pyraft.host.net.limits import Limits
 from pyraft.host.net.link import Link
 from pyraft.host.net.listener import Listener
+from pyraft.host.net.nodes import NodeTable, Refusal
 from pyraft.host.net.problems import report_crash
 from pyraft.host.net.quiet_log import QuietLog
 from pyraft.host.net.reports import Reports
 from pyraft.host.net.snapshot_frames import Ask
 from pyraft.host.net.tls import TlsFiles
 from pyraft.host.net.transfer import Transfers
-from pyraft.host.nodes import NodeTable, Refusal
 from pyraft.host.snapshots.store import SnapshotStore
-from pyraft.host.system import System
-from pyraft.host.workers import Workers
 from raftpb import EncodeError, Message, Snapshot, encode_message
 from raftpb.enums import MSG_SNAP
 

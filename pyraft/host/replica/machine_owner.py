@@ -15,12 +15,12 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final, NamedTuple
 
+from pyraft.host.base.workers import Workers, or_close
 from pyraft.host.replica.access import Access, Mode, Step
 from pyraft.host.replica.scope import Scope
-from pyraft.host.snapshots.capture import Captured
+from pyraft.host.replica.snapshots.capture import Captured
+from pyraft.host.replica.state import ReplicaState
 from pyraft.host.snapshots.saved import SavedState
-from pyraft.host.state import ReplicaState
-from pyraft.host.workers import Workers, or_close
 
 _TICKS: Final = 10
 _ENTRIES: Final = 1000

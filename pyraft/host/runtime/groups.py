@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Generic, TypeVar
 
-from pyraft.host.driver import Driver
 from pyraft.host.errors import GroupBusyError, GroupError
 from pyraft.host.identity import group_number
+from pyraft.host.replica.driver import Driver
 from pyraft.host.replica.lifecycle import Lifecycle, Phase
 from pyraft.host.replica.scope import Scope
 

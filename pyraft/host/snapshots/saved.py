@@ -12,8 +12,8 @@ import zlib
 from dataclasses import dataclass
 from typing import Final
 
+from pyraft.host.base.sessions import Sessions
 from pyraft.host.membership import Members
-from pyraft.host.sessions import Sessions
 from pyraft.host.snapshots.store import SnapshotReader
 from raftpb import DecodeError, decode_conf_state, encode_conf_state
 
@@ -78,7 +78,7 @@ def decode_saved(data: bytes) -> SavedState:
 
 
 def with_owner(saved: bytes, owner: str) -> bytes:
-    """Return what `encode_saved` wrote, with an owner (`pyraft.host.owned_state`). That is one more key in the JSON of
+    """Return what `encode_saved` wrote, with an owner (`replica.owned_state`). That is one more key in the JSON of
     the members, which every release can read past.
     """
     *_, index, length, text_length = _HEAD.unpack_from(saved)

@@ -22,12 +22,12 @@ from pyraft.host import (
     cluster_id,
     serve_clients,
 )
+from pyraft.host.base.system import System
 from pyraft.host.identity import group_number
 from pyraft.host.log.interface import Record
-from pyraft.host.owned_state import OwnedState
-from pyraft.host.rest import BEAT
+from pyraft.host.replica.owned_state import OwnedState
+from pyraft.host.runtime.rest import BEAT
 from pyraft.host.snapshots.files import Files
-from pyraft.host.system import System
 from raftpb import Message
 from rafttest.host_sim.checker.history import History
 from rafttest.host_sim.checker.snapshots import find_damage, interrupted

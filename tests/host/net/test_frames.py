@@ -32,6 +32,7 @@ from pyraft.host.net.frames import (
     pack_message,
     split_frame,
 )
+from pyraft.host.net.nodes import MAX_NAME_BYTES, Hello, Node, Refusal
 from pyraft.host.net.snapshot_frames import (
     Ask,
     Offer,
@@ -47,7 +48,6 @@ from pyraft.host.net.snapshot_frames import (
     encode_piece,
     encode_want,
 )
-from pyraft.host.nodes import MAX_NAME_BYTES, Hello, Node, Refusal
 
 NODE = Node(id=1, address="10.0.0.1:7000", client="http://a", directory=0xD1, incarnation=3, nonce=0xABCDEF)
 HELLO = Hello(cluster="prod", cluster_id="0123456789abcdef", to=2, node=NODE)

@@ -34,7 +34,7 @@ from pyraft.host.net.connection import Connection
 from pyraft.host.net.frames import PROTOCOL, Kind, Lane, encode_hello, encode_refusal
 from pyraft.host.net.incoming import GroupNotHereError
 from pyraft.host.net.limits import Limits
-from pyraft.host.nodes import Node, Refusal
+from pyraft.host.net.nodes import Node, Refusal
 
 
 @dataclass(frozen=True, kw_only=True)

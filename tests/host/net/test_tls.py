@@ -15,8 +15,8 @@ from transport_hosts import Host, heartbeat, run, running, stranger, until
 
 from pyraft.host.net.connection import Connection
 from pyraft.host.net.limits import Limits
+from pyraft.host.net.nodes import Refusal
 from pyraft.host.net.tls import TlsFiles
-from pyraft.host.nodes import Refusal
 
 
 @pytest.fixture(scope="module")

@@ -31,7 +31,7 @@ from transport_hosts import (
 
 from pyraft.host.net.frames import Kind, Lane, encode_frame, encode_hello
 from pyraft.host.net.limits import Limits
-from pyraft.host.nodes import Node, Refusal
+from pyraft.host.net.nodes import Node, Refusal
 from raftpb import StepError, encode_message
 
 

@@ -21,10 +21,10 @@ from pyraft.host.net.frames import (
     pack_message,
 )
 from pyraft.host.net.limits import Limits
+from pyraft.host.net.nodes import Hello, Node, NodeTable, Refusal
 from pyraft.host.net.snapshot_frames import Ask, Offer
 from pyraft.host.net.tls import TlsFiles
 from pyraft.host.net.transport import Transport
-from pyraft.host.nodes import Hello, Node, NodeTable, Refusal
 from pyraft.host.snapshots.store import SnapshotReader, SnapshotStore
 from raftpb import ConfState, Entry, Message, MessageType, Snapshot, SnapshotMetadata, encode_message
 

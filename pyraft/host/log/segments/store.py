@@ -22,7 +22,7 @@ from threading import Lock
 from typing import Final
 
 from pyraft import WritableStorage
-from pyraft.host import forks
+from pyraft.host.base import forks
 from pyraft.host.identity import Identity
 from pyraft.host.log import records
 from pyraft.host.log.directory import DataDirectory, damaged, locked, unusable

@@ -22,7 +22,7 @@ ANNOUNCE: Final = 7
 OWN_PREFIX: Final = "pyraft."
 """Names that begin so are the library's."""
 PROMISE: Final = "pyraft.promise_microseconds"
-"""The time for which the node gives no vote after a message of a leader (`pyraft.host.promises`)."""
+"""The time for which the node gives no vote after a message of a leader (`pyraft.host.replica.promises`)."""
 REQUEST_BYTES: Final = "pyraft.request_bytes"
 """The longest request that fits into a message which the node takes."""
 

@@ -3,7 +3,7 @@
     requests, reads, messages, ticks ─> RawNode ─> messages, at once ─────────> the other members
                                           └──────> log, in its thread ─> acknowledgements, applying, answers
 
-Ticks and messages move the node at any time; its Readys are taken in the host's turns (`pyraft.host.turns`). Writes to
+Ticks and messages move the node at any time; its Readys are taken in the host's turns (`replica.turns`). Writes to
 the log are asynchronous: a leader's entries leave for its followers while they are on the way to its own disk. What
 says something about the disk waits for it; the core sees to that.
 
@@ -39,37 +39,37 @@ from pyraft import (
     SoftState,
     StepError,
 )
-from pyraft.host import digests
-from pyraft.host.announcements import PROMISE, REQUEST_BYTES, Levels, with_level
-from pyraft.host.core_config import core_config
-from pyraft.host.digests import Digests
+from pyraft.host.base.requests import ClientNumber, Kind
 from pyraft.host.errors import ChangeRefusedError, NotServedError
-from pyraft.host.group_log import GroupLog, Log
-from pyraft.host.leadership import Leadership
-from pyraft.host.lease_clock import LeaseClock
 from pyraft.host.log.writer import LogError
 from pyraft.host.machine import Listener
 from pyraft.host.membership import Members, founding_contexts
-from pyraft.host.network import Network
 from pyraft.host.options import GroupOptions
-from pyraft.host.outbox import Outbox, Pending, W
-from pyraft.host.promises import Promises
-from pyraft.host.reads import Reads
+from pyraft.host.replica import digests
 from pyraft.host.replica.access import Mode
+from pyraft.host.replica.announcements import PROMISE, REQUEST_BYTES, Levels, with_level
+from pyraft.host.replica.core_config import core_config
+from pyraft.host.replica.digests import Digests
+from pyraft.host.replica.group_log import GroupLog, Log
+from pyraft.host.replica.leadership import Leadership
+from pyraft.host.replica.lease_clock import LeaseClock
 from pyraft.host.replica.lifecycle import Lifecycle, Phase
 from pyraft.host.replica.machine_owner import MachineOwner
+from pyraft.host.replica.network import Network
+from pyraft.host.replica.outbox import Outbox, Pending, W
+from pyraft.host.replica.promises import Promises
+from pyraft.host.replica.reads import Reads
+from pyraft.host.replica.snapshots.loading import Loaded
+from pyraft.host.replica.snapshots.making import Snapshots
+from pyraft.host.replica.state import Registered
 from pyraft.host.replica.status import GroupStatus
-from pyraft.host.requests import ClientNumber, Kind
-from pyraft.host.snapshots.loading import Loaded
-from pyraft.host.snapshots.making import Snapshots
+from pyraft.host.replica.steps import Steps, best_voter, needed_from
+from pyraft.host.replica.turns import ApplyError, Turns
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotReader, SnapshotStore
-from pyraft.host.state import Registered
-from pyraft.host.steps import Steps, best_voter, needed_from
-from pyraft.host.turns import ApplyError, Turns
 from raftpb import ConfChangeV2, ConfState, Entry, EntryType, Message, Snapshot
 from raftpb.enums import MSG_SNAP
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("pyraft.host.driver")
 
 REMOVED = "this node has been removed from the group"
 _REPLAYING = Phase.REPLAYING  # looked up once
@@ -119,9 +119,9 @@ class Driver(Duties):
         self.replayed = life.settled
         self.dropped_proposals = 0
         self.is_removed = self.is_resting = False
-        """`is_resting`: no time passes for the group (`pyraft.host.rest`)."""
+        """`is_resting`: no time passes for the group (`pyraft.host.runtime.rest`)."""
         self.suspended = ""
-        """The reason why this node neither votes nor serves (`pyraft.host.doubts`); empty if it does."""
+        """The reason why this node neither votes nor serves (`pyraft.host.runtime.doubts`); empty if it does."""
         self.max_request_bytes = options.max_request_bytes
         """The longest request that this node proposes and every member takes."""
         self.options = options

@@ -16,8 +16,8 @@ from typing import Final, Protocol
 from pyraft import LogWrite
 from pyraft.host.log.interface import Record, Write
 from pyraft.host.log.writer import Done, LogError, Work, answer
-from pyraft.host.snapshots import making
-from pyraft.host.turns import Turns
+from pyraft.host.replica.snapshots import making
+from pyraft.host.replica.turns import Turns
 from raftpb import HardState
 
 COMMIT_TICKS: Final = 10

@@ -19,11 +19,11 @@ from dataclasses import dataclass, replace
 from enum import IntEnum
 from typing import Final
 
+from pyraft.host.base.workers import outlive
 from pyraft.host.identity import MAX_ADDRESS_BYTES, MAX_ID, Identity, cluster_id, normalize_address
-from pyraft.host.workers import outlive
 from raftpb.errors import reduce_error
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("pyraft.host.nodes")
 
 MAX_NODES: Final = 10_000
 """So many nodes are remembered. Beyond, removed ones are forgotten first; then no new node is let in."""
@@ -231,7 +231,7 @@ class NodeTable:
             self._tell()
 
     def set_promise(self, group: int, length: int) -> None:
-        """Keep for the next start how long this node's promises in `group` last (`pyraft.host.promises`)."""
+        """Keep for the next start how long this node's promises in `group` last (`pyraft.host.replica.promises`)."""
         self._promises = {key: value for key, value in {**self._promises, group: length}.items() if value}
         self._tell()
 

@@ -14,12 +14,12 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from pyraft import WritableStorage
-from pyraft.host.owned_state import OwnedState
+from pyraft.host.replica.owned_state import OwnedState
+from pyraft.host.replica.state import Machine, ReplicaState
 from pyraft.host.snapshots.inline import with_files
 from pyraft.host.snapshots.manifest import Reference
 from pyraft.host.snapshots.saved import SavedState, decode_saved
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotStore
-from pyraft.host.state import Machine, ReplicaState
 from raftpb import HardState, Snapshot
 
 

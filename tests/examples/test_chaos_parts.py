@@ -15,7 +15,7 @@ from examples.raftexample.chaos.links import Links
 from examples.raftexample.chaos.rivals import Contest, Read, State, Write, judge
 from examples.raftexample.chaos.timeline import COLOURS, Timeline
 from pyraft.host.net.frames import Kind, Lane, encode_frame, encode_hello
-from pyraft.host.nodes import Hello, Node
+from pyraft.host.net.nodes import Hello, Node
 from rafttest.linearizability import Operation
 
 

@@ -19,15 +19,15 @@ from pyraft.host.machine import DurableStateMachine
 from pyraft.host.options import GroupOptions
 from pyraft.host.replica.lifecycle import Lifecycle
 from pyraft.host.replica.machine_owner import MachineOwner
-from pyraft.host.snapshots.begun import BegunSnapshots
-from pyraft.host.snapshots.capture import Captured
+from pyraft.host.replica.snapshots.begun import BegunSnapshots
+from pyraft.host.replica.snapshots.capture import Captured
 from pyraft.host.snapshots.inline import is_inline
 from pyraft.host.snapshots.manifest import Reference
 from pyraft.host.snapshots.saved import SavedState
 from pyraft.host.snapshots.store import SnapshotReader, SnapshotStore
 from raftpb import Entry, Snapshot
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("pyraft.host.snapshots.making")
 
 _WRITING: Final = "writing a snapshot"
 _READING: Final = "reading a snapshot"

@@ -13,12 +13,12 @@ from dataclasses import dataclass, field
 from hashlib import blake2b
 from typing import Any, Final, cast
 
+from pyraft.host.base.requests import Batch, Item, Kind, Registration, decode_entry
+from pyraft.host.base.sessions import MAX_REPLIES, MAX_REPLY_BYTES, Outcome, Refusal, Session, Sessions
 from pyraft.host.errors import ChangeRefusedError
 from pyraft.host.machine import DurableStateMachine, FileStateMachine, HasDigest, Request, StateMachine
 from pyraft.host.membership import Context, Goal, Members
-from pyraft.host.requests import Batch, Item, Kind, Registration, decode_entry
-from pyraft.host.sessions import MAX_REPLIES, MAX_REPLY_BYTES, Outcome, Refusal, Session, Sessions
-from pyraft.host.snapshots.capture import Captured, OnePiece
+from pyraft.host.replica.snapshots.capture import Captured, OnePiece
 from pyraft.host.snapshots.saved import SavedState, encode_host, encode_saved, read_saved
 from pyraft.host.snapshots.store import SnapshotReader
 from raftpb import ConfState, Entry, EntryType, decode_change

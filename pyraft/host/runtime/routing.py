@@ -1,7 +1,7 @@
 """Routing: what comes from other nodes, to the group that it is for.
 
 messages, offers of snapshots      checked: is the group here, is it the same one, is the sender still a member?
-notes                              digests, missed removals, `pyraft.host.announcements` and `pyraft.host.rest`
+notes                              digests, missed removals, `replica.announcements` and `pyraft.host.runtime.rest`
 reports                            what was lost, and what became of snapshots
 """
 
@@ -12,15 +12,15 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from pyraft import StepError
-from pyraft.host.announcements import ANNOUNCE, Announcements
-from pyraft.host.complaints import Complaints
-from pyraft.host.driver import Driver
 from pyraft.host.log.interface import GroupRecord
 from pyraft.host.log.writer import LogError, LogWriter
 from pyraft.host.net.incoming import GroupNotHereError, Offered
 from pyraft.host.net.snapshot_frames import Ask
+from pyraft.host.replica.announcements import ANNOUNCE, Announcements
+from pyraft.host.replica.driver import Driver
 from pyraft.host.replica.lifecycle import Lifecycle
-from pyraft.host.rest import Rest
+from pyraft.host.runtime.complaints import Complaints
+from pyraft.host.runtime.rest import Rest
 from raftpb import Message
 
 _DIGEST_NOTE: Final = 1

@@ -24,7 +24,7 @@ from pyraft import Progress, ProgressState, Status
 from pyraft.host.membership import Context, Members, list_ids
 from raftpb import ConfChangeSingle, ConfChangeType, ConfChangeV2
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("pyraft.host.steps")
 
 _LONG: Final = 60
 """Election timeouts without a step; then the log says what the goal waits for."""

@@ -24,10 +24,10 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from pyraft.host.driver import Driver
+from pyraft.host.replica.driver import Driver
 
 ASK: Final = 3
-"""The kinds of notes; `pyraft.host.routing` has the others."""
+"""The kinds of notes; `pyraft.host.runtime.routing` has the others."""
 RESTS: Final = 4
 WAKE: Final = 5
 BEAT: Final = 6

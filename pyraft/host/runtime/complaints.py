@@ -12,10 +12,10 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from pyraft.host.driver import Driver
 from pyraft.host.net.transport import PeerStatus
+from pyraft.host.replica.driver import Driver
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("pyraft.host.complaints")
 
 _SECONDS: Final = 5.0
 """After so long without a leader, a group complains."""

@@ -21,14 +21,14 @@ from pyraft.host.log.writer import LogWriter
 from pyraft.host.machine import DurableStateMachine
 from pyraft.host.net.asking import NoSnapshotError
 from pyraft.host.replica.scope import Scope
-from pyraft.host.snapshots.loading import Loaded, load
+from pyraft.host.replica.snapshots.loading import Loaded, load
+from pyraft.host.replica.state import Machine, ReplicaState
 from pyraft.host.snapshots.manifest import Reference
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotStore
-from pyraft.host.state import Machine, ReplicaState
 from raftpb import HardState, Message, Snapshot
 from raftpb.enums import MSG_PRE_VOTE_RESP
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("pyraft.host.repair")
 
 _LOADING: Final = "loading its state"
 _PAUSE_SECONDS: Final = 1.0

@@ -4,7 +4,7 @@
     batch          version | 1 | session | low | request | request | ...
     request        number | kind and flags | length | [term] | [client session, client's number, client's low] | data
 
-A batch belongs to the session of the process that took the requests (`pyraft.host.sessions`). A request may belong to a
+A batch belongs to the session of the process that took the requests (`sessions`). A request may belong to a
 client's session besides, which outlives the process. Requests that arrive while an entry is being written go into the
 next one together.
 

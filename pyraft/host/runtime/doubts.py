@@ -19,9 +19,9 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
-from pyraft.host.nodes import NodeTable, Refusal
+from pyraft.host.net.nodes import NodeTable, Refusal
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("pyraft.host.doubts")
 
 _ACCUSATIONS: Final = {
     Refusal.OTHER_DIRECTORY: (

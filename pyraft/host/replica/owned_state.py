@@ -11,9 +11,9 @@ from collections.abc import Sequence
 from typing import cast
 
 from pyraft.host.machine import Capture, DurableStateMachine, HasDigest, Request
+from pyraft.host.replica.state import Machine
 from pyraft.host.snapshots.saved import owner_of, with_owner
 from pyraft.host.snapshots.store import SnapshotReader
-from pyraft.host.state import Machine
 
 
 def owned(machine: Machine, directory: int, group: int) -> Machine:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from pyraft.host.announcements import Levels
+from pyraft.host.replica.announcements import Levels
 from raftpb import Message
 
 

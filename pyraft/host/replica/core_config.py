@@ -6,9 +6,9 @@ from random import Random
 from typing import Final
 
 from pyraft import Config, RandomSource, ReadOnlyOption
-from pyraft.host.core_log import CoreLog
 from pyraft.host.options import GroupOptions
-from pyraft.host.snapshots.loading import Loaded
+from pyraft.host.replica.core_log import CoreLog
+from pyraft.host.replica.snapshots.loading import Loaded
 
 _APPLIED_BYTES: Final = 32 << 10
 """Entries that are applied at once: small ones take a few milliseconds, and nothing else happens meanwhile."""

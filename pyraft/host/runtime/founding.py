@@ -7,7 +7,7 @@ from collections.abc import Collection
 from pyraft.host.errors import GroupError
 from pyraft.host.identity import founding_number
 from pyraft.host.log.interface import GroupRecord
-from pyraft.host.nodes import NodeTable
+from pyraft.host.net.nodes import NodeTable
 
 
 def founders_here(

@@ -4,7 +4,7 @@
               └──────── again, after a new leader or a long silence
 
 A request is forwarded to the leader by a message that nobody acknowledges, so a process that waits in vain proposes it
-again, and the log may hold it several times; the session sees to it that it is applied once (`pyraft.host.sessions`).
+again, and the log may hold it several times; the session sees to it that it is applied once (`base.sessions`).
 The process registers its session with its first request.
 
 Source: thesis §6.3.
@@ -17,11 +17,11 @@ from collections import deque
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, Generic, TypeVar
 
+from pyraft.host.base.requests import REQUEST_BYTES, Batch, ClientNumber, Item, Kind, Registration
+from pyraft.host.base.sessions import Outcome, Refusal, Session
 from pyraft.host.errors import NotServedError, SessionExpiredError, TermChangedError
 from pyraft.host.machine import Waiter
 from pyraft.host.options import GroupOptions
-from pyraft.host.requests import REQUEST_BYTES, Batch, ClientNumber, Item, Kind, Registration
-from pyraft.host.sessions import Outcome, Refusal, Session
 
 MAX_PROCESSES: Final = 256
 """Sessions of processes that a group remembers."""

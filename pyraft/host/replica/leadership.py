@@ -8,7 +8,7 @@ import logging
 from pyraft import Role, SoftState
 from pyraft.host.machine import Listener
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("pyraft.host.leadership")
 
 
 class Leadership:

@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from pyraft.host.driver import Driver
+from pyraft.host.replica.driver import Driver
 
 _TURN_TICKS: Final = 2
 """Ticks between the campaigns of two members: they neither notice it nor tick at the same moment."""

@@ -3,7 +3,7 @@
 The core counts leases and promises in ticks, and takes them for equal on all members (`pyraft.lease`). But members may
 differ in `tick_seconds`, `election_ticks` and `promise_lease`, as they do during every rolling change of these. So:
 
-    a member    announces how long its promises last (`pyraft.host.announcements`)
+    a member    announces how long its promises last (`pyraft.host.replica.announcements`)
     a leader    has a lease only while every voter promises as long as it does itself; otherwise its reads ask a quorum
     a restart   with a shorter promise first waits until the longer one has ended; its length is on the disk
 
@@ -18,15 +18,15 @@ from collections.abc import Mapping
 from typing import Final
 
 from pyraft import NodeProxy, RawNode
-from pyraft.host.lease_clock import promise_seconds
 from pyraft.host.log.interface import NodesRecord
 from pyraft.host.log.writer import LogWriter
-from pyraft.host.nodes import NodeTable
+from pyraft.host.net.nodes import NodeTable
 from pyraft.host.options import GroupOptions
+from pyraft.host.replica.lease_clock import promise_seconds
 from raftpb import Message
 from raftpb.enums import MSG_HEARTBEAT_RESP
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("pyraft.host.promises")
 
 _MICROSECONDS: Final = 1_000_000
 _COMPLAINT_SECONDS: Final = 10.0

@@ -1,0 +1,1 @@
+"""What every layer of the host uses: threads, forks, counters, and the bytes of requests and sessions."""
