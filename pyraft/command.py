@@ -18,6 +18,7 @@ EXTRAS: Final = {
     "distributed": "dask",
     "grpc": "grpc",
     "hypothesis": "test",
+    "msgspec": "service",
     "rocksdict": "rocksdb",
     "uvloop": "fast",
 }
