@@ -220,6 +220,7 @@ class Driver(Duties):
             foreign_entries=self.state.foreign_entries,
             why_waiting=self.suspended or why_waiting,
             core=self.node.status(),
+            events=self.leadership.events.copy(),
         )
 
     def fits_messages(self, size: int) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import Counter
 
 from pyraft import Role, SoftState
 from pyraft.host.machine import Listener
@@ -19,6 +20,8 @@ class Leadership:
         self.term = 0
         self.changed = asyncio.Event()
         """Set at each change; for waiting, clear it first."""
+        self.events: Counter[str] = Counter()
+        """How often each method of the listener was called."""
         self._node = node
         self._name = name
         self._listener = listener
@@ -68,6 +71,7 @@ class Leadership:
 
     def notify(self, event: str, *arguments: object) -> None:
         """Call the listener's method `event`; an exception is logged, and changes nothing."""
+        self.events[event] += 1
         try:
             getattr(self._listener, event)(*arguments)
         except Exception:

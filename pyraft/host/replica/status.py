@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections import Counter
+from dataclasses import dataclass, field
 
 from pyraft import Status
 from pyraft.host.membership import Members
@@ -35,3 +36,5 @@ class GroupStatus:
     why_waiting: str
     """The reason why requests or reads wait, or why this node takes none, for people; otherwise empty."""
     core: Status
+    events: Counter[str] = field(default_factory=Counter)
+    """How often each event has happened since the group was opened here, by the name of its method in `Listener`."""
