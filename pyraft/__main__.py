@@ -1,18 +1,23 @@
-"""The command `pyraft`. Alone, it says what is installed; its subcommands are those of `python -m pyraft.host`."""
+"""The command `pyraft`. Alone, it says what is installed; it has the subcommands of `pyraft.host` and COMMANDS."""
 
 import importlib
 import sys
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Final
 
 import pyraft
 from pyraft.command import run_command
+
+COMMANDS: Final[tuple[str, ...]] = ()
+"""Modules with a function `add_commands(subparsers)`. They must load without any extra."""
 
 
 def main(arguments: Sequence[str] = ()) -> int:
     """Run a subcommand, or print the version, the build and the place; return the exit code."""
     if arguments and list(arguments) != ["--version"]:
-        code: int = importlib.import_module("pyraft.host.__main__").main(list(arguments))  # needs POSIX
+        offline = importlib.import_module("pyraft.host.__main__")  # needs POSIX
+        code: int = offline.main(list(arguments), [importlib.import_module(name).add_commands for name in COMMANDS])
         return code
     build = "compiled" if pyraft.COMPILED else "pure Python"
     version = sys.version_info

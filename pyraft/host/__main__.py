@@ -8,7 +8,7 @@ import argparse
 import shlex
 import sys
 from argparse import Namespace
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from pyraft.host.backup import Backup, restore, verify
 from pyraft.host.identity import MAX_ID, normalize_address
@@ -39,12 +39,15 @@ _LEAVES = "this node is of a new cluster, which refuses all other old nodes (wit
 _STAYS = "the other survivors are no members of these groups any more, and stay in their other groups"
 
 
-def parser() -> argparse.ArgumentParser:
-    """Return what reads the command line."""
+def parser(more: Iterable[Callable[..., None]] = ()) -> argparse.ArgumentParser:
+    """Return what reads the command line. Each of `more` is called with the subparsers, and adds commands."""
+    about = "Operate running nodes; show" if more else "Show"
     parser = argparse.ArgumentParser(
-        prog="pyraft", description="Show and change the directories of stopped nodes; use backups."
+        prog="pyraft", description=f"{about} and change the directories of stopped nodes; use backups."
     )
     commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
+    for add_commands in more:
+        add_commands(commands)
     path, kind, kinds = argument(typed_path), argument(typed_choice, DATA), "{" + ",".join(DATA) + "}"
 
     def command(name: str, run: Callable[[Namespace], int], text: str) -> Callable[..., argparse.Action]:
@@ -84,9 +87,9 @@ def parser() -> argparse.ArgumentParser:
     return parser
 
 
-def main(arguments: list[str] | None = None) -> int:
+def main(arguments: list[str] | None = None, more: Iterable[Callable[..., None]] = ()) -> int:
     """Do what the command line asks for; return the exit code."""
-    options = parser().parse_args(arguments)
+    options = parser(more).parse_args(arguments)
     try:
         code: int = options.run(options)
     except ArchiveError as error:
