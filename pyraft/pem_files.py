@@ -3,24 +3,35 @@
 The files are read as `pyraft.user_input` reads text, and may be indented or joined without a line end. A certificate
 may also be in DER form. A file that cannot be opened raises the OSError that says so; all else raises `ssl.SSLError`,
 whose text names the file and the cause. Nothing asks for a passphrase.
+
+`Reloading` and `renewing_context` take up files that are replaced while the process runs.
 """
 
 from __future__ import annotations
 
 import base64
+import logging
 import os
 import re
 import ssl
+import stat
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Any, Final, Generic, TypeVar
 
 from pyraft.user_input import InputError, StrPath, decode_text, printable
 
-__all__ = ["client_context", "load_authority", "load_certificate", "read_pem"]
+__all__ = ["Reloading", "client_context", "load_authority", "load_certificate", "read_pem", "renewing_context"]
+
+T = TypeVar("T")
+
+logger = logging.getLogger(__name__)
+
+_said: Final[dict[tuple[str, ...], str]] = {}
+"""What was logged last about each set of files. A node reads the same ones for several ports and directions."""
 
 _BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]{1,40})-----((?:[^-]|-(?!----))*+)-----END \1-----")
 _DER_STARTS: Final = (b"\x30\x81", b"\x30\x82")
@@ -66,6 +77,70 @@ def load_certificate(context: ssl.SSLContext, certificate: StrPath, key: StrPath
 def read_pem(path: StrPath, kind: str) -> bytes:
     """Return the blocks of a file in the strict form of PEM. One must be of `kind`: CERTIFICATE or PRIVATE KEY."""
     return _clean(Path(path).read_bytes(), path, kind)
+
+
+class Reloading(Generic[T]):
+    """What `read()` makes of the files at `paths`, made again when one of them has changed.
+
+    The first call of `read` raises as it does. If a later one raises OSError or ValueError, as for a half-written file
+    or a certificate whose key has not arrived yet, the old value stays in use, and one warning is logged.
+    """
+
+    def __init__(self, read: Callable[[], T], *paths: StrPath) -> None:
+        self._read = read
+        self._paths = tuple(map(os.fspath, paths))
+        self._stamps = self._stamp()
+        self._value = read()
+
+    def current(self) -> T:
+        """Return the value. Costs one `stat` for each file."""
+        if None in self._stamps:
+            return self._value
+        try:
+            stamps = self._stamp()  # before reading: a change in between is then seen the next time
+            if stamps != self._stamps:
+                self._value, self._stamps = self._read(), stamps
+                self._say(logging.INFO, f"using the new {', '.join(self._paths)}", str(stamps))
+        except (OSError, ValueError) as error:
+            text = f"files have changed but cannot be used; the old ones stay in use until that is mended: {error}"
+            self._say(logging.WARNING, text)
+        return self._value
+
+    def _stamp(self) -> list[tuple[int, ...] | None]:
+        """Return what changes with each file; None for a pipe, which can be read only once."""
+        return [
+            (one.st_ino, one.st_size, one.st_mtime_ns, one.st_ctime_ns) if stat.S_ISREG(one.st_mode) else None
+            for one in map(os.stat, self._paths)
+        ]
+
+    def _say(self, level: int, text: str, version: str = "") -> None:
+        if _said.get(self._paths) != text + version:
+            _said[self._paths] = text + version
+            logger.log(level, "%s", printable(text))
+
+
+class _RenewingContext(ssl.SSLContext):
+    """Has no settings of its own: asyncio, uvloop and sockets ask it only to wrap a connection."""
+
+    contexts: Reloading[ssl.SSLContext]
+
+    def wrap_bio(self, *arguments: Any, **more: Any) -> ssl.SSLObject:
+        return self.contexts.current().wrap_bio(*arguments, **more)
+
+    def wrap_socket(self, *arguments: Any, **more: Any) -> ssl.SSLSocket:
+        return self.contexts.current().wrap_socket(*arguments, **more)
+
+
+def renewing_context(make: Callable[[], ssl.SSLContext], *paths: StrPath) -> ssl.SSLContext:
+    """Return a context that gives each new connection what `make()` makes of the present files at `paths`, as
+    `Reloading` does. Connections that are open stay. Make all settings in `make`: those of the result have no effect.
+    """
+    contexts = Reloading(make, *paths)
+    first = contexts.current()
+    context = _RenewingContext(first.protocol)
+    context.check_hostname, context.verify_mode = first.check_hostname, first.verify_mode
+    context.contexts = contexts
+    return context
 
 
 def _clean(data: bytes, path: StrPath, kind: str) -> bytes:

@@ -18,7 +18,7 @@ from urllib.parse import quote, urlencode
 import aiohttp
 from yarl import URL
 
-from pyraft.pem_files import client_context
+from pyraft.pem_files import client_context, renewing_context
 
 from .json_bytes import from_bytes, to_bytes
 
@@ -153,7 +153,7 @@ class Client:
         self._urls = urls
         self._is_secret = bool(token and urls) and all(map(_is_encrypted, urls.values()))
         self._connect_seconds = seconds / 2
-        trusted = client_context(authority) if authority is not None else True
+        trusted = renewing_context(lambda: client_context(authority), authority) if authority is not None else True
         self._session = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=0, ssl=trusted),
             headers={"Authorization": f"Bearer {token}"} if token else None,

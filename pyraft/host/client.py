@@ -115,7 +115,7 @@ class Client:
         self._addresses = deque(addresses)
         self._group = group
         self._seconds = seconds
-        self._context = tls.context(is_server=False) if tls is not None else None
+        self._context = tls.renewing_context(is_server=False) if tls is not None else None
         self._limits = limits or Limits()
         self._random = random
         self._nodes: dict[int, str] = {}

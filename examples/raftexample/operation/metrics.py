@@ -28,6 +28,7 @@ from prometheus_client.registry import Collector
 import pyraft
 from pyraft.host import Group, GroupStatus, Host
 from pyraft.host.base.figures import LATE_MILLISECONDS
+from pyraft.pem_files import Reloading
 
 from ..api.asked import Asked
 from ..store import Store
@@ -49,7 +50,7 @@ class Sources:
     store: Store
     traffic: Traffic
     events: Events
-    certificates: Mapping[str, float]
+    certificates: Mapping[str, Reloading[float]]
     watches: Callable[[], int] = lambda: 0
     clients: Callable[[], int] = lambda: 0
 
@@ -108,7 +109,7 @@ GAUGES: Final[tuple[Row, ...]] = (
         "certificate_end_timestamp_seconds",
         "When a certificate of this node ends, since 1970.",
         ("use",),
-        lambda at: [((use,), end) for use, end in at.of.certificates.items()],
+        lambda at: [((use,), end.current()) for use, end in at.of.certificates.items()],
     ),
 )
 

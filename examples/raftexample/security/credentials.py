@@ -1,14 +1,17 @@
-"""Credentials of a node: its certificates and its clients' tokens, read before anything is opened."""
+"""Credentials of a node: its certificates and its clients' tokens, read before anything is opened. Renewed
+certificates are read again.
+"""
 
 from __future__ import annotations
 
 import ssl
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from pyraft.host import TlsFiles
-from pyraft.pem_files import client_context, load_certificate, read_pem
+from pyraft.pem_files import Reloading, client_context, load_certificate, read_pem, renewing_context
 
 from ..settings import Settings
 from .secret_files import check_secret
@@ -28,8 +31,8 @@ class Credentials:
     """For programs at the stream port."""
     others: ssl.SSLContext
     """TLS with other nodes' ports for clients."""
-    ends: Mapping[str, float]
-    """By use, when this node's certificates end, in seconds since 1970."""
+    ends: Mapping[str, Reloading[float]]
+    """By use, when the certificates that this node shows end, in seconds since 1970."""
 
 
 def read_credentials(settings: Settings) -> Credentials:
@@ -37,20 +40,27 @@ def read_credentials(settings: Settings) -> Credentials:
     certificate, key = settings.cert_file, settings.key_file
     peers = _files(settings.peer_cert_file, settings.peer_key_file, settings.peer_trusted_ca_file)
     stream = _files(certificate, key, settings.stream_trusted_ca_file)
+    trusted = settings.trusted_ca_file
+    clients, ends = None, {}
     try:
         tokens = Tokens.read(settings.tokens_file) if settings.tokens_file else None
-        others = client_context(settings.trusted_ca_file)
-        clients = _for_clients(certificate, key) if certificate and key else None
+        others = renewing_context(partial(client_context, trusted), trusted) if trusted else client_context()
+        if certificate and key:
+            make = partial(_for_clients, certificate, key)
+            clients = renewing_context(make, certificate, key)
+            ends["clients"] = Reloading(partial(_end, certificate, make), certificate, key)
         for files in (peers, stream):
             if files is not None:
                 check_secret(files.key)
                 files.context(is_server=True)
+        if peers is not None:
+            end = partial(_end, peers.certificate, partial(peers.context, is_server=True))
+            ends["nodes"] = Reloading(end, peers.certificate, peers.key, peers.authority)
     except ssl.SSLError as error:
         raise ValueError(str(error)) from None
     except OSError as error:
         raise ValueError(f"{error.filename}: {error.strerror}") from None
-    uses = {"clients": certificate, "nodes": settings.peer_cert_file}
-    return Credentials(clients, tokens, peers, stream, others, {use: _end(file) for use, file in uses.items() if file})
+    return Credentials(clients, tokens, peers, stream, others, ends)
 
 
 def _for_clients(certificate: Path, key: Path) -> ssl.SSLContext:
@@ -66,7 +76,9 @@ def _files(certificate: Path | None, key: Path | None, authority: Path | None) -
     return TlsFiles(certificate, key, authority) if certificate and key and authority else None
 
 
-def _end(certificate: Path) -> float:
+def _end(certificate: Path, load: Callable[[], ssl.SSLContext]) -> float:
+    """Return when the certificate ends. Raises as `load` does: one that cannot be loaded is not shown."""
     from cryptography import x509  # takes a while, and most first tries need none
 
+    load()
     return x509.load_pem_x509_certificate(read_pem(certificate, "CERTIFICATE")).not_valid_after_utc.timestamp()

@@ -62,7 +62,7 @@ class Acceptor:
         RuntimeError if it listens already, or is closed during the call.
         """
         closings = self._closings
-        context = tls.context(is_server=True) if tls is not None else None
+        context = tls.renewing_context(is_server=True) if tls is not None else None
         host, port = split_address(listen)
         targets = await Resolver(1).resolve(host, port)
         if self._socket is not None or closings != self._closings:

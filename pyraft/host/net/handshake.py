@@ -59,7 +59,7 @@ class Dialer:
         self._nodes = nodes
         self._limits = limits
         self._tls = tls
-        self._context = tls.context(is_server=False) if tls is not None else None
+        self._context = tls.renewing_context(is_server=False) if tls is not None else None
         self._open_ones = open_ones
         self._make_socket = make_socket
         self._resolver = Resolver(limits.lookups)

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from pyraft.host.net.nodes import PeerRefusedError, Refusal
-from pyraft.pem_files import load_authority, load_certificate
+from pyraft.pem_files import load_authority, load_certificate, renewing_context
 from pyraft.user_input import StrPath, as_path
 
 _NO_TLS: Final = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "UNKNOWN_PROTOCOL", "UNSUPPORTED_PROTOCOL")
@@ -22,7 +22,7 @@ _NO_TLS: Final = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "UNKNOWN_PROTOCOL", "U
 
 @dataclass(frozen=True, slots=True, init=False)
 class TlsFiles:
-    """Files in PEM form, each given as a `str` or a `Path`."""
+    """Files in PEM form, each given as a `str` or a `Path`. New connections use files that were replaced meanwhile."""
 
     certificate: Path
     """This node's certificate, and those between it and the authority's."""
@@ -49,6 +49,12 @@ class TlsFiles:
         load_authority(context, self.authority)
         load_certificate(context, self.certificate, self.key)
         return context
+
+    def renewing_context(self, is_server: bool) -> ssl.SSLContext:
+        """As `context`, but each new connection uses the files as they are then. Files that are half-written or do not
+        fit together leave the old ones in use, with one warning.
+        """
+        return renewing_context(lambda: self.context(is_server), self.certificate, self.key, self.authority)
 
     def check_names(self, names: Collection[str], id: int) -> None:
         """Raise PeerRefusedError unless a certificate with the DNS names `names` is that of node `id`."""
