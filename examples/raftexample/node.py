@@ -133,7 +133,6 @@ class Node:
         )
         events = Events(self.store, self._begin_store)
         self.group = await self.host.open_group(GROUP, self.store, options=group_options, listener=events)
-        self.group.announce(formats.FEATURE, formats.NEWEST)
         self._is_founder = not options.join and self.store.is_new
         traffic = Traffic()
         self.operation = Operation(credentials, self.host, self.group, self.store, traffic, events)

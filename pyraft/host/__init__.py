@@ -36,11 +36,13 @@ from pyraft.host.errors import (
     GroupBusyError,
     GroupError,
     HostError,
+    NewerVersionError,
     NotLeaderError,
     NotServedError,
     RemovedError,
     SessionExpiredError,
     TermChangedError,
+    VersionError,
 )
 from pyraft.host.event_loop import new_event_loop
 from pyraft.host.group import Group, GroupStatus, NodeAddresses
@@ -70,6 +72,7 @@ from pyraft.host.options import ClientLimits, GroupOptions, HostOptions
 from pyraft.host.snapshots.files import DiskFiles, MemoryFiles
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotReader, SnapshotStore, SnapshotWriter
 from pyraft.host.threads import BlockingGroup, BlockingHost
+from pyraft.host.versions import HasVersions, Versions, VersionStatus
 from pyraft.user_input import escape_logs
 
 keep_old_paths()
@@ -95,6 +98,7 @@ __all__ = [
     "GroupOptions",
     "GroupStatus",
     "HasDigest",
+    "HasVersions",
     "Host",
     "HostError",
     "HostOptions",
@@ -106,6 +110,7 @@ __all__ = [
     "Members",
     "MemoryFiles",
     "MemoryLog",
+    "NewerVersionError",
     "NodeAddresses",
     "NotLeaderError",
     "NotServedError",
@@ -121,6 +126,9 @@ __all__ = [
     "StateMachine",
     "TermChangedError",
     "TlsFiles",
+    "VersionError",
+    "VersionStatus",
+    "Versions",
     "cluster_id",
     "new_event_loop",
     "normalize_address",

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 from types import TracebackType
 from typing import Final
 
@@ -81,6 +82,8 @@ class ClientServer(ClientPort):
         forks.check(self)
         check_plain(query, "query")
         check_plain(check, "check")
+        if group.versions is not None:
+            check = partial(_check_no_upgrade, group.versions.prefix, check)
         self.groups[group.name] = Served(group, query, check)
 
     def remove(self, name: str) -> None:
@@ -163,6 +166,14 @@ class ClientServer(ClientPort):
             for connection in connections:
                 connection.end(ConnectionResetError("hung up"))
         await _wait_ended(connections)
+
+
+def _check_no_upgrade(prefix: bytes, check: Check | None, data: bytes) -> None:
+    """Check a client's request. One that raises the version would stop every member that lacks it."""
+    if check is not None:
+        check(data)
+    if data.startswith(prefix):
+        raise ValueError("a client cannot raise the version; use `pyraft upgrade`")
 
 
 async def _wait_ended(connections: list[Connection]) -> None:

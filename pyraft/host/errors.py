@@ -56,6 +56,14 @@ class ChangeRefusedError(HostError):
     """The membership change is not possible now; the text says why. Who acts: the operator."""
 
 
+class VersionError(HostError):
+    """The request needs a version that is not in force yet, and has no effect. Who acts: the operator, who upgrades."""
+
+
+class NewerVersionError(HostError, ValueError):
+    """The log or a snapshot has what only a newer program knows. Who acts: the operator, who starts that program."""
+
+
 class RemovedError(HostError):
     """The node was removed from the group. Who acts: the client, who asks another node."""
 

@@ -4,6 +4,7 @@
     read            wait until the state here contains all writes that were acknowledged before the call
     change          add members, remove them, or change their roles
     transfer        make another voter the leader
+    upgrade         put a newer version of the state machine into force
     snapshot        write the state to disk now
 
 You can call them on any member. Each call ends with a result, or with an error that says what is known.
@@ -19,7 +20,7 @@ from dataclasses import dataclass, replace
 
 from pyraft.host.base import forks
 from pyraft.host.base.requests import ClientNumber, Kind, check_number
-from pyraft.host.errors import ChangeRefusedError, NotLeaderError, NotServedError, RemovedError
+from pyraft.host.errors import ChangeRefusedError, NotLeaderError, NotServedError, RemovedError, VersionError
 from pyraft.host.identity import normalize_address
 from pyraft.host.membership import ENDED_UNSEEN, Goal, Members, Wish
 from pyraft.host.options import GroupOptions
@@ -27,6 +28,7 @@ from pyraft.host.replica.driver import REMOVED, Driver
 from pyraft.host.replica.outbox import Pending, W
 from pyraft.host.replica.status import GroupStatus as GroupStatus  # noqa: PLC0414
 from pyraft.host.snapshots.archive import About, pack
+from pyraft.host.versions import HasVersions, Versions, VersionStatus
 
 logger = logging.getLogger(__name__)
 
@@ -50,6 +52,7 @@ class Group:
         reachable: Callable[[], set[int]],
         addresses: Callable[[int], NodeAddresses],
         cluster: str = "",
+        versioned: HasVersions | None = None,
     ) -> None:
         """Use `Host.open_group`."""
         forks.own(self)
@@ -60,6 +63,7 @@ class Group:
         self._addresses = addresses
         self._cluster = cluster
         self._life = driver.life
+        self._versioned = versioned
 
     # -- insight
 
@@ -230,6 +234,60 @@ class Group:
             return await pending.done
         finally:
             self.driver.forget(pending)
+
+    # -- versions
+
+    @property
+    def versions(self) -> Versions | None:
+        """The versions that this node's state machine knows; None if it has no attribute `versions`."""
+        return None if self._versioned is None else self._versioned.versions
+
+    def version_status(self) -> VersionStatus | None:
+        """Return the version in force here, and those that the members know; None if the state machine has none."""
+        if self._versioned is None:
+            return None
+        versions = self._versioned.versions
+        members = {id: levels.get(versions.name, 0) for id, levels in self.announcements().items()}
+        return VersionStatus(self._versioned.version, versions.newest, members)
+
+    async def require_version(self, version: int) -> None:
+        """Return if `version` or a later one is in force: call it before you propose a request of that version.
+
+        Raises VersionError if it is not; otherwise as `read`.
+        """
+        if self._versioned is not None and self._versioned.version >= version:
+            return
+        await self.read()
+        if self._versioned is None:
+            raise VersionError(f"this needs version {version}, but the state machine of group {self.name} has none")
+        if self._versioned.version < version:
+            raise VersionError(
+                f"this needs version {version}, and group {self.name} is at {self._versioned.version}: start the new "
+                "program on all members, then run `pyraft upgrade`"
+            )
+
+    async def upgrade(self, to: int | None = None) -> int:
+        """Put version `to` into force, by default the newest that this node knows; return the version in force. From
+        then on no member can run an older program. Nothing happens if the group is at that version, or beyond.
+
+        Raises ChangeRefusedError unless all members have announced it; otherwise as `propose`.
+        """
+        if to is not None:
+            check_number("the version", to)
+        if self._versioned is None:
+            raise ChangeRefusedError(f"the state machine of group {self.name} has no versions")
+        await self.read()
+        status = self.version_status()
+        assert status is not None
+        to = status.newest if to is None else to
+        if to <= status.current:
+            return status.current
+        if lacking := status.lacking(to):
+            raise ChangeRefusedError(
+                f"members {lacking} have not announced version {to}: start the new program there, or remove them"
+            )
+        await self.propose(self._versioned.versions.request(to))
+        return to
 
     # -- membership
 

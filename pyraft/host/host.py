@@ -16,13 +16,14 @@ from contextlib import suppress
 from functools import partial
 from random import Random
 from types import TracebackType
+from typing import cast
 
 from pyraft import Config, NodeProxy, RawNode
 from pyraft.host.base import forks
 from pyraft.host.base.figures import Figures
 from pyraft.host.base.system import System
 from pyraft.host.base.workers import Workers
-from pyraft.host.errors import GroupError
+from pyraft.host.errors import GroupError, NewerVersionError
 from pyraft.host.group import Group, NodeAddresses
 from pyraft.host.identity import MAX_ID, cluster_id, founding_number
 from pyraft.host.log.interface import Admission, GroupRecord, LogStore, NodesRecord
@@ -52,6 +53,7 @@ from pyraft.host.runtime.peers import GroupPeers
 from pyraft.host.runtime.repair import Opening
 from pyraft.host.runtime.routing import Routing
 from pyraft.host.snapshots.store import SnapshotStore, snapshots_in
+from pyraft.host.versions import HasVersions, Versions
 from raftpb import Message, Snapshot
 from raftpb.enums import MSG_HEARTBEAT_RESP
 
@@ -212,6 +214,11 @@ class Host:
         return self._nodes.me.address
 
     @property
+    def cluster_id(self) -> str:
+        """The id of the cluster; empty while a joiner waits to be let in. A restored cluster has a new one."""
+        return self._nodes.identity.cluster_id
+
+    @property
     def groups(self) -> Mapping[str, Group]:
         """The open groups, by name."""
         return self._table.handles()
@@ -308,6 +315,7 @@ class Host:
             cluster = self._nodes.identity.cluster_id
             group_founding = founding_number(cluster, name, founding) if founding else 0
             await self._log.write(GroupRecord(number, name, group_founding))
+        versioned = cast(HasVersions, machine) if isinstance(getattr(machine, "versions", None), Versions) else None
         machine = owned(machine, self._store.identity.directory, number)
         promise = promise_of(self.options.tick_seconds, options)
         await record_promise(number, promise, self._nodes, self._log)
@@ -333,9 +341,17 @@ class Host:
             random=Random(self.system.random.getrandbits(64)),
         )
         group = Group(
-            driver, options, self.options.tick_seconds, self.reachable, self.addresses_of, self.options.cluster
+            driver,
+            options,
+            self.options.tick_seconds,
+            self.reachable,
+            self.addresses_of,
+            self.options.cluster,
+            versioned,
         )
         self._table.run(entry, driver, group)
+        if versioned is not None:
+            group.announce(versioned.versions.name, versioned.versions.newest)
         driver.suspend(self._doubts.reason)
         return group
 
@@ -350,6 +366,14 @@ class Host:
         if self._nodes.is_removed(id):
             self._nodes.add(id)
         self._nodes.hint(id, address)
+
+    def watch_joiners(self, asked: Callable[[int, str], None]) -> None:
+        """Have `asked(id, address)` called whenever a node that was started with `join` asks this one to be let in, and
+        is unknown here. It asks again every few seconds until it is added, by `Group.change` or `add_node`. With TLS,
+        it has shown the certificate of that id. `asked` runs on the event loop and must not raise.
+        """
+        forks.check(self)
+        self._nodes.watch_joiners(asked)
 
     async def close_group(self, name: str) -> None:
         """Close the group on this node. Its log stays, and it can be opened again. After the call no thread uses its
@@ -461,7 +485,7 @@ class Host:
                 "this node has stopped; end the process and start it again: %s: %s",
                 type(error).__name__,
                 error,
-                exc_info=None if isinstance(error, LogError | OSError) else error,  # these are no bugs
+                exc_info=None if isinstance(error, LogError | OSError | NewerVersionError) else error,  # no bugs
             )
             self._fail("this node has failed", error)
 
@@ -475,14 +499,18 @@ class Host:
         """Stop the group whose state machine has raised, and the host unless the group's options say otherwise."""
         entry = self._table[failure.group]
         is_alone = entry.handle is not None and entry.handle.options.isolate_apply_errors
-        logger.error(
-            "%s has stopped: %s: %s. The same entries are applied at the next start, so correct `apply` first: it must "
-            "answer a bad request with a reply",
-            entry.life.name if is_alone else "this node",
-            failure,
-            failure.error,
-            exc_info=failure.error,
-        )
+        who = entry.life.name if is_alone else "this node"
+        if isinstance(failure.error, NewerVersionError):
+            logger.error("%s has stopped: %s: %s", who, failure, failure.error)
+        else:
+            logger.error(
+                "%s has stopped: %s: %s. The same entries are applied at the next start, so correct `apply` first: it "
+                "must answer a bad request with a reply",
+                who,
+                failure,
+                failure.error,
+                exc_info=failure.error,
+            )
         if is_alone:
             entry.life.fail(f"group {entry.name} has failed here: {failure}", failure.error)
         elif not self.failure.done():

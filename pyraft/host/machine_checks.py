@@ -10,6 +10,7 @@ import inspect
 from typing import Final
 
 from pyraft.host.machine import DurableStateMachine, FileStateMachine, HasDigest, Listener, StateMachine
+from pyraft.host.versions import Versions
 
 _ARGUMENTS: Final = {
     "apply": ("requests",),
@@ -38,6 +39,8 @@ def check_machine(machine: object, listener: object = None) -> None:
         names.append("digest")
     for name in names:
         _check_method(machine, name)
+    if isinstance(getattr(machine, "versions", None), Versions) and not hasattr(machine, "version"):
+        raise TypeError(f"the state machine {type(machine).__name__} has `versions`, but no attribute `version`")
     if isinstance(listener, type) and issubclass(listener, Listener):
         raise TypeError(f"the listener is the class {listener.__name__}; expected an instance of it")
     for name in _EVENTS:

@@ -282,6 +282,14 @@ class BlockingGroup:
         """As `Group.supported`."""
         return self._host._ask(lambda: self.group.supported(name))
 
+    def require_version(self, version: int) -> Future[None]:
+        """As `Group.require_version`."""
+        return self._host.call(self.group.require_version(version))
+
+    def upgrade(self, to: int | None = None) -> Future[int]:
+        """As `Group.upgrade`."""
+        return self._host.call(self.group.upgrade(to))
+
     def status(self) -> GroupStatus:
         """As `Group.status`."""
         return self._host._ask(self.group.status)

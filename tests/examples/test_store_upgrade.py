@@ -28,10 +28,11 @@ from examples.raftexample.store import (
     raise_format,
 )
 from examples.raftexample.store.commands import Outcome, Reply
-from pyraft.host import Request
+from pyraft.host import NewerVersionError, Request
 
 LIMITS = {3: 200_000, 4: 1_000_000}
 VERSIONS = f"""
+from dataclasses import replace
 from examples.raftexample import node, store
 from examples.raftexample.chaos import template
 from examples.raftexample.store import formats
@@ -39,6 +40,7 @@ from examples.raftexample.store import formats
 def serve(arguments, serve=node.serve):
     formats.MAX_BYTES.update({LIMITS})
     formats.NEWEST = store.NEWEST_FORMAT = int(arguments[0])
+    formats.VERSIONS = replace(formats.VERSIONS, newest=formats.NEWEST)
     formats.FOUNDING = 3
     return serve(arguments[1:])
 
@@ -87,12 +89,15 @@ class TestFormat:
             assert reply(store, raise_format(to)).outcome == Outcome.DONE
             assert store.format == 4
 
-    @pytest.mark.parametrize("to", [0, 2, NEWEST_FORMAT + 1])
-    def test_one_that_is_not_known_changes_nothing(self, to: int, caplog: pytest.LogCaptureFixture) -> None:
+    @pytest.mark.parametrize("to", [0, 2])
+    def test_one_that_never_was_changes_nothing(self, to: int) -> None:
         store = Store()
         assert reply(store, raise_format(to)).outcome == Outcome.NONSENSE
         assert (store.format, store.digest()) == (3, Store().digest())
-        assert f"format {NEWEST_FORMAT} or before, got {to:02x}" in caplog.text
+
+    def test_a_later_one_stops_the_node(self) -> None:
+        with pytest.raises(NewerVersionError, match=f"format {NEWEST_FORMAT} or before, got {NEWEST_FORMAT + 1}"):
+            reply(Store(), raise_format(NEWEST_FORMAT + 1))
 
     def test_a_snapshot_of_a_later_one_is_refused(self) -> None:
         store = Store()

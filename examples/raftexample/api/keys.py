@@ -22,7 +22,7 @@ from pyraft.host import ClientNumber, Group, NotServedError
 from .. import store as kv
 from ..json_bytes import from_bytes
 from ..store.commands import MAX_ADVANCED, decode_command
-from ..store.formats import ADVANCES_REVISIONS, COUNTS_DELETIONS, FEATURE, FOUNDING
+from ..store.formats import ADVANCES_REVISIONS, COUNTS_DELETIONS, FOUNDING
 from .answers import (
     FAILED_INSIDE,
     TEXT_HEADERS,
@@ -194,7 +194,7 @@ class KeysApi:
             raise bad_request(f"expected to=N, a format from {self._store.format} to {kv.NEWEST_FORMAT}")
         if to > max(FOUNDING, self._store.format):
             await self._group.read(forward=asked.flag("forward", True))
-            if old := [id for id, levels in self._group.announcements().items() if levels.get(FEATURE, 0) < to]:
+            if (status := self._group.version_status()) and (old := status.lacking(to)):
                 reason = f"members {old} have not announced format {to}: start this version there, or remove them"
                 raise NotServedError(reason, may_still_happen=False)
         await self._write(asked, kv.raise_format(to))

@@ -8,7 +8,7 @@ A store is at one format, which is part of the replicated state. Every log begin
 applied again leads to the same state. `raise_format`, once applied, lifts it on every node at the same entry. It is
 proposed when all members can read the new one: by the first leader of a new store, to FOUNDING, and by `ctl upgrade`,
 which asks them; beyond FOUNDING, each member also has to have announced it (FEATURE).
-A node that cannot read it logs an error, differs from then on, and cannot take a snapshot.
+A node that cannot read it stops (`pyraft.host.versions`).
 
 Commands begin with the byte FORMAT (`examples.raftexample.store.commands`) at every format, `raise_format` with RAISE,
 `advance_revision` with ADVANCE.
@@ -17,6 +17,8 @@ Commands begin with the byte FORMAT (`examples.raftexample.store.commands`) at e
 from __future__ import annotations
 
 from typing import Final
+
+from pyraft.host import Versions
 
 OLDEST: Final = 3
 NEWEST: Final = 5
@@ -36,12 +38,9 @@ ADVANCES_REVISIONS: Final = 5
 
 RAISE: Final = b"\x04"
 
+VERSIONS: Final = Versions(NEWEST, OLDEST, FEATURE, RAISE)
+
 
 def raise_format(to: int) -> bytes:
     """Return the command that lifts the store to format `to`; nothing happens if it is there already."""
-    return RAISE + bytes((to,))
-
-
-def raised(data: bytes) -> int | None:
-    """Return the format that a command of `raise_format` asks for; None if this version does not know it."""
-    return data[1] if len(data) == 2 and OLDEST <= data[1] <= NEWEST else None
+    return VERSIONS.request(to)

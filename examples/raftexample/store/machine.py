@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
@@ -26,8 +25,6 @@ from .commands import (
 )
 from .contents import FIRST_REVISION, Contents
 from .history import Event
-
-logger = logging.getLogger("raftexample")
 
 _FORMAT: Final = bytes((FORMAT,))
 _REVISION_BYTES: Final = 8
@@ -60,8 +57,7 @@ class Store:
         """Called with the changes of whole revisions when the history drops them, also in the middle of `apply`."""
         self._max_bytes = max_bytes
         self._contents = Contents()
-        self._has_complained = False
-        """A change to a format that is not known was logged."""
+        self.versions = formats.VERSIONS
 
     # -- reads
 
@@ -86,6 +82,11 @@ class Store:
     @property
     def format(self) -> int:
         """The format that the cluster is at (`examples.raftexample.store.formats`)."""
+        return self._contents.format
+
+    @property
+    def version(self) -> int:
+        """`format`, as the host asks for it."""
         return self._contents.format
 
     @property
@@ -199,16 +200,8 @@ class Store:
         return done(self._contents.revision, data)
 
     def _raise_format(self, data: bytes) -> bytes:
-        to = formats.raised(data)
+        to = formats.VERSIONS.requested(data)
         if to is None:
-            if not self._has_complained:  # a client may send as many as it likes
-                logger.error(
-                    "expected a change to format %d or before, got %s: if the other members know it, stop this node, "
-                    "whose state differs from now on, and start their version here",
-                    formats.NEWEST,
-                    data[1:9].hex(),
-                )
-            self._has_complained = True
             return Reply(Outcome.NONSENSE).encode(data)
         self._contents.format = max(self._contents.format, to)
         return done(self._contents.revision, data)

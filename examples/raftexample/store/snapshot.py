@@ -57,8 +57,7 @@ def decode(data: bytes) -> Contents:
     if len(data) < begin + _HEAD.size:
         raise ValueError("the snapshot is cut short")
     format = data[begin - 1] if has_format else formats.OLDEST
-    if format > formats.NEWEST:
-        raise ValueError(f"expected a snapshot of format {formats.NEWEST} or before, got {format}: use a newer version")
+    formats.VERSIONS.check(format)
     revision, oldest, count = _HEAD.unpack_from(data, begin)
     records = _records(data, begin + _HEAD.size)
     contents = Contents(revision, History(oldest))

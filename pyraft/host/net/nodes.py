@@ -143,6 +143,7 @@ class NodeTable:
         self._was_full = False
         self._watchers: list[Callable[[], None]] = []
         self._address_watchers: list[Callable[[int], None]] = []
+        self._joiner_watchers: list[Callable[[int, str], None]] = []
 
     # -- what is known
 
@@ -180,6 +181,10 @@ class NodeTable:
     def watch_addresses(self, moved: Callable[[int], None]) -> None:
         """Have `moved(id)` called, from within the call that did it, when the address of node `id` has changed."""
         self._address_watchers.append(moved)
+
+    def watch_joiners(self, asked: Callable[[int, str], None]) -> None:
+        """Have `asked(id, address)` called when a joiner is refused only because it is no member yet."""
+        self._joiner_watchers.append(asked)
 
     # -- what this node is given
 
@@ -354,6 +359,9 @@ class NodeTable:
             raise removed(other.id)
         known = self._nodes.get(other.id)
         if known is None and not hello.cluster_id:
+            if (joiner := _normalized(other)) is not None and joiner.address:
+                for asked in self._joiner_watchers:
+                    asked(joiner.id, joiner.address)
             text = f"node {other.id} is no member of cluster {hello.cluster!a} yet: add it at a member"
             raise PeerRefusedError(Refusal.NO_MEMBER, text)
         if known is not None:

@@ -1,0 +1,92 @@
+"""Versions: how a state machine gets new commands while members of the old program still run.
+
+    start the new program, node by node     each announces its newest version; any node can still go back
+    Group.upgrade                           once all have announced it, a request raises the version
+    apply                                   on every member at the same index; older programs stop here
+
+The version in force is part of the state machine's state, and of its snapshots. Every log begins at the oldest one.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final, Protocol
+
+from pyraft.host.errors import NewerVersionError
+
+_MOST: Final = 2**63 - 1
+
+
+@dataclass(frozen=True, slots=True)
+class Versions:
+    """The versions that this program's state machine knows. Give the machine an attribute `versions` with this, and an
+    attribute `version` with the one in force. Raises ValueError.
+    """
+
+    newest: int
+    oldest: int = 1
+    """The version of a new state."""
+    name: str = "version"
+    """The name under which members announce `newest`."""
+    prefix: bytes = b"\xffversion"
+    """The first bytes of the request that raises the version. No other request may begin with them."""
+
+    def __post_init__(self) -> None:
+        if not (type(self.oldest) is type(self.newest) is int and 1 <= self.oldest <= self.newest <= _MOST):
+            raise ValueError(f"expected whole numbers 1 <= oldest <= newest, got {self.oldest!r} and {self.newest!r}")
+        if not isinstance(self.prefix, bytes) or not self.prefix:
+            raise ValueError(f"expected a prefix of at least one byte, got {self.prefix!r}")
+
+    def request(self, to: int) -> bytes:
+        """Return the request that raises the version to `to`. `Group.upgrade` proposes it."""
+        return self.prefix + to.to_bytes(max(1, (to.bit_length() + 7) // 8))
+
+    def requested(self, data: bytes) -> int | None:
+        """For `apply`: return the version that `data` raises the state to, or None for any other request. It may be
+        lower than the one in force, which then stays. Raises NewerVersionError: let it pass, so that the node stops.
+        """
+        if not data.startswith(self.prefix):
+            return None
+        number = data[len(self.prefix) :]
+        to = int.from_bytes(number) if len(number) <= 8 else 0
+        return self.check(to, "an upgrade to") if to >= self.oldest and data == self.request(to) else None
+
+    def check(self, version: int, what: str = "a snapshot of") -> int:
+        """For `install`: return `version`, that of a snapshot. Raises NewerVersionError if this program is older."""
+        if version > self.newest:
+            word = self.name.rpartition(".")[2]
+            raise NewerVersionError(
+                f"expected {what} {word} {self.newest} or before, got {version}: use a newer version of the program "
+                "on this node; after an upgrade a node cannot go back"
+            )
+        return version
+
+
+class HasVersions(Protocol):
+    """A state machine with versions. Its host announces them, and `Group.upgrade` raises the one in force."""
+
+    @property
+    def versions(self) -> Versions:
+        """What this program knows."""
+        ...
+
+    @property
+    def version(self) -> int:
+        """The version in force, as far as the log is applied."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class VersionStatus:
+    """The versions of a group, as one node sees them."""
+
+    current: int
+    """The version in force."""
+    newest: int
+    """The newest that this node's program knows."""
+    members: dict[int, int]
+    """The newest that each member has announced; 0 if it has announced none."""
+
+    def lacking(self, version: int) -> list[int]:
+        """Return the members that have not announced `version`."""
+        return [id for id, newest in self.members.items() if newest < version]

@@ -1,0 +1,126 @@
+"""A plain state machine gets a new command in a rolling upgrade; and a joiner is noticed."""
+
+import asyncio
+
+import pytest
+from virtual_hosts import address, play
+
+from pyraft.host import (
+    ChangeRefusedError,
+    Client,
+    GroupError,
+    NewerVersionError,
+    VersionError,
+    Versions,
+    VersionStatus,
+    serve_clients,
+)
+
+
+class Counter:
+    def __init__(self, newest):
+        self.versions = Versions(newest)
+        self.version = 1
+        self.value = 0
+
+    def apply(self, requests):
+        return [self.one(request.data) for request in requests]
+
+    def one(self, data):
+        if (to := self.versions.requested(data)) is not None:
+            self.version = max(self.version, to)
+        elif data == b"double" and self.version >= 2:
+            self.value *= 2
+        elif data.isdigit():
+            self.value += int(data)
+        return b"%d" % self.value
+
+    def capture(self):
+        data = b"%d %d" % (self.version, self.value)
+        return lambda: data
+
+    def install(self, data):
+        version, value = map(int, data.split())
+        self.version, self.value = self.versions.check(version), value
+
+
+async def start(hosts, id, newest):
+    if id in hosts.hosts:
+        await hosts.on(id, hosts.hosts.pop(id).close())
+    host = await hosts.start(id)
+    return await hosts.on(id, host.open_group("main", Counter(newest)))
+
+
+def test_a_version_is_in_force_once_all_know_it_and_until_then_a_node_can_go_back():
+    async def scenario(hosts):
+        group, _, _ = [await start(hosts, id, newest) for id, newest in ((1, 2), (2, 2), (3, 1))]
+        await hosts.propose(1, b"5")
+        for newest in (2, 1):
+            await start(hosts, 3, newest)
+            await hosts.until(lambda n=newest: group.version_status() == VersionStatus(1, 2, {1: 2, 2: 2, 3: n}))
+            with pytest.raises(VersionError, match="needs version 2, and group main is at 1"):
+                await hosts.on(1, group.require_version(2))
+        with pytest.raises(ChangeRefusedError, match=r"members \[3\] have not announced version 2"):
+            await hosts.on(1, group.upgrade())
+        await start(hosts, 3, 2)
+        await hosts.until(lambda: not group.version_status().lacking(2))
+        assert [await hosts.on(1, group.upgrade(to)) for to in (None, 2, 1)] == [2, 2, 2]
+        await hosts.on(3, hosts.group(3).require_version(2))
+        assert await hosts.propose(3, b"double") == b"10"
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("what", ["an upgrade to", "a snapshot of"])
+def test_an_older_program_stops_and_says_why(what, caplog):
+    async def scenario(hosts):
+        group = await start(hosts, 1, 2)
+        await hosts.on(1, group.upgrade())
+        if "snapshot" in what:
+            await hosts.on(1, group.snapshot())
+        with pytest.raises((GroupError, NewerVersionError)) as caught:
+            await start(hosts, 1, 1)
+        assert f"expected {what} version 1 or before, got 2" in f"{caught.value} {caught.value.__cause__}"
+        assert "correct `apply`" not in caplog.text
+        await start(hosts, 1, 2)
+        assert await hosts.propose(1, b"1") == b"1"
+
+    play(scenario, size=1)
+
+
+def test_a_client_cannot_raise_the_version():
+    async def scenario(hosts):
+        group = await start(hosts, 1, 1)
+        server = await hosts.on(1, serve_clients(group, "10.0.0.1:8000", system=hosts.hosts[1].system))
+
+        async def ask():
+            async with Client([server.address]) as client:
+                with pytest.raises(ValueError, match="cannot raise the version"):
+                    await client.propose(Versions(2).request(2))
+                return await client.propose(b"1")
+
+        assert await hosts.on(1, ask()) == b"1"
+
+    play(scenario, size=1)
+
+
+@pytest.mark.parametrize("tail", [b"", b"\0", b"\0\2", b"\1" * 9])
+def test_what_only_begins_like_an_upgrade_is_none(tail):
+    versions = Versions(300)
+    assert versions.requested(versions.prefix + tail) is None
+    assert versions.requested(versions.request(300)) == 300
+
+
+def test_a_member_hears_of_a_joiner_until_it_is_added():
+    async def scenario(hosts):
+        asked = []
+        (await hosts.start(1, "main")).watch_joiners(lambda *joiner: asked.append(joiner))
+        joiner = await hosts.start(2, "main")
+        await hosts.until(lambda: len(asked) >= 2)
+        assert (set(asked), joiner.cluster_id) == ({(2, address(2))}, "")
+        await hosts.on(1, hosts.group(1).change(add=dict(asked)))
+        asked.clear()
+        await asyncio.sleep(10)
+        assert (asked, joiner.cluster_id) == ([], hosts.hosts[1].cluster_id)
+
+    play(scenario, size=1)
