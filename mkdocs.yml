@@ -74,6 +74,7 @@ nav:
       - pyraft: api/pyraft.md
       - pyraft.aio: api/aio.md
       - pyraft.host: api/host.md
+      - Tools for commands and tests: api/tools.md
       - raftpb: api/raftpb.md
       - rafttest: api/rafttest.md
 not_in_nav: |

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
-import subprocess
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
 from benchmarks.cluster_load.systems.base import Cluster
+from pyraft.processes import Process
 
 
 @dataclass(frozen=True)
@@ -29,10 +29,10 @@ class Usage:
 def usage(cluster: Cluster) -> dict[int, Usage]:
     """Look at every node. Raises OSError if one does not answer."""
     figures = {id: cluster.system.figures(place) for id, place in cluster.places.items()}
-    return {id: Usage(*of_process(process), figures[id]) for id, process in cluster.processes.items()}
+    return {id: Usage(*of_process(cluster.process(id)), figures[id]) for id in cluster.nodes}
 
 
-def of_process(process: subprocess.Popen[bytes]) -> tuple[float, int]:
+def of_process(process: Process) -> tuple[float, int]:
     """Return the processor time in seconds and the memory in bytes of a process with all its threads."""
     folder = Path(f"/proc/{process.pid}")
     try:

@@ -9,7 +9,6 @@ python -m benchmarks.peers.pysyncobj_peer
 
 from __future__ import annotations
 
-import socket
 import sys
 import time
 from importlib.metadata import version
@@ -19,6 +18,7 @@ from pysyncobj import SyncObj, SyncObjConf, replicated  # type: ignore[import-un
 
 from benchmarks import worker
 from benchmarks.workloads.bench import Bench, Shape, WrongResultError, payloads
+from pyraft.processes import free_ports
 
 _NODES = 3
 _PERIOD_SECONDS = 0.001
@@ -101,15 +101,6 @@ class PySyncObjCluster(Bench):
         for replica in self.replicas:
             if replica.applied != self.due or replica.digest != self.leader.digest:
                 raise WrongResultError(f"a replica applied {replica.applied} commands, not {self.due}, or others")
-
-
-def free_ports(count: int) -> list[int]:
-    """Ports that were free a moment ago."""
-    listeners = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [listener.getsockname()[1] for listener in listeners]
-    for listener in listeners:
-        listener.close()
-    return ports
 
 
 if __name__ == "__main__":

@@ -7,60 +7,32 @@ the `with` block.
 from __future__ import annotations
 
 import asyncio
-import signal
-import socket
-import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
-from types import TracebackType
-from typing import Protocol
 
 from pyraft.command import import_root
+from pyraft.processes import LOOPBACK, Child, NodeDiedError, Process, Supervisor
 
 from .client import Client, NodeStatus, RefusedError, UnknownOutcomeError
 
+__all__ = ["SOURCE", "ClusterProcesses", "NodeDiedError", "NodeProcess"]
+
 SOURCE = import_root(__package__)
-LOOPBACK = "127.0.0.1"
 
 
-class NodeDiedError(Exception):
-    """A node ended without having been asked to; the text has the end of its log."""
-
-
-class Process(Protocol):
-    """The part of `subprocess.Popen` that is used here."""
-
-    @property
-    def pid(self) -> int: ...
-
-    def poll(self) -> int | None: ...
-
-    def wait(self, timeout: float | None = None) -> int: ...
-
-    def send_signal(self, sig: int) -> None: ...
-
-    def kill(self) -> None: ...
-
-
-@dataclass
-class NodeProcess:
-    """One node: its ports, for clients and for other nodes, and its process while there is one."""
+@dataclass(kw_only=True)
+class NodeProcess(Child):
+    """One node, with its ports for clients and for other nodes."""
 
     id: int
-    port: int
-    peer_port: int
     data: Path
-    log: Path
-    reserved: list[socket.socket] = field(default_factory=list)
-    process: Process | None = None
-    paused: bool = False
+    port: int = 0
+    peer_port: int = 0
     entrance: int = 0
     """The port at which other nodes reach it, if that is not `peer_port`."""
-    may_end: bool = False
-    """It is expected to end by itself."""
 
     @property
     def url(self) -> str:
@@ -73,7 +45,7 @@ class NodeProcess:
         return f"http://{LOOPBACK}:{self.entrance or self.peer_port}"
 
 
-class ClusterProcesses:
+class ClusterProcesses(Supervisor[NodeProcess]):
     """Nodes 1..size, and those that `add` makes. `options` are appended to each node's command line.
 
     `open_entrance`: given a node's id and the port at which it listens for the others, returns the port at which they
@@ -89,29 +61,19 @@ class ClusterProcesses:
         open_entrance: Callable[[int, int], int] | None = None,
         start_process: Callable[[Sequence[str], Path], Process] | None = None,
     ) -> None:
+        super().__init__({}, start_process)
         self.directory = directory
         self._open_entrance = open_entrance
-        self._start_process = start_process or _start_process
         self.options = tuple(options)
-        self.nodes: dict[int, NodeProcess] = {}
         self.urls: dict[int, str] = {}
         self._has_moved = False
         for id in range(1, size + 1):
             self.add(id)
         self._founders = {id: node.peer_url for id, node in self.nodes.items()}
 
-    def __enter__(self) -> ClusterProcesses:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        for id in list(self.nodes):
-            self.forget(id)
-
     def add(self, id: int) -> NodeProcess:
         """Make a node with ports of its own; it is neither started nor a member."""
-        node = NodeProcess(id, 0, 0, self.directory / f"node-{id}", self.directory / f"node-{id}.log")
+        node = NodeProcess(id=id, data=self.directory / f"node-{id}", log=self.directory / f"node-{id}.log", cwd=SOURCE)
         self.nodes[id] = node
         self.move(id)
         return node
@@ -122,24 +84,10 @@ class ClusterProcesses:
         self._has_moved = self._has_moved or node.port != 0
         if node.process is not None:
             raise ValueError(f"node {id} is running")
-        reserved = [_reserve_port(), _reserve_port()]
-        node.port, node.peer_port = (reservation.getsockname()[1] for reservation in reserved)
-        if not sys.platform.startswith("linux"):
-            for reservation in reserved:
-                reservation.close()
-        node.reserved += reserved
+        node.port, node.peer_port = node.reserve_port(), node.reserve_port()
         self.urls[id] = node.url
         if self._open_entrance is not None:
             node.entrance = self._open_entrance(id, node.peer_port)
-
-    def forget(self, id: int) -> None:
-        """Kill a node if it runs, and give its ports back; its files stay."""
-        node = self.nodes.pop(id)
-        if node.process is not None:
-            node.process.kill()
-            node.process.wait()
-        for reservation in node.reserved:
-            reservation.close()
 
     def command(self, id: int) -> list[str]:
         """Return the command line of a node: a founding member, or one that finds the cluster at those that run."""
@@ -154,90 +102,6 @@ class ClusterProcesses:
         if node.entrance:
             command += ["--listen", f"http://{LOOPBACK}:{node.peer_port}"]
         return [*command, "--port", str(node.port), "--data-dir", str(node.data), *self.options]
-
-    def start(self, id: int, command: Sequence[str] = ()) -> None:
-        """Start a node, for the first time or again, by its own command line or by another one."""
-        node = self.nodes[id]
-        if node.process is not None:
-            raise ValueError(f"node {id} is running already")
-        command = command or self.command(id)
-        with node.log.open("ab") as log:
-            log.write(f"--- {' '.join(command)}\n".encode())
-        node.process = self._start_process(command, node.log)
-        node.paused = node.may_end = False
-
-    def start_all(self) -> None:
-        """Start every node that is not running."""
-        for id, node in self.nodes.items():
-            if node.process is None:
-                self.start(id)
-
-    def kill(self, id: int) -> None:
-        """SIGKILL: the process has no say in it."""
-        self._end(id, signal.SIGKILL, 10.0)
-
-    def stop(self, id: int, seconds: float = 10.0) -> int:
-        """SIGTERM; returns the exit code. Raises TimeoutExpired, and kills, if it takes longer than `seconds`."""
-        return self._end(id, signal.SIGTERM, seconds)
-
-    def wait(self, id: int, seconds: float = 10.0) -> int:
-        """Wait for a node that ends by itself; returns the exit code."""
-        return self._end(id, None, seconds)
-
-    def expect_end(self, id: int) -> Process:
-        """Have `check` accept that a node ends by itself, until it is started again; return its process."""
-        self.nodes[id].may_end = True
-        return self._running(id)
-
-    def _end(self, id: int, how: signal.Signals | None, seconds: float) -> int:
-        node = self.nodes[id]
-        process = node.process
-        if process is None:
-            raise ValueError(f"node {id} is not running")
-        if how is not None:
-            process.send_signal(how)
-        try:
-            code = process.wait(seconds)
-        except subprocess.TimeoutExpired:
-            process.kill()
-            process.wait()
-            raise
-        finally:
-            node.process = None
-        return code
-
-    def pause(self, id: int) -> None:
-        """SIGSTOP: the process neither runs nor ends; its connections stay open."""
-        self._running(id).send_signal(signal.SIGSTOP)
-        self.nodes[id].paused = True
-
-    def resume(self, id: int) -> None:
-        """SIGCONT."""
-        self._running(id).send_signal(signal.SIGCONT)
-        self.nodes[id].paused = False
-
-    def _running(self, id: int) -> Process:
-        process = self.nodes[id].process
-        if process is None:
-            raise ValueError(f"node {id} is not running")
-        return process
-
-    def running(self) -> list[int]:
-        """Nodes that have been started and neither killed nor paused."""
-        return [id for id, node in self.nodes.items() if node.process is not None and not node.paused]
-
-    def check(self) -> None:
-        """Raises NodeDiedError if a node has ended by itself."""
-        for id, node in self.nodes.items():
-            if node.process is not None and not node.may_end and (code := node.process.poll()) is not None:
-                raise NodeDiedError(f"node {id} ended by itself with exit code {code}; its log ends:\n{self.tail(id)}")
-
-    def tail(self, id: int, lines: int = 25) -> str:
-        """The end of a node's log."""
-        log = self.nodes[id].log
-        if not log.exists():
-            return "    (nothing)"
-        return "\n".join("    " + line for line in log.read_text(errors="replace").splitlines()[-lines:])
 
     async def statuses(self, client: Client, ids: Iterable[int] | None = None) -> dict[int, NodeStatus]:
         """Return the status of each running node that answers."""
@@ -286,27 +150,3 @@ class ClusterProcesses:
             if time.monotonic() > deadline:
                 raise TimeoutError(f"the nodes differ after {seconds:.0f} s: {list(statuses.values())}")
             await asyncio.sleep(0.05)
-
-
-def _start_process(command: Sequence[str], log: Path) -> Process:
-    with log.open("ab") as output:
-        return subprocess.Popen(
-            command,
-            cwd=SOURCE,
-            stdin=subprocess.DEVNULL,
-            stdout=output,
-            stderr=output,
-            start_new_session=True,  # an interrupt from the keyboard is this process's to deal with
-        )
-
-
-def _reserve_port() -> socket.socket:
-    """A socket bound to a free port.
-
-    On Linux a process may listen at a port that another socket is merely bound to, if both set SO_REUSEADDR, while the
-    system gives it to nobody else: so the port stays a node's own while the node is down.
-    """
-    reservation = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
-    reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    reservation.bind((LOOPBACK, 0))
-    return reservation

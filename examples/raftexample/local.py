@@ -8,15 +8,13 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import os
-import signal
 import sys
-from asyncio.subprocess import PIPE, Process
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
 from pyraft.command import command_line, import_root
+from pyraft.processes import Child, Process, Supervisor
 from pyraft.user_input import argument, typed_path
 
 from .client import Client, ProtocolError, RefusedError, UnknownOutcomeError
@@ -24,8 +22,6 @@ from .security.secret_files import read_secret
 
 MOST_NODES: Final = 9
 SOURCE: Final = import_root(__package__)
-
-_STOP_SECONDS: Final = 10.0
 
 
 def main(arguments: list[str]) -> int:
@@ -58,9 +54,6 @@ def main(arguments: list[str]) -> int:
 
 
 async def _run(options: argparse.Namespace, rest: Sequence[str]) -> int:
-    stop = asyncio.Event()
-    for number in (signal.SIGINT, signal.SIGTERM):
-        asyncio.get_running_loop().add_signal_handler(number, stop.set)
     directory = options.data_dir.absolute()
     directory.mkdir(parents=True, exist_ok=True)
     ids = range(1, options.nodes + 1)
@@ -69,19 +62,13 @@ async def _run(options: argparse.Namespace, rest: Sequence[str]) -> int:
     urls = {id: f"{scheme}://127.0.0.1:{options.port + id - 1}" for id in ids}
     certs = _make_certificates(directory) if options.secure else None
     print(f"{options.nodes} nodes start, with their data in {directory}.", flush=True)
-    processes = {}
+    nodes = {}
     for id in ids:
         own = ["--id", str(id), "--port", str(options.port + id - 1), "--data-dir", str(directory / f"node-{id}")]
         own += _credentials(certs, id) if certs is not None else []
-        processes[id] = await _start("serve", *own, "--cluster", peers, *rest)
-    followers = [asyncio.create_task(_follow(id, process)) for id, process in processes.items()]
-    greeting = asyncio.create_task(_greet(urls, processes, certs))
-    ended = asyncio.gather(*followers)
-    ended.add_done_callback(lambda _: stop.set())
-    await stop.wait()
-    greeting.cancel()
-    await asyncio.gather(*(_stop(process) for process in processes.values()))
-    return 0 if all(code == 0 for code in await ended) else 1
+        nodes[id] = Child([sys.executable, "-m", __package__, "serve", *own, "--cluster", peers, *rest], cwd=SOURCE)
+    cluster = Supervisor(nodes)
+    return await cluster.run(lambda: _greet(urls, {id: cluster.process(id) for id in ids}, certs))
 
 
 def _make_certificates(directory: Path) -> Path:
@@ -106,28 +93,6 @@ def _credentials(certs: Path, id: int) -> list[str]:
         )
     ]
     return [*own, f"--tokens-file={certs}/tokens"]
-
-
-async def _start(*arguments: str) -> Process:
-    return await asyncio.create_subprocess_exec(
-        sys.executable,
-        "-m",
-        __package__,
-        *arguments,
-        cwd=SOURCE,
-        env=os.environ,
-        stderr=PIPE,
-    )
-
-
-async def _follow(id: int, process: Process) -> int:
-    """Print the log of a node until it ends; return its exit code."""
-    assert process.stderr is not None
-    async for line in process.stderr:
-        print(f"{id} | {line.decode(errors='replace').rstrip()}", flush=True)
-    code = await process.wait()
-    print(f"node {id} has ended with exit code {code}", flush=True)
-    return code
 
 
 async def _greet(urls: dict[int, str], processes: dict[int, Process], certs: Path | None) -> None:
@@ -161,7 +126,7 @@ async def _greet(urls: dict[int, str], processes: dict[int, Process], certs: Pat
 
 async def _wait_until_it_serves(client: Client, id: int, process: Process) -> int:
     """Return the leader that node `id` follows; 0 if the node has ended."""
-    while process.returncode is None:
+    while process.poll() is None:
         try:
             await client.get(id, "nothing")
             if leader := (await client.status(id)).leader:
@@ -170,15 +135,3 @@ async def _wait_until_it_serves(client: Client, id: int, process: Process) -> in
             pass
         await asyncio.sleep(0.1)
     return 0
-
-
-async def _stop(process: Process) -> None:
-    """End a node in good order, or else at once."""
-    if process.returncode is not None:
-        return
-    process.terminate()
-    try:
-        async with asyncio.timeout(_STOP_SECONDS):
-            await process.wait()
-    except TimeoutError:
-        process.kill()

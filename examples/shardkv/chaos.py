@@ -101,13 +101,12 @@ async def _run(given: Namespace) -> int:
     processes.delete_data()
     report = Report({b"counter %d" % number: Counted() for number in range(COUNTERS)})
     try:
-        for id in processes.servers:
-            await processes.start(id)
+        processes.start_all()
         async with Routes([*processes.servers.values()]) as routes:
             await found_groups(routes, given.hosts, given.groups)
             problems = await _suffer(given, processes, routes, report)
     finally:
-        await processes.stop()
+        processes.stop_all()
     answers = sum(len(one.answers) for one in report.counters.values())
     unknown = sum(one.unknown for one in report.counters.values())
     waits = sorted(report.waits) or [0.0]
@@ -195,16 +194,16 @@ async def _kill(processes: Processes, routes: Routes, report: Report, stop: asyn
     random, now = Random(given.seed), asyncio.get_running_loop().time
     while not stop.is_set():
         await asyncio.sleep(given.kill_every / 2)
-        id = random.choice([*processes.running])
-        await processes.kill(id)
+        id = random.choice(processes.running())
+        processes.kill(id)
         report.kills += 1
         begin = now()
-        if len(processes.running) > given.hosts // 2:
+        if len(processes.running()) > given.hosts // 2:
             keys = {routes.map.owners[slot_of(key)]: key for key in report.counters}
             await asyncio.gather(*(_serve(routes, report, key) for key in keys.values()))
             report.outages.append(now() - begin)
         await asyncio.sleep(max(0.0, begin + given.kill_every / 2 - now()))
-        await processes.start(id)
+        processes.start(id)
         await wait_for_node(routes, processes.servers[id])
 
 

@@ -59,8 +59,7 @@ async def _run(given: Namespace) -> int:
     processes.delete_data()
     rates: dict[str, list[Rate]] = {"one group": [], f"{given.groups} groups": []}
     try:
-        for id in processes.servers:
-            await processes.start(id)
+        processes.start_all()
         async with Routes([*processes.servers.values()], 30.0) as routes:
             await found_groups(routes, given.hosts, given.groups)
             client = ShardClient(routes)
@@ -68,10 +67,10 @@ async def _run(given: Namespace) -> int:
             first = [key for key in keys if routes.map.owners[slot_of(key)] == min(routes.map.groups)]
             await asyncio.gather(*(client.put(key, _VALUE) for key in keys))  # opens the sessions
             for name, some in [*zip(rates, (first, keys), strict=True)] * given.rounds:
-                pids = [os.getpid(), *(process.pid for process in processes.running.values())]
+                pids = [os.getpid(), *(processes.process(id).pid for id in processes.running())]
                 rates[name].append(await measure(client, some, given, pids))
     finally:
-        await processes.stop()
+        processes.stop_all()
     one, all_groups = (median(rate.writes for rate in rounds) for rounds in rates.values())
     for name, rounds in rates.items():
         writes = [rate.writes for rate in rounds]

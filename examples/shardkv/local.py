@@ -6,7 +6,6 @@ Ctrl-C stops it. The next start continues with its data.
 from __future__ import annotations
 
 import asyncio
-import signal
 from argparse import ArgumentParser, Namespace
 from importlib import import_module
 from pathlib import Path
@@ -54,19 +53,9 @@ def _default_page_port() -> int:
 
 
 async def _run(given: Namespace) -> int:
-    stop = asyncio.Event()
-    for number in (signal.SIGINT, signal.SIGTERM):
-        asyncio.get_running_loop().add_signal_handler(number, stop.set)
     page = f"127.0.0.1:{given.http}" if given.http else ""
     processes = Processes(given.data_dir, given.hosts, given.port, given.peer_port, page)
-    started = [await processes.start(id) for id in processes.servers]
-    ended = asyncio.gather(*(process.wait() for process in started))
-    ended.add_done_callback(lambda _: stop.set())
-    greeting = asyncio.create_task(_greet(processes, given.groups, page))
-    await stop.wait()
-    greeting.cancel()
-    await processes.stop()
-    return 0 if all(code == 0 for code in await ended) else 1
+    return await processes.run(lambda: _greet(processes, given.groups, page))
 
 
 async def _greet(processes: Processes, groups: int, page: str) -> None:

@@ -10,11 +10,10 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, TypeVar
 
-from free_ports import free_ports
-
 from examples.raftexample.node import Node
 from examples.raftexample.settings import parse
 from pyraft.host import ChangeRefusedError, NotServedError
+from pyraft.processes import free_ports
 
 T = TypeVar("T")
 

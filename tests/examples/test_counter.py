@@ -10,12 +10,12 @@ from pathlib import Path
 from typing import cast
 
 import pytest
-from free_ports import free_ports
 from service_processes import Servers
 
 from examples.counter.client import Client, CounterClient, RefusedError
 from examples.counter.server import Counter, Service
 from pyraft.host import Group, NotLeaderError, NotServedError, RemovedError, Request, SessionExpiredError
+from pyraft.processes import free_ports
 
 
 @pytest.fixture(scope="module")

@@ -14,12 +14,12 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from free_ports import free_row
 
 import pyraft
 from examples.raftexample.__main__ import main as raftexample
 from examples.raftexample.api import MAX_VALUE_BYTES
 from examples.raftexample.ctl import main
+from pyraft.processes import free_ports
 
 ROOT = Path(__file__).parents[2]
 
@@ -41,7 +41,7 @@ class Shell:
 def endpoints(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Three nodes, started by one command, which ends in good order at Ctrl-C."""
     folder = tmp_path_factory.mktemp("local")
-    first, peers = free_row(3), free_row(3)
+    first, peers = free_ports(3)[0], free_ports(3)[0]
     command = [sys.executable, "-m", "examples.raftexample", "local", "--port", str(first), "--peer-port", str(peers)]
     with (folder / "log").open("wb") as log:
         command += ["--data-dir", str(folder / "data"), "--tick-ms", "50"]
@@ -185,7 +185,7 @@ def test_what_cannot_be_done_has_an_exit_code(ctl: Shell) -> None:
 
 @pytest.mark.long
 def test_a_node_whose_port_is_taken_is_not_among_those_that_serve(tmp_path: Path) -> None:
-    first, peers = free_row(3), free_row(3)
+    first, peers = free_ports(3)[0], free_ports(3)[0]
     command = [sys.executable, "-m", "examples.raftexample", "local", "--port", str(first), "--peer-port", str(peers)]
     command += ["--data-dir", str(tmp_path), "--tick-ms", "50"]
     with (
@@ -210,7 +210,7 @@ def test_a_cluster_on_this_machine_may_have_certificates_and_tokens(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     command = [sys.executable, "-m", "examples.raftexample", "local", "-n", "1", "--secure", "--data-dir", "data"]
-    port = free_row(2)
+    port = free_ports(2)[0]
     command += ["--port", str(port), "--peer-port", str(port + 1)]
     with subprocess.Popen(
         command,

@@ -10,7 +10,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from free_ports import free_row
+
+from pyraft.processes import free_ports
 
 ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs" / "operating-the-store.md"
@@ -21,7 +22,7 @@ def script() -> str:
     text = "\n".join(re.findall(r"^```sh\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL))
     ports = sorted(set(re.findall(r":(9\d{3})\b|--port (9\d{3})", text)))
     names = [one or other for one, other in ports]
-    for port, name in enumerate(names, free_row(len(names))):
+    for port, name in enumerate(names, free_ports(len(names))[0]):
         text = re.sub(rf"\b{name}\b", f"<{port}>", text)
     text = re.sub(r"<(\d+)>", r"\1", text)
     text = re.sub(r"\braftexample (?=serve|ctl)", f"{sys.executable} -m examples.raftexample ", text)

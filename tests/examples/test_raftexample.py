@@ -10,13 +10,13 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from free_ports import free_ports
 from processes import run, running
 
 from examples.raftexample import store
 from examples.raftexample.client import Client, Once, RefusedError, UnavailableError, UnknownOutcomeError
 from examples.raftexample.cluster_processes import ClusterProcesses
 from pyraft.host import Client as StreamClient
+from pyraft.processes import free_ports
 
 
 def test_any_node_takes_any_request_and_nothing_is_lost_when_all_are_killed(tmp_path: Path) -> None:

@@ -21,7 +21,6 @@ from typing import Final
 import aiohttp
 import pytest
 from cryptography import x509
-from free_ports import free_ports
 from store_cluster import StoreCluster
 from yarl import URL
 
@@ -38,6 +37,7 @@ from examples.raftexample.security.tokens import Tokens
 from examples.raftexample.settings import parse
 from examples.raftexample.store import Store
 from pyraft.host import Host, HostOptions, TlsFiles
+from pyraft.processes import free_ports
 
 PAGE: Final = Path(__file__).parents[2] / "docs" / "running-the-store.md"
 if not PAGE.exists():

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -12,6 +11,7 @@ from typing import Any
 from host_cluster import Notebook
 
 from pyraft.host import Group, GroupOptions, Host, HostOptions, Listener
+from pyraft.processes import free_ports
 
 TICK = 0.02
 QUICK = GroupOptions(request_seconds=10.0, snapshot_entries=50, catch_up_entries=10, slow_follower_bytes=0)
@@ -31,11 +31,7 @@ async def until(condition: Callable[[], bool]) -> None:
 
 
 def free_addresses(count: int) -> list[str]:
-    sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    addresses = [f"127.0.0.1:{one.getsockname()[1]}" for one in sockets]
-    for one in sockets:
-        one.close()
-    return addresses
+    return [f"127.0.0.1:{port}" for port in free_ports(count)]
 
 
 class Cluster:

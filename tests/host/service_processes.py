@@ -6,45 +6,25 @@ import asyncio
 import subprocess
 import sys
 from pathlib import Path
-from types import TracebackType
 
-from free_ports import free_ports
+from pyraft.processes import Child, Supervisor
 
 
-class Servers:
+class Servers(Supervisor[Child]):
     """Three nodes of `module`; their data is in `folder`. All are killed at the end."""
 
     def __init__(self, module: str, folder: Path) -> None:
-        ports = free_ports(6)
-        self.cluster = ",".join(f"{id}=127.0.0.1:{port}" for id, port in enumerate(ports[:3], 1))
-        self.clients = {id: f"127.0.0.1:{port}" for id, port in enumerate(ports[3:], 1)}
+        super().__init__({id: Child(log=folder / f"log-{id}") for id in (1, 2, 3)})
+        self.cluster = ",".join(f"{id}=127.0.0.1:{node.reserve_port()}" for id, node in self.nodes.items())
+        self.clients = {id: f"127.0.0.1:{node.reserve_port()}" for id, node in self.nodes.items()}
         self._module = module
-        self._folder = folder
-        self._processes: dict[int, subprocess.Popen[bytes]] = {}
+        for id, node in self.nodes.items():
+            own = ["--id", str(id), "--listen", self.clients[id], "--data-dir", str(folder / str(id))]
+            node.command = [sys.executable, "-m", module, "server", "--cluster", self.cluster, *own]
 
     def __enter__(self) -> Servers:
-        for id in self.clients:
-            self.start(id)
+        self.start_all()
         return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        for id in list(self._processes):
-            self.kill(id)
-
-    def start(self, id: int) -> None:
-        """Start a node, or start it again."""
-        command = [sys.executable, "-m", self._module, "server", "--id", str(id), "--cluster", self.cluster]
-        command += ["--listen", self.clients[id], "--data-dir", str(self._folder / str(id))]
-        with (self._folder / f"log-{id}").open("ab") as log:
-            self._processes[id] = subprocess.Popen(command, stdout=log, stderr=log)
-
-    def kill(self, id: int) -> None:
-        """End a node as a loss of power would."""
-        process = self._processes.pop(id)
-        process.kill()
-        process.wait()
 
     def client(self, *arguments: str) -> subprocess.Popen[str]:
         """Run the command that is for clients."""
@@ -70,7 +50,7 @@ class Servers:
     async def leader(self) -> int:
         """The node that serves reads."""
         while True:
-            for id in self._processes:
+            for id in self.running():
                 if (await self.ask(id, "read x")).startswith("ok"):
                     return id
             await asyncio.sleep(0.05)

@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 import trustme
 from certificates import files
-from free_ports import free_ports
 from real_hosts import QUICK, Cluster, cluster, run, until
 from service_processes import Servers
 from virtual_time import run as run_in_virtual_time
@@ -28,6 +27,7 @@ from pyraft.host.net.client_frames import (
     encode_welcome,
 )
 from pyraft.host.net.frames import split_frame
+from pyraft.processes import free_ports
 
 Answer = Callable[[int, Numbered], Numbered | None]
 ROOMY = Welcome(1, 2000, 2**20, 2**20)

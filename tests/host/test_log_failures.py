@@ -7,11 +7,11 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 import pytest
-from free_ports import free_ports
 
 from pyraft.host import Host, HostOptions, LogError, MemoryLog, cluster_id
 from pyraft.host.log.interface import Admission, GroupRecord, Record
 from pyraft.host.replica.group_log import GroupLog
+from pyraft.processes import free_ports
 from rafttest.host_sim import Ledger
 
 

@@ -6,11 +6,11 @@ import math
 import manual
 import pytest
 from deployment import LOGS, MACHINES, Deployment, Notes, simulate
-from free_ports import free_ports
 from manual import records, refuse, run, succeed
 
 from pyraft.host import BlockingHost, GroupOptions, HostOptions, NotServedError, RemovedError
 from pyraft.host.backup import restore, save, verify
+from pyraft.processes import free_ports
 
 FOUNDER = ["--name", "new", "--node", "1", "1=10.0.1.1:9021"]
 

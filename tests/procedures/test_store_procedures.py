@@ -17,8 +17,9 @@ from itertools import count
 from random import Random
 
 import pytest
-from free_ports import free_row
 from manual import DOCS, blocks, section
+
+from pyraft.processes import free_ports
 
 PAGE = "operating-the-store.md"
 CHANGING = re.compile(r"^.* ctl (replace|add|upgrade|recover|advance-revision|backup|restore)\b.*$", re.MULTILINE)
@@ -51,7 +52,7 @@ class Terminal:
         self.ports = {}
         """Where each node serves clients."""
         names = sorted({*re.findall(r"\b9[01]\d\d\b", section(PAGE))})
-        self._free = dict(zip(names, count(free_row(len(names))), strict=False))
+        self._free = dict(zip(names, count(free_ports(len(names))[0]), strict=False))
         (directory / "bin").mkdir()
         for name, module in (("raftexample", "examples.raftexample"), ("pyraft", "pyraft")):
             (directory / "bin" / name).write_text(f'#!/bin/sh\nexec "{sys.executable}" -m {module} "$@"\n')
@@ -144,7 +145,7 @@ def back_up_and_restore(terminal, writer):
         let_one_lag(terminal, writer)
         required = list(writer.keys)
         terminal.type(backup)
-    first = free_row(2)
+    first = free_ports(2)[0]
     new = f"--cluster http://127.0.0.1:{first} --data-dir restored --port {first + 1}"
     terminal.type(f"raftexample serve --id=1 {new} & RESTORED=$!")  # so spelled, it is not taken for node 1 of the page
     terminal.type(f"(export RAFTEXAMPLE_ENDPOINTS=http://127.0.0.1:{first + 1}\n{restore}\n)\nkill -0 $RESTORED")

@@ -9,7 +9,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from free_ports import free_ports
+
+from pyraft.processes import free_ports
 
 ROOT = Path(__file__).parents[2]
 GUIDE = ROOT / "docs" / "guide" / "backup.md"

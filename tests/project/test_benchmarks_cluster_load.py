@@ -269,7 +269,8 @@ class TestAMeasurement:
 
     @pytest.mark.long
     @pytest.mark.parametrize(
-        ("fault", "failure"), [("forgets", "expected the value last written"), ("dies", "node 2 ended with code 3")]
+        ("fault", "failure"),
+        [("forgets", "expected the value last written"), ("dies", "node 2 ended by itself with exit code 3")],
     )
     def test_does_not_count_if_the_store_does_not_work(self, fault: str, failure: str) -> None:
         loads = [Load("put", 1), Load("put", 2)]

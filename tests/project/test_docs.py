@@ -13,11 +13,11 @@ from random import Random
 from typing import Any
 
 import pytest
-from free_ports import free_ports
 from virtual_time import run
 
 import pyraft
 from pyraft import Config, EncodeError, MemoryStorage, NullLogger, Peer, RawNode
+from pyraft.processes import free_ports
 from raftpb.codec import encode_message
 from raftpb.confchange import ConfChange
 from raftpb.enums import ADD_NODE, MSG_STORAGE_APPEND

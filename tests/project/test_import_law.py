@@ -52,7 +52,7 @@ LAYERS: Final[tuple[frozenset[str], ...]] = tuple(
 OUTER: Final = ("pyraft.aio", "pyraft.host")
 """Packages above the core, from the lowest up. Each may import those before it, by their public names."""
 
-BESIDE: Final = ("pyraft.command", "pyraft.user_input", "pyraft.pem_files")
+BESIDE: Final = ("pyraft.command", "pyraft.user_input", "pyraft.pem_files", "pyraft.processes")
 """For commands and their input. The core knows nothing of them; what is above it may use them."""
 
 RUN: Final = ("pyraft.__main__", "pyraft.examples")

@@ -5,8 +5,9 @@ import sys
 import zipfile
 
 import pytest
-from free_ports import free_row
 from installing import ROOT, build_wheel, copy_source, install
+
+from pyraft.processes import free_ports
 
 if not (ROOT / "setup.py").is_file():
     pytest.skip("needs the checkout: it builds wheels", allow_module_level=True)
@@ -79,7 +80,7 @@ def test_a_missing_extra_is_named_in_one_line(folder, command, extra):
 
 
 def test_shardkv_runs_without_its_page(folder, tmp_path):
-    port = free_row(2)
+    port = free_ports(2)[0]
     command = f"{folder}/env/bin/shardkv local --hosts 1 --groups 1 --port {port} --peer-port {port + 1}".split()
     with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as local:
         try:

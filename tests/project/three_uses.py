@@ -8,15 +8,15 @@ It needs only the standard library, so that it can run where nothing but the REA
 import os
 import re
 import signal
-import socket
 import subprocess
 import sys
 import sysconfig
 import time
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
-from random import randrange
 from urllib.request import ProxyHandler, Request, build_opener
+
+from pyraft.processes import free_ports
 
 SCRIPTS = Path(sysconfig.get_path("scripts"))
 
@@ -30,15 +30,6 @@ def run_the_loop(readme):
     Path("loop.py").write_text(program)
     assert output_of(sys.executable, "loop.py") == program.rpartition("# ")[2]
     print("the Ready/Advance loop prints what the README says")
-
-
-def six_free_ports():
-    while True:
-        first = randrange(20_000, 30_000)
-        with suppress(OSError), ExitStack() as sockets:
-            for port in range(first, first + 6):
-                sockets.enter_context(socket.create_server(("127.0.0.1", port)))
-            return first
 
 
 def ask(port, method, data=None):
@@ -56,7 +47,7 @@ def ask(port, method, data=None):
 
 
 def run_the_store():
-    port = six_free_ports()
+    port = free_ports(6)[0]
     command = [SCRIPTS / "raftexample", "local", "-n", "3", f"--port={port}", f"--peer-port={port + 3}"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as local, ExitStack() as stack:
         stack.callback(local.communicate)

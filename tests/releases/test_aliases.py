@@ -12,13 +12,13 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from free_ports import free_ports
 from released_code import FIRST, REPOSITORY, ROOT, run, source_of
 
 import pyraft
 from pyraft import Config, ConfigError, CoreState, MemoryStorage, NullLogger, Peer, RawNode
 from pyraft.deprecated import FLAT_FIELDS, RENAMED_OPTIONS
 from pyraft.host import Host, HostOptions
+from pyraft.processes import free_ports
 from raftpb import EntryType, decode_change
 from rafttest.record import Player, RecordingNode, read_segment
 from rafttest.sim.directed.schedule import DirectedSchedule

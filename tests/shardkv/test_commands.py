@@ -8,11 +8,11 @@ import sys
 from pathlib import Path
 
 import pytest
-from free_ports import free_ports
 from test_store_on_hosts import KEYS, run, store
 
 from examples.shardkv import ctl
 from examples.shardkv.chaos import Counted
+from pyraft.processes import free_ports
 
 ROOT = Path(__file__).parents[2]
 

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 from aiohttp import ClientSession
-from free_ports import free_ports
 from test_store_on_hosts import KEYS, rest, run, store
 
 from examples.shardkv import page
 from examples.shardkv.client import ShardClient
 from examples.shardkv.meta.cluster_map import ClusterMap, Move, ShardGroup
+from pyraft.processes import free_ports
 
 
 def test_a_slot_has_the_colour_of_its_owner_and_a_dot_in_that_of_where_it_goes() -> None:

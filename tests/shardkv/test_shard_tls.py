@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 import trustme
 from certificates import files
-from free_ports import free_ports
 
 from examples.shardkv import ctl
 from examples.shardkv.node import Node
 from examples.shardkv.routes import Routes
 from pyraft.host import HostOptions, NotServedError
+from pyraft.processes import free_ports
 
 
 def test_who_has_no_certificate_is_not_served(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

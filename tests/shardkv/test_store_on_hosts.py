@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from free_ports import free_ports
 
 from examples.shardkv.chaos import wait_for_node
 from examples.shardkv.client import KeyValueError, ShardClient
@@ -18,6 +17,7 @@ from examples.shardkv.routes import Routes
 from examples.shardkv.shard.slot import SlotStatus
 from examples.shardkv.slots import slot_of
 from pyraft.host import GroupOptions, HostOptions, Members
+from pyraft.processes import free_ports
 
 SLOTS = 48
 """Few enough to be given away quickly; keys lie in them."""

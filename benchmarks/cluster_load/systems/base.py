@@ -2,22 +2,17 @@
 
 from __future__ import annotations
 
-import os
 import signal
-import socket
-import subprocess
-import sys
 import time
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from types import TracebackType
 from typing import Final, NamedTuple, Protocol
 
 from benchmarks.cluster_load.wire import Address, split_message
+from pyraft.processes import LOOPBACK, Child, NodeDiedError, Supervisor
 
-LOOPBACK: Final = "127.0.0.1"
 NODES: Final = 3
 _START_SECONDS: Final = 30.0
 _LOG_LINES: Final = 12
@@ -143,62 +138,26 @@ class System(Protocol):
         ...
 
 
-class Cluster:
+class Cluster(Supervisor[Child]):
     """Three nodes that run. Use it in a `with` block: no process outlives it."""
 
     def __init__(self, system: System, directory: Path, options: tuple[str, ...] = ()) -> None:
         """Start `system`; `options` are appended to each node's command line. Raises ClusterError."""
+        super().__init__({id: Child() for id in range(1, NODES + 1)})
         self.system = system
         self.places: dict[int, Place] = {}
-        self.processes: dict[int, subprocess.Popen[bytes]] = {}
-        self._options = options
-        ids = range(1, NODES + 1)
-        self._reserved = [_reserve_port() for _ in range(3 * NODES)]
-        ports: list[Address] = [(LOOPBACK, one.getsockname()[1]) for one in self._reserved]
-        if not sys.platform.startswith("linux"):
-            self._release()
-        peers = dict(zip(ids, ports, strict=False))
         try:
-            for id in ids:
-                client, stream = ports[NODES + id - 1], ports[2 * NODES + id - 1]
-                self.places[id] = Place(id, client, stream, peers, directory / f"node-{id}")
-                self._start(self.places[id])
+            peers = {id: (LOOPBACK, node.reserve_port()) for id, node in self.nodes.items()}
+            for id, node in self.nodes.items():
+                client, stream = (LOOPBACK, node.reserve_port()), (LOOPBACK, node.reserve_port())
+                place = self.places[id] = Place(id, client, stream, peers, directory / f"node-{id}")
+                command = system.command(place)
+                node.command, node.environment = (*command.arguments, *options), command.environment
+                node.cwd, node.log = place.directory, place.directory / "log"  # nothing there is imported by accident
+            self.start_all()
         except BaseException:
             self.close()
             raise
-
-    def _start(self, place: Place) -> None:
-        command = self.system.command(place)
-        place.directory.mkdir(parents=True)
-        with (place.directory / "log").open("wb") as log:
-            self.processes[place.id] = subprocess.Popen(
-                (*command.arguments, *self._options),
-                env=os.environ | command.environment,
-                cwd=place.directory,  # nothing to be imported by accident lies there
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                start_new_session=True,  # an interrupt from the keyboard is this process's to deal with
-            )
-
-    def __enter__(self) -> Cluster:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.close()
-
-    def close(self) -> None:
-        """Kill the nodes."""
-        for process in self.processes.values():
-            process.kill()
-            process.wait()
-        self._release()
-
-    def _release(self) -> None:
-        for one in self._reserved:
-            one.close()
 
     def leader(self, seconds: float = _START_SECONDS) -> int:
         """Return the id of the leader, once all nodes agree on it. Raises ClusterError if they do not in time."""
@@ -219,31 +178,15 @@ class Cluster:
 
     def check(self) -> None:
         """Raise ClusterError if a node has ended."""
-        for id, process in self.processes.items():
-            if process.poll() is not None:
-                code = process.returncode
-                raise ClusterError(f"{self.system.title}: node {id} ended with code {code}\n{self._tail(id)}")
+        try:
+            super().check()
+        except NodeDiedError as error:
+            raise ClusterError(f"{self.system.title}: {error}") from None
 
     def signal(self, number: signal.Signals) -> None:
         """Send a signal to every node."""
-        for process in self.processes.values():
-            process.send_signal(number)
+        for id in self.nodes:
+            self.process(id).send_signal(number)
 
     def _tails(self) -> str:
-        return "\n".join(f"node {id}:\n{self._tail(id)}" for id in self.places)
-
-    def _tail(self, id: int) -> str:
-        text = (self.places[id].directory / "log").read_text(errors="replace")
-        return "\n".join(text.splitlines()[-_LOG_LINES:])
-
-
-def _reserve_port() -> socket.socket:
-    """Return a socket bound to a free port.
-
-    On Linux a process may listen at a port that another socket is merely bound to, if both set SO_REUSEADDR, while the
-    system gives it to nobody else.
-    """
-    reservation = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
-    reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    reservation.bind((LOOPBACK, 0))
-    return reservation
+        return "\n".join(f"node {id}:\n{self.tail(id, _LOG_LINES)}" for id in self.nodes)

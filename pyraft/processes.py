@@ -1,0 +1,279 @@
+"""Run the nodes of a cluster as processes on this machine: for a first try, a test or a benchmark.
+
+    nodes = {id: Child([sys.executable, "node.py", str(id)], log=folder / f"{id}.log") for id in (1, 2, 3)}
+    with Supervisor(nodes) as cluster:
+        cluster.start_all()
+        cluster.kill(2)
+        cluster.start(2)
+
+No process outlives the `with` block. Needs a POSIX system.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import socket
+import subprocess
+import sys
+import threading
+import time
+from collections import deque
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from random import SystemRandom
+from typing import Final, Generic, Protocol, Self, TypeVar
+
+__all__ = ["LOOPBACK", "Child", "NodeDiedError", "Process", "Supervisor", "free_ports"]
+
+LOOPBACK: Final = "127.0.0.1"
+
+_STOP_SECONDS: Final = 10.0
+_recent_ports: Final[deque[int]] = deque(maxlen=2000)
+
+
+class NodeDiedError(Exception):
+    """A node ended without having been asked to; the text has the end of its log."""
+
+
+class Process(Protocol):
+    """The part of `subprocess.Popen` that is used here."""
+
+    @property
+    def pid(self) -> int: ...
+
+    def poll(self) -> int | None: ...
+
+    def wait(self, timeout: float | None = None) -> int: ...
+
+    def send_signal(self, sig: int) -> None: ...
+
+    def kill(self) -> None: ...
+
+
+def free_ports(count: int) -> list[int]:
+    """Return `count` consecutive ports that nobody listens at, and that no recent call has returned.
+
+    They lie below those that the system gives to outgoing connections. Raises OSError if there are none.
+    """
+    for _ in range(1000):
+        first = SystemRandom().randrange(10_000, 32_000)
+        ports = list(range(first, first + count))
+        if set(ports).isdisjoint(_recent_ports) and all(map(_is_free, ports)):
+            _recent_ports.extend(ports)
+            return ports
+    raise OSError(f"found no {count} free ports at {LOOPBACK}")
+
+
+def _is_free(port: int) -> bool:
+    try:
+        socket.create_server((LOOPBACK, port)).close()
+    except OSError:
+        return False
+    return True
+
+
+@dataclass
+class Child:
+    """One node: how it is started, and its process while there is one."""
+
+    command: Sequence[str] = ()
+    log: Path | None = None
+    """Its output is appended to this file. None: its standard error is printed, with its id before each line."""
+    cwd: Path | None = None
+    environment: Mapping[str, str] = field(default_factory=dict)
+    """Variables besides those of this process."""
+    process: Process | None = field(default=None, init=False)
+    paused: bool = field(default=False, init=False)
+    may_end: bool = field(default=False, init=False)
+    """It is expected to end by itself."""
+    reserved: list[socket.socket] = field(default_factory=list, init=False)
+
+    def reserve_port(self) -> int:
+        """Return a free port. On Linux it stays this node's own while the node is down, until it is forgotten."""
+        # A process may listen at a port that another socket is merely bound to, if both set SO_REUSEADDR.
+        reservation = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
+        self.reserved.append(reservation)
+        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reservation.bind((LOOPBACK, 0))
+        port: int = reservation.getsockname()[1]
+        if not sys.platform.startswith("linux"):
+            reservation.close()
+        return port
+
+
+C = TypeVar("C", bound=Child)
+
+
+class Supervisor(Generic[C]):
+    """Starts, stops, kills and pauses `nodes`, by id. It restarts none by itself."""
+
+    def __init__(
+        self, nodes: Mapping[int, C], start_process: Callable[[Sequence[str], Path], Process] | None = None
+    ) -> None:
+        """`start_process`, given a command line and the file of its output, stands in for `subprocess`."""
+        self.nodes = dict(nodes)
+        self._start_process = start_process
+        self._printers: list[threading.Thread] = []
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.close()
+
+    def command(self, id: int) -> Sequence[str]:
+        """Return the command line of a node. Override it if that differs from start to start."""
+        return self.nodes[id].command
+
+    def start(self, id: int, command: Sequence[str] = ()) -> None:
+        """Start a node, for the first time or again, by its own command line or by another one."""
+        node = self.nodes[id]
+        if node.process is not None:
+            raise ValueError(f"node {id} is running already")
+        command = command or self.command(id)
+        env = {**os.environ, **node.environment}
+        node.paused = node.may_end = False
+        if node.log is None:  # it belongs to this terminal, and ends with it
+            node.process = process = subprocess.Popen(command, cwd=node.cwd, env=env, stderr=subprocess.PIPE)
+            printer = threading.Thread(target=_print_output, args=(id, process), name=f"node {id}", daemon=True)
+            printer.start()
+            self._printers.append(printer)
+            return
+        node.log.parent.mkdir(parents=True, exist_ok=True)
+        with node.log.open("ab", buffering=0) as log:
+            log.write(os.fsencode(f"--- {' '.join(command)}\n"))
+            if self._start_process is not None:
+                node.process = self._start_process(command, node.log)
+                return
+            node.process = subprocess.Popen(  # in a new session: Ctrl-C is this process's to deal with
+                command, cwd=node.cwd, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
+            )
+
+    def start_all(self) -> None:
+        """Start every node that is not running."""
+        for id, node in self.nodes.items():
+            if node.process is None:
+                self.start(id)
+
+    def process(self, id: int) -> Process:
+        """Return the process of a node. Raises ValueError if it was not started, or was stopped."""
+        process = self.nodes[id].process
+        if process is None:
+            raise ValueError(f"node {id} is not running")
+        return process
+
+    def running(self) -> list[int]:
+        """Return the nodes that have been started and neither stopped, killed nor paused."""
+        return [id for id, node in self.nodes.items() if node.process is not None and not node.paused]
+
+    def kill(self, id: int) -> None:
+        """Send SIGKILL, and wait for the end."""
+        self.process(id).kill()
+        self.wait(id)
+
+    def stop(self, id: int, seconds: float = _STOP_SECONDS) -> int:
+        """Send SIGTERM, then `wait`."""
+        self.process(id).send_signal(signal.SIGTERM)
+        return self.wait(id, seconds)
+
+    def wait(self, id: int, seconds: float = _STOP_SECONDS) -> int:
+        """Return the exit code of a node once it ends. After `seconds`, kill it and raise TimeoutExpired."""
+        process = self.process(id)
+        try:
+            return process.wait(seconds)
+        finally:
+            process.kill()
+            process.wait()
+            self.nodes[id].process = None
+
+    def pause(self, id: int) -> None:
+        """Send SIGSTOP: the process neither runs nor ends, and its connections stay open."""
+        self.process(id).send_signal(signal.SIGSTOP)
+        self.nodes[id].paused = True
+
+    def resume(self, id: int) -> None:
+        """Send SIGCONT."""
+        self.process(id).send_signal(signal.SIGCONT)
+        self.nodes[id].paused = False
+
+    def expect_end(self, id: int) -> Process:
+        """Have `check` accept that a node ends by itself, until it is started again; return its process."""
+        self.nodes[id].may_end = True
+        return self.process(id)
+
+    def check(self) -> None:
+        """Raise NodeDiedError if a node has ended by itself."""
+        for id, node in self.nodes.items():
+            if node.process is not None and not node.may_end and (code := node.process.poll()) is not None:
+                raise NodeDiedError(f"node {id} ended by itself with exit code {code}; its log ends:\n{self.tail(id)}")
+
+    def tail(self, id: int, lines: int = 25) -> str:
+        """Return the end of a node's log, indented."""
+        log = self.nodes[id].log
+        if log is None or not log.exists():
+            return "    (nothing)"
+        return "\n".join("    " + line for line in log.read_text(errors="replace").splitlines()[-lines:])
+
+    def forget(self, id: int) -> None:
+        """Kill a node if it runs, and give its ports back; its files stay."""
+        if self.nodes[id].process is not None:
+            self.kill(id)
+        for reservation in self.nodes.pop(id).reserved:
+            reservation.close()
+
+    def stop_all(self, seconds: float = _STOP_SECONDS) -> bool:
+        """Send SIGTERM to all nodes, and kill those that are left after `seconds`. Return whether all exited with 0."""
+        started = {id: node.process for id, node in self.nodes.items() if node.process is not None}
+        for process in started.values():
+            process.send_signal(signal.SIGTERM)
+            process.send_signal(signal.SIGCONT)
+        deadline = time.monotonic() + seconds
+        for id in started:
+            with suppress(subprocess.TimeoutExpired):
+                self.wait(id, max(0.0, deadline - time.monotonic()))
+        while self._printers:
+            self._printers.pop().join(seconds)  # a node's own children may keep its pipe open
+        return all(process.poll() == 0 for process in started.values())
+
+    def close(self) -> None:
+        """Kill and forget all nodes."""
+        for id in list(self.nodes):
+            self.forget(id)
+        self.stop_all()  # waits for their last lines
+
+    async def run(self, meanwhile: Callable[[], Awaitable[None]]) -> int:
+        """Start all nodes and call `meanwhile`; stop them at SIGINT or SIGTERM, or if `meanwhile` raises.
+
+        Returns once all have ended, with the status to exit with: 0 if all exited with 0, else 1.
+        """
+        loop, stop = asyncio.get_running_loop(), asyncio.Event()
+        for number in (signal.SIGINT, signal.SIGTERM):
+            loop.add_signal_handler(number, stop.set)
+        with ExitStack() as cleanup:
+            cleanup.callback(self.stop_all)
+            self.start_all()
+            task = asyncio.ensure_future(meanwhile())
+            cleanup.callback(task.cancel)
+            while not stop.is_set() and any(self.process(id).poll() is None for id in self.running()):
+                await asyncio.sleep(0.1)
+                if task.done():
+                    task.result()
+            return 0 if self.stop_all() else 1
+
+
+def _print_output(id: int, process: subprocess.Popen[bytes]) -> None:
+    """Print the standard error of a node until it ends."""
+
+    def say(line: str) -> None:
+        with suppress(OSError):  # nobody reads our output; the node must not block on its own
+            print(f"{line}\n", end="", flush=True)  # one write, so that the lines of two threads do not mix
+
+    assert process.stderr is not None
+    with process.stderr:
+        for line in process.stderr:
+            say(f"{id} | {line.decode(errors='replace').rstrip()}")
+    say(f"node {id} has ended with exit code {process.wait()}")

@@ -1,0 +1,99 @@
+"""`pyraft.processes`, with programs that stand in for nodes."""
+
+import asyncio
+import socket
+import subprocess
+import sys
+import time
+
+import pytest
+
+from pyraft.processes import Child, NodeDiedError, Supervisor, free_ports
+
+
+def shell(text, log=None, **more):
+    return Child(["sh", "-c", text], log, **more)
+
+
+def wait_for_line(cluster, id, line):
+    deadline = time.monotonic() + 60
+    while cluster.tail(id, 1).strip() != line:
+        assert time.monotonic() < deadline, cluster.tail(id)
+        time.sleep(0.005)
+
+
+def test_nodes_are_killed_paused_and_started_again_and_none_outlives_the_block(tmp_path):
+    text = "echo $WORD; exec sleep 600"
+    nodes = {id: shell(text, tmp_path / "new" / f"{id}.log", environment={"WORD": "up"}) for id in (1, 2, 3)}
+    with Supervisor(nodes) as cluster:
+        cluster.start_all()
+        wait_for_line(cluster, 1, "up")
+        cluster.kill(1)
+        cluster.pause(2)
+        assert cluster.running() == [3]
+        with pytest.raises(ValueError, match="node 1 is not running"):
+            cluster.stop(1)
+        with pytest.raises(ValueError, match="node 3 is running already"):
+            cluster.start(3)
+        cluster.start(1)
+        wait_for_line(cluster, 1, "up")
+        assert nodes[1].log.read_text().splitlines().count("up") == 2
+        cluster.check()
+        processes = [cluster.process(id) for id in nodes]
+    assert [process.poll() for process in processes] == [-9] * 3
+
+
+def test_a_node_that_ends_by_itself_is_reported_with_its_log(tmp_path):
+    with Supervisor({7: shell("echo no disk >&2; exit 3", tmp_path / "log")}) as cluster:
+        cluster.start(7)
+        cluster.process(7).wait()
+        with pytest.raises(NodeDiedError, match=r"(?s)node 7 .* exit code 3.*\n    no disk$"):
+            cluster.check()
+        cluster.expect_end(7)
+        cluster.check()
+        assert cluster.wait(7) == 3
+
+
+def test_a_node_that_ignores_sigterm_is_killed(tmp_path):
+    with Supervisor(
+        {id: shell("trap '' TERM; echo up; exec sleep 600", tmp_path / str(id)) for id in (1, 2)}
+    ) as cluster:
+        cluster.start_all()
+        for id in (1, 2):
+            wait_for_line(cluster, id, "up")
+        with pytest.raises(subprocess.TimeoutExpired):
+            cluster.stop(1, 0.01)
+        assert not cluster.stop_all(0.01)
+        assert cluster.running() == []
+
+
+@pytest.mark.parametrize(("code", "status"), [(0, 0), (4, 1)])
+def test_run_prints_the_logs_and_ends_with_the_last_node(code, status, capsys):
+    cluster = Supervisor({1: shell("echo one >&2"), 2: shell(f"exit {code}")})
+    assert asyncio.run(cluster.run(asyncio.Event().wait)) == status
+    lines = sorted(capsys.readouterr().out.splitlines())
+    assert lines == ["1 | one", "node 1 has ended with exit code 0", f"node 2 has ended with exit code {code}"]
+
+
+def test_run_stops_the_nodes_if_its_callback_raises(capsys):
+    async def fail():
+        raise LookupError
+
+    with pytest.raises(LookupError):
+        asyncio.run(Supervisor({1: shell("exec sleep 600")}).run(fail))
+    assert capsys.readouterr().out == "node 1 has ended with exit code -15\n"
+
+
+def test_free_ports_are_consecutive_and_not_given_twice():
+    rows = [free_ports(3) for _ in range(200)]
+    assert all(row == [row[0], row[0] + 1, row[0] + 2] for row in rows)
+    assert len({port for row in rows for port in row}) == 600
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems cannot reserve a port")
+def test_a_reserved_port_is_held_until_its_node_is_forgotten():
+    with Supervisor({1: Child()}) as cluster, socket.socket() as other:
+        address = ("127.0.0.1", cluster.nodes[1].reserve_port())
+        socket.create_server(address).close()
+        with pytest.raises(OSError, match="in use"):
+            other.bind(address)
