@@ -17,8 +17,8 @@ import sqlite3
 import struct
 import threading
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
-from contextlib import ExitStack, closing, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
 from itertools import count
 from pathlib import Path
 from typing import Final, TypeVar
@@ -164,6 +164,18 @@ class SqliteStateMachine(ABC):
         """As in FileStateMachine."""
         if reader.names != [_FILE]:
             raise ValueError(f"expected a snapshot of one SQLite database, got the files {reader.names[:5]}")
+        self._replace(lambda path: reader.copy(_FILE, path), lambda _: None, reader.saved)
+
+    def rebuild(self, reader: SnapshotReader, fill: Callable[[sqlite3.Connection], object]) -> None:
+        """Replace the state by what `fill` writes into new tables. Call it from your own `install_files`, for a
+        snapshot that is no database. If `fill` raises, the state stays as it was.
+        """
+        self._replace(lambda _: None, fill, reader.saved)
+
+    def _replace(
+        self, copy: Callable[[Path], None], fill: Callable[[sqlite3.Connection], object], saved: bytes
+    ) -> None:
+        """Make the next database: `copy` may bring its file, and `fill` may write to it."""
         self._unused += self._replaced[:-1]  # the last one may still be read: several come one after the other
         del self._replaced[:-1]
         self._close(self._unused)
@@ -173,9 +185,11 @@ class SqliteStateMachine(ABC):
         self._place.begin()
         _remove(arriving)
         try:
-            reader.copy(_FILE, arriving)
+            copy(arriving)
             with closing(_Database(arriving, self.schema)) as database:
-                database.save(reader.saved)
+                database.connection.execute("BEGIN")
+                fill(database.connection)
+                database.save(saved)
                 database.connection.execute("PRAGMA synchronous=FULL")
                 database.connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
             self._place.rename(arriving, path)
@@ -320,6 +334,14 @@ class _Capture:
             raise OSError(f"the state cannot be copied: {error}") from error
         finally:
             _remove(self._copy)
+
+    @contextmanager
+    def reading(self) -> Iterator[sqlite3.Connection]:
+        """Read the captured tables, in place of `write`: for a snapshot in a format of your own."""
+        try:
+            yield self._connection
+        except sqlite3.OperationalError as error:
+            raise OSError(f"the state cannot be read: {error}") from error
 
     def _copy_pages(self, target: sqlite3.Connection, writer: SnapshotWriter) -> None:
         steps = count(1)

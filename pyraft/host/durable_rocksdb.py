@@ -21,7 +21,7 @@ import shutil
 import threading
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from itertools import count
 from pathlib import Path
@@ -49,6 +49,7 @@ _SAVED: Final = b"h"
 _PAIR: Final = b"p"
 """Stands before the keys of the state machine."""
 _MEMTABLE_BYTES: Final = 16 << 20
+_BATCH_BYTES: Final = 1 << 20
 
 
 class RocksStateMachine(ABC):
@@ -121,6 +122,16 @@ class RocksStateMachine(ABC):
         """As in FileStateMachine."""
         if "CURRENT" not in reader.names:
             raise ValueError(f"expected a snapshot of a RocksDB, got the files {reader.names[:5]}")
+        self._replace(reader, reader.names, ())
+
+    def rebuild(self, reader: SnapshotReader, items: Iterable[tuple[bytes, bytes]]) -> None:
+        """Replace the state by these keys and values. Call it from your own `install_files`, for a snapshot that is no
+        database. If `items` raises, the state stays as it was.
+        """
+        self._replace(reader, [], items)
+
+    def _replace(self, reader: SnapshotReader, names: list[str], items: Iterable[tuple[bytes, bytes]]) -> None:
+        """Make the next database, of the files `names` and of `items`."""
         self._unused += self._replaced[:-1]  # the last one may still be read: several come one after the other
         del self._replaced[:-1]
         self._remove(self._unused)
@@ -131,10 +142,11 @@ class RocksStateMachine(ABC):
         shutil.rmtree(arriving, ignore_errors=True)
         arriving.mkdir(mode=0o700)
         try:
-            for name in reader.names:
+            for name in names:
                 reader.copy(name, arriving / name)
             sync_directory(arriving)
             with closing(Pairs(arriving)) as pairs:
+                _fill(pairs, items)
                 pairs.save(reader.saved)
                 pairs.sync()
             self._place.rename(arriving, path)
@@ -388,12 +400,23 @@ class _Capture:
 
     def write(self, writer: SnapshotWriter) -> None:
         """As in Capture."""
+        with self._checkpoint():
+            for path in sorted(self._path.iterdir()):
+                writer.move(path.name, path)
+
+    @contextmanager
+    def reading(self) -> Iterator[Pairs]:
+        """Read the captured pairs, in place of `write`: for a snapshot in a format of your own."""
+        with self._checkpoint(), closing(Pairs(self._path)) as pairs:
+            yield pairs
+
+    @contextmanager
+    def _checkpoint(self) -> Iterator[None]:
         try:
             self._pairs.make(self)
             if self._problem is not None:
                 raise OSError(f"no checkpoint can be made: {self._problem}") from self._problem
-            for path in sorted(self._path.iterdir()):
-                writer.move(path.name, path)
+            yield
         finally:
             shutil.rmtree(self._path, ignore_errors=True)
             shutil.rmtree(f"{self._path}.tmp", ignore_errors=True)  # where RocksDB builds it
@@ -401,6 +424,17 @@ class _Capture:
     def close(self) -> None:
         """As in Capture."""
         self.is_needed = False
+
+
+def _fill(pairs: Pairs, items: Iterable[tuple[bytes, bytes]]) -> None:
+    """Put `items` into a database that is no state yet, batch by batch: together they may not fit into memory."""
+    size = 0
+    for key, value in items:
+        pairs.put(key, value)
+        size += len(key) + len(value)
+        if size >= _BATCH_BYTES:
+            pairs.save(b"")
+            size = 0
 
 
 def _pair(key: bytes, changes: dict[bytes, bytes | None]) -> Iterator[tuple[bytes, bytes]]:
