@@ -10,9 +10,8 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 from pyraft import Config, MemoryStorage, Peer, RawNode, Role, SnapshotStatus, StepError
-from raftpb import EntryType, MessageType, decode_change
+from raftpb import DecodeError, EntryType, MessageType, decode_change
 from raftpb.codec import decode_message, encode_message
-from raftpb.errors import DecodeError
 from raftpb.message import Message
 
 MAX_FRAME_BYTES = 16 << 20

@@ -23,9 +23,7 @@ from aiohttp.http_exceptions import HttpProcessingError
 from aiohttp.http_parser import RawRequestMessage
 from yarl import URL
 
-from pyraft.host.base.workers import outlive
-from pyraft.host.net.problems import report_crash
-from pyraft.host.net.quiet_log import QuietLog
+from pyraft.host.support import QuietLog, outlive, report_crash
 
 logger = logging.getLogger(__name__)
 

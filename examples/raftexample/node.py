@@ -31,7 +31,7 @@ from pyraft.host import (
     new_event_loop,
     serve_clients,
 )
-from pyraft.host.net.quiet_log import QuietLog
+from pyraft.host.support import QuietLog
 
 from . import logs
 from .api import MAX_LINE_BYTES, MAX_VALUE_BYTES, HttpApi, check_command

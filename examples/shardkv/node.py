@@ -14,7 +14,7 @@ from types import TracebackType
 from typing import Final
 
 from pyraft.host import ClientLimits, ClientServer, GroupOptions, Host, HostOptions, normalize_address
-from pyraft.host.log.directory import has_log, refuse_traces
+from pyraft.host.support import has_log, refuse_traces
 
 from .agent import Agent
 from .meta import Meta

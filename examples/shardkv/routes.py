@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Sequence
 from types import TracebackType
 
 from pyraft.host import Client, NotServedError, SessionExpiredError, TlsFiles
-from pyraft.host.base.workers import outlive
+from pyraft.host.support import outlive
 
 from .meta.cluster_map import ClusterMap
 from .meta.machine import decode_reply

@@ -1,5 +1,6 @@
 """The check of the API notices breaks, and the page of the public import paths is true."""
 
+import ast
 import importlib
 import pkgutil
 import re
@@ -39,6 +40,34 @@ def test_the_manual_imports_and_documents_public_paths_alone():
     text = "\n".join(path.read_text() for path in [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])
     used = set(re.findall(rf"^\s*(?:from|import|:::) ((?:{'|'.join(LIBRARY)})\b[\w.]*)", text, re.MULTILINE))
     assert {path for path in used if not path.startswith("pyraft.examples")} <= LISTED
+
+
+def is_public(path, name):
+    """`name` is None for `import path`."""
+    if path not in LISTED or name is None:
+        return path in LISTED
+    module = importlib.import_module(path)
+    if hasattr(module, "__all__"):
+        return name in module.__all__ or f"{path}.{name}" in LISTED
+    defined_in = getattr(getattr(module, name), "__module__", path)
+    return not name.startswith("_") and (defined_in == path or not defined_in.startswith(LIBRARY))
+
+
+def test_the_examples_import_public_names_alone():
+    private = []
+    for file in sorted((ROOT / "examples").rglob("*.py")):
+        for node in ast.walk(ast.parse(file.read_text())):
+            if isinstance(node, ast.Import):
+                used = [(alias.name, None) for alias in node.names]
+            elif isinstance(node, ast.ImportFrom) and not node.level:
+                used = [(node.module, alias.name) for alias in node.names]
+            else:
+                continue
+            ours = [(path, name) for path, name in used if path.split(".")[0] in LIBRARY]
+            private += [f"{file.relative_to(ROOT)}: {one}" for one in ours if not is_public(*one)]
+    assert private == []
+    assert not is_public("pyraft.host.base.workers", "outlive")
+    assert not is_public("pyraft.host.backup", "table_replacing")
 
 
 PLANTED = [

@@ -22,7 +22,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Final, cast
 
-from pyraft.host.net.frames import HELLO_BYTES, Kind, Lane, decode_hello, split_frame
+from pyraft.host.support import HELLO_BYTES, Kind, Lane, decode_hello, split_frame
 
 LOOPBACK: Final = "127.0.0.1"
 

@@ -18,8 +18,8 @@ from typing import Final
 
 from pyraft.command import command_line
 from pyraft.host import DataDirectoryError, LogError
-from pyraft.host.log.directory import sync_directory
-from pyraft.host.log.format_1 import CONVERTED
+from pyraft.host.conversion import CONVERTED
+from pyraft.host.support import sync_directory
 from pyraft.user_input import argument, printable_lines, typed_path
 
 from ..settings import Settings

@@ -2,21 +2,13 @@
 
 from __future__ import annotations
 
-from contextlib import closing
 from hashlib import blake2b
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
 from pyraft.host import Request, normalize_address
-from pyraft.host.identity import founding_number, group_number
-from pyraft.host.log.interface import GroupRecord, NodesRecord, Write
-from pyraft.host.log.sqlite import open_sqlite
-from pyraft.host.membership import Goal, Members
-from pyraft.host.net.nodes import table_replacing
-from pyraft.host.replica.state import ReplicaState
-from pyraft.host.snapshots.store import snapshots_in
-from raftpb import ConfState, HardState
+from pyraft.host.conversion import first_members, write_directory
 
 from ..node import GROUP
 from ..settings import Settings
@@ -39,31 +31,25 @@ class NewCluster:
         self.addresses = {id: _address(url) for id, url in sorted(members.urls.items())}
         self._term = source.last_term
         store.apply([Request(source.last, self._term, raise_format(_STORE_FORMAT))])
-        self._state = ReplicaState(store)
-        self._state.index = source.last
-        self._state.members = _members(members, self.addresses)
+        self._store, self._index = store, source.last
+        self._members = first_members(self.addresses, members.voters, members.promote, members.removed)
         about = f"{self.name}\n{source.last} {self._term} {sorted(members.voters)} {self.addresses}\n"
         self.id = blake2b(about.encode() + store.digest(), digest_size=16).hexdigest()
         """Conversions with different results are different clusters, whose nodes refuse each other."""
 
     def write(self, directory: Path, node: int) -> None:
         """Make the data directory of a member. Raises DataDirectoryError, OSError, sqlite3.Error."""
-        number = group_number(GROUP)
-        record = GroupRecord(number, GROUP, founding_number(self.id, GROUP, self.addresses))
-        with (
-            closing(open_sqlite(directory, cluster=self.name, cluster_id=self.id, node=node)) as log,
-            closing(self._state.capture(self._term)) as captured,
-        ):
-            snapshot = captured.write(snapshots_in(directory), number)
-            write = Write(number, hard_state=HardState(self._term, 0, captured.index), snapshot=snapshot)
-            log.commit([record, write, NodesRecord(table_replacing(self.name, self.addresses))])
-
-
-def _members(old: OldMembers, addresses: dict[int, str]) -> Members:
-    learners = frozenset(addresses) - old.voters
-    conf_state = ConfState(voters=sorted(old.voters), learners=sorted(learners))
-    members = Members(conf_state, addresses, removed=old.removed, version=1)
-    return members.with_goal(Goal(old.voters | old.promote, learners - old.promote)) if old.promote else members
+        write_directory(
+            directory,
+            self._store,
+            self._members,
+            cluster=self.name,
+            cluster_id=self.id,
+            group=GROUP,
+            node=node,
+            index=self._index,
+            term=self._term,
+        )
 
 
 def _address(url: str) -> str:

@@ -7,8 +7,8 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from pyraft.host import DataDirectoryError
-from pyraft.host.log.directory import sync_directory
-from pyraft.host.log.format_1 import CONVERSION_FILE, CONVERTED, is_converted
+from pyraft.host.conversion import CONVERSION_FILE, CONVERTED, is_converted
+from pyraft.host.support import sync_directory
 
 from .old_directory import read_mark
 

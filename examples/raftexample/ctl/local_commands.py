@@ -42,7 +42,7 @@ def certs(options: Namespace) -> int:
 
 def recover(options: Namespace) -> int:
     """Let the node of a directory continue alone, as `python -m pyraft.host recover` does."""
-    from pyraft.host.__main__ import main as change_directory
+    from pyraft.__main__ import main as change_directory
 
     return change_directory(["recover", str(options.directory), *(["--yes"] if options.yes else [])])
 

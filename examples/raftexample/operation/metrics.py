@@ -27,7 +27,7 @@ from prometheus_client.registry import Collector
 
 import pyraft
 from pyraft.host import Group, GroupStatus, Host
-from pyraft.host.base.figures import LATE_MILLISECONDS
+from pyraft.host.support import LATE_MILLISECONDS
 from pyraft.pem_files import Reloading
 
 from ..api.asked import Asked

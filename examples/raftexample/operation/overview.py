@@ -19,7 +19,7 @@ from aiohttp import web
 
 import pyraft
 from pyraft.host import Group, Host, NotServedError
-from pyraft.host.base.workers import outlive
+from pyraft.host.support import outlive
 
 from ..api.answers import answer_json
 from ..api.asked import Asked
