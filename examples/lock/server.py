@@ -19,10 +19,11 @@ import asyncio
 import json
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import astuple, dataclass, replace
+from dataclasses import astuple, dataclass
 
 from examples.counter.server import serve
-from pyraft.host import Host, HostError, HostOptions, Listener, Request
+from pyraft.blocks import Leases, WhileLeading
+from pyraft.host import Host, HostError, HostOptions, Request
 
 STEP = b"\n"
 """The request by which time passes. No client can send it: its line ends there."""
@@ -39,35 +40,53 @@ class Held:
     steps_left: int
 
 
+@dataclass(slots=True)
+class _State:
+    owners: dict[str, tuple[str, int]]
+    """The owner and the token of each lock."""
+    leases: Leases[str]
+    last_token: int
+
+
 class Locks:
     """The locks that are held, by name."""
 
     def __init__(self) -> None:
-        self.held: dict[str, Held] = {}
-        self._last_token = 0
+        self._state = _State({}, Leases(), 0)
+
+    @property
+    def held(self) -> dict[str, Held]:
+        """The locks as they are now."""
+        owners, leases = self._state.owners, self._state.leases
+        return {name: Held(*owner, leases.left(name) - leases.has_begun(name)) for name, owner in owners.items()}
 
     def apply(self, requests: Sequence[Request]) -> list[bytes]:
         """Reply to each with a number, or with the reason why it makes no sense."""
         return [self._apply(request.data) for request in requests]
 
     def capture(self) -> Callable[[], bytes]:
-        """Keep the locks; they are never changed, only replaced."""
-        held, token = self.held.copy(), self._last_token
+        """Keep the locks."""
+        held, token = self.held, self._state.last_token
         return lambda: json.dumps([token, *([name, *astuple(one)] for name, one in held.items())]).encode()
 
     def install(self, data: bytes) -> None:
         """Take back what `capture` kept."""
         token, *rows = json.loads(data)
-        self.held, self._last_token = {name: Held(*rest) for name, *rest in rows}, token
+        state = _State({}, Leases(), token)
+        for name, owner, its_token, steps_left in rows:
+            state.owners[name] = (owner, its_token)
+            state.leases.grant(name, steps_left)
+        self._state = state
 
     def answer(self, question: bytes) -> bytes:
         """Return the owner of the lock that is asked for; nothing if it is free."""
-        held = self.held.get(question.decode())
-        return held.owner.encode() if held is not None else b""
+        owner, _ = self._state.owners.get(question.decode(), ("", 0))
+        return owner.encode()
 
     def _apply(self, request: bytes) -> bytes:
         if request == STEP:
-            self._step()
+            for ended in self._state.leases.step(1):
+                del self._state.owners[ended]
             return b""
         try:
             match request.split(b" "):
@@ -82,48 +101,38 @@ class Locks:
         return b"expected lock NAME OWNER STEPS, renew NAME TOKEN STEPS, or unlock NAME TOKEN"
 
     def _lock(self, name: str, owner: str, steps: int) -> int:
-        if name in self.held:
+        state = self._state
+        if name in state.owners:
             return 0
-        self._last_token += 1
-        self.held[name] = Held(owner, self._last_token, steps)
-        return self._last_token
+        state.last_token += 1
+        state.owners[name] = (owner, state.last_token)
+        state.leases.grant(name, steps)
+        return state.last_token
 
     def _end_or_renew(self, name: str, token: bytes, steps: int | None) -> bool:
-        held = self.held.get(name)
-        if held is None or token != b"%d" % held.token:
+        state = self._state
+        if name not in state.owners or token != b"%d" % state.owners[name][1]:
             return False
         if steps is None:
-            del self.held[name]
+            del state.owners[name]
+            state.leases.revoke(name)
         else:
-            self.held[name] = replace(held, steps_left=steps)
+            state.leases.grant(name, steps)
         return True
 
-    def _step(self) -> None:
-        self.held = {
-            name: replace(one, steps_left=one.steps_left - 1) for name, one in self.held.items() if one.steps_left > 0
-        }
 
-
-class Clock(Listener):
+class Clock(WhileLeading):
     """Puts time into the log of group `name` while this node leads it and there is a lock."""
 
     def __init__(self, host: Host, name: str, locks: Locks, step_seconds: float = 1.0) -> None:
+        super().__init__()
         self._host = host
         self._name = name
         self._locks = locks
         self._step_seconds = step_seconds
-        self._task: asyncio.Task[None] | None = None
 
-    def leader_started(self, term: int) -> None:
-        """Begin to count."""
-        self._task = asyncio.create_task(self._count(term))
-
-    def leader_stopped(self, term: int) -> None:
-        """Leave it to the next leader."""
-        if self._task is not None:
-            self._task.cancel()
-
-    async def _count(self, term: int) -> None:
+    async def lead(self, term: int) -> None:
+        """Count."""
         while True:
             await asyncio.sleep(self._step_seconds)
             if self._locks.held:

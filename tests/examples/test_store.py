@@ -19,7 +19,6 @@ from examples.raftexample.store import (
     Store,
     command,
     delete,
-    history,
     if_absent,
     if_present,
     if_revision,
@@ -28,6 +27,7 @@ from examples.raftexample.store import (
     raise_format,
 )
 from examples.raftexample.store.contents import FIRST_REVISION, PAIR_BYTES
+from pyraft.blocks import history
 from pyraft.host import Request
 
 KEYS = st.sampled_from([b"", b"a", b"aa", b"ab", b"a\xff", b"b", b"\xff", b"\xff\xff"])

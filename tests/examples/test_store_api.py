@@ -30,7 +30,8 @@ from examples.raftexample.client import (
     write_all,
 )
 from examples.raftexample.json_bytes import JsonBytesError
-from examples.raftexample.store import Store, command, history, put
+from examples.raftexample.store import Store, command, put
+from pyraft.blocks import history
 from pyraft.host import Request
 
 

@@ -1,0 +1,82 @@
+"""History: the latest changes of the store, for those who watch it.
+
+It belongs to the replicated state, and snapshots have it, so every node has the same: a watcher whose node dies goes on
+at another one. It is bounded; who asks for what was forgotten is informed of it.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from typing import Final
+
+Event = tuple[int, bytes, bytes | None]
+"""The revision of a change, the key, and its value; None: it was deleted. A plain tuple, which the garbage collector
+does not have to visit again and again."""
+
+MAX_EVENTS: Final = 20_000
+MAX_BYTES: Final = 4 << 20
+"""The most that is kept. Beyond it the older half is forgotten at once."""
+
+
+class HistoryLostError(Exception):
+    """The history does not go back so far. `oldest`: the oldest revision from which it is complete."""
+
+    def __init__(self, oldest: int) -> None:
+        super().__init__(f"the history begins with revision {oldest}; read the keys again, and watch from there")
+        self.oldest = oldest
+
+    def __reduce__(self) -> tuple[type[HistoryLostError], tuple[int]]:
+        return type(self), (self.oldest,)
+
+
+class History:
+    """Events in the order of their revisions."""
+
+    def __init__(self, oldest: int, events: list[Event] | None = None) -> None:
+        """Let it be complete from revision `oldest` on."""
+        self.oldest = oldest
+        self.events = events if events is not None else []
+        self._size = sum(map(_size, self.events))
+
+    def add(self, events: list[Event]) -> list[Event] | None:
+        """Take the changes of one revision. Return the events that are forgotten for them, if any."""
+        self.events += events
+        for _, key, value in events:
+            self._size += len(key) + (len(value) if value else 0)
+        if len(self.events) > MAX_EVENTS or self._size > MAX_BYTES:
+            return self._forget_half()
+        return None
+
+    def since(self, revision: int, count: int) -> list[Event]:
+        """Return the events from `revision` on: `count`, and more only to complete the last revision.
+
+        Raises HistoryLostError.
+        """
+        if revision < self.oldest:
+            raise HistoryLostError(self.oldest)
+        events = self.events
+        begin = bisect_left(events, (revision,))
+        end = begin + count
+        if end < len(events):
+            end = bisect_left(events, (events[end - 1][0] + 1,), end - 1)
+        return events[begin:end]
+
+    def _forget_half(self) -> list[Event]:
+        """Forget the older revisions, until half of what may be kept is left, or one revision. Return their events."""
+        events = self.events
+        size, count = self._size, 0
+        while count < len(events) and (len(events) - count > MAX_EVENTS // 2 or size > MAX_BYTES // 2):
+            size -= _size(events[count])
+            count += 1
+        last = events[-1][0]
+        whole = min(bisect_left(events, (events[count - 1][0] + 1,)), bisect_left(events, (last,)))
+        self._size = size - sum(map(_size, events[count:whole])) + sum(map(_size, events[whole:count]))
+        self.oldest = events[whole][0]
+        forgotten = events[:whole]
+        del events[:whole]
+        return forgotten
+
+
+def _size(event: Event) -> int:
+    _, key, value = event
+    return len(key) + len(value or b"")

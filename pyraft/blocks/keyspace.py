@@ -1,0 +1,109 @@
+"""Keyspace: the keys of a store in order, their values and revisions.
+
+The revision of the store begins at FIRST_REVISION and grows by one with each command that changes something. A key has
+the revision of the command that last wrote it, so equal revisions mean equal values, for as long as the store lives.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator
+from hashlib import blake2b
+from typing import Final
+
+from sortedcontainers import SortedList
+
+from pyraft.blocks.history import Event, History
+
+FIRST_REVISION: Final = 1
+"""That of an empty store. 0 stands for a key that is absent."""
+
+DIGEST_BYTES: Final = 16
+PAIR_BYTES: Final = 240
+"""Counted for each pair, besides its key and value: the memory that its objects take."""
+
+Pair = tuple[bytes, int, int]
+"""A value, its revision, and the hash of all. A plain tuple: the garbage collector need not visit a million of them."""
+
+_HASHED: Final = struct.Struct(">IQ")
+
+
+class Keyspace:
+    """Keys with values and revisions, and the history of their changes. `size`: in bytes, with PAIR_BYTES each."""
+
+    __slots__ = ("hashes_sum", "history", "keys", "pairs", "revision", "size")
+
+    def __init__(self, revision: int = FIRST_REVISION, history: History | None = None) -> None:
+        self.revision = revision
+        self.history = history if history is not None else History(revision + 1)
+        self.pairs: dict[bytes, Pair] = {}
+        self.keys: SortedList[bytes] = SortedList()
+        self.size = 0
+        self.hashes_sum = 0
+
+    def revision_of(self, key: bytes) -> int:
+        """Return the revision at which `key` was last written; 0 if it is absent."""
+        pair = self.pairs.get(key)
+        return pair[1] if pair is not None else 0
+
+    def growth(self, key: bytes, value: bytes) -> int:
+        """Return how much larger the store is with `value` at `key`."""
+        before = self.pairs.get(key)
+        return PAIR_BYTES + len(key) + len(value) if before is None else len(value) - len(before[0])
+
+    def size_of(self, key: bytes) -> int:
+        """Return how much smaller the store is without `key`."""
+        pair = self.pairs.get(key)
+        return PAIR_BYTES + len(key) + len(pair[0]) if pair is not None else 0
+
+    def put(self, key: bytes, value: bytes, revision: int) -> None:
+        """Write a value."""
+        if self._set(key, value, revision):
+            self.keys.add(key)
+
+    def delete(self, key: bytes) -> bool:
+        """Delete a key; return False if it was not there."""
+        pair = self.pairs.pop(key, None)
+        if pair is None:
+            return False
+        self.keys.remove(key)
+        self.size -= PAIR_BYTES + len(key) + len(pair[0])
+        self.hashes_sum -= pair[2]
+        return True
+
+    def fill(self, pairs: Iterator[tuple[bytes, bytes, int]]) -> None:
+        """Take keys, values and revisions that were saved; no key comes twice. Quick if the keys are in order."""
+        for key, value, revision in pairs:
+            self._set(key, value, revision)
+        self.keys = SortedList(self.pairs)
+
+    def note(self, events: list[Event]) -> list[Event] | None:
+        """Take the next revision, which consists of `events`. Return what the history forgets for it, if anything."""
+        self.revision += 1
+        return self.history.add(events)
+
+    def advance(self, to: int) -> None:
+        """Skip the revisions up to `to`. The history begins after them: another store may have used them."""
+        if to > self.revision:
+            self.revision = to
+            self.history = History(to + 1)
+
+    def digest(self) -> bytes:
+        """Return the same bytes for equal contents, whatever their history. Takes no time."""
+        total = self.hashes_sum + (self.revision << 64)
+        return (total % (1 << 8 * DIGEST_BYTES)).to_bytes(DIGEST_BYTES)
+
+    def _set(self, key: bytes, value: bytes, revision: int) -> bool:
+        """Write a value; return True if the key is new."""
+        before = self.pairs.get(key)
+        hash = int.from_bytes(
+            blake2b(_HASHED.pack(len(key), revision) + key + value, digest_size=DIGEST_BYTES).digest()
+        )
+        self.pairs[key] = (value, revision, hash)
+        if before is None:
+            self.size += PAIR_BYTES + len(key) + len(value)
+            self.hashes_sum += hash
+            return True
+        self.size += len(value) - len(before[0])
+        self.hashes_sum += hash - before[2]
+        return False

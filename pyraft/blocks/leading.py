@@ -1,0 +1,47 @@
+"""WhileLeading: a task that runs while this node leads its group."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from abc import ABC, abstractmethod
+
+from pyraft.host import Listener
+
+logger = logging.getLogger(__name__)
+
+
+class WhileLeading(Listener, ABC):
+    """A listener that runs `lead` for each term that this node leads. The task is cancelled when the node stops
+    leading, fails, or closes the group.
+    """
+
+    def __init__(self) -> None:
+        self._tasks: dict[asyncio.Task[None], int] = {}
+        """Those that have not ended, with their terms."""
+
+    @abstractmethod
+    async def lead(self, term: int) -> None:
+        """Do the leader's work. Propose with `term=term`, so that nothing takes effect in another term."""
+
+    def leader_started(self, term: int) -> None:
+        """Start the task."""
+        task = asyncio.create_task(self.lead(term))
+        self._tasks[task] = term
+        task.add_done_callback(self._note_end)
+
+    def leader_stopped(self, term: int) -> None:
+        """Cancel the task."""
+        self.cancel()
+
+    def cancel(self) -> list[asyncio.Task[None]]:
+        """Cancel the task, if there is one; return those that have not ended yet."""
+        for task in self._tasks:
+            if not task.cancelling():
+                task.cancel()
+        return list(self._tasks)
+
+    def _note_end(self, task: asyncio.Task[None]) -> None:
+        term = self._tasks.pop(task)
+        if not task.cancelled() and (error := task.exception()) is not None:
+            logger.error("%s has failed in term %d", type(self).__name__, term, exc_info=error)
