@@ -40,7 +40,8 @@ class LockClient(Client):
     @asynccontextmanager
     async def locked(self, name: str, owner: str, seconds: int = 10) -> AsyncIterator[Lock]:
         """Wait for the lock, and renew its lease of `seconds` until the end of the block."""
-        while (lock := await self.try_lock(name, owner, seconds)) is None:
+        # It is renewed at once, since most of it may have passed in the search for a leader.
+        while (lock := await self.try_lock(name, owner, seconds)) is None or not await self.renew(lock, seconds):
             await asyncio.sleep(seconds / 10)
         renewal = asyncio.create_task(keep_renewed(lock, lambda: self.renew(lock, seconds), seconds, _NO_ANSWER))
         try:
