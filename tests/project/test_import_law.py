@@ -49,7 +49,7 @@ LAYERS: Final[tuple[frozenset[str], ...]] = tuple(
     )
 )
 
-OUTER: Final = ("pyraft.aio", "pyraft.host")
+OUTER: Final = ("pyraft.aio", "pyraft.host", "pyraft.blocks")
 """Packages above the core, from the lowest up. Each may import those before it, by their public names."""
 
 BESIDE: Final = ("pyraft.command", "pyraft.user_input", "pyraft.pem_files", "pyraft.processes")
@@ -58,7 +58,12 @@ BESIDE: Final = ("pyraft.command", "pyraft.user_input", "pyraft.pem_files", "pyr
 RUN: Final = ("pyraft.__main__", "pyraft.examples")
 """Only commands start these."""
 
-EXTRAS: Final = {"pyraft.host.log.rocksdb": {"rocksdict"}, "pyraft.host.durable_rocksdb": {"rocksdict"}}
+EXTRAS: Final = {
+    "pyraft.blocks.keyspace": {"sortedcontainers"},
+    "pyraft.blocks.leases": {"sortedcontainers"},
+    "pyraft.host.log.rocksdb": {"rocksdict"},
+    "pyraft.host.durable_rocksdb": {"rocksdict"},
+}
 """Modules that an extra is for, and what it installs. Nothing loads them before they are asked for."""
 
 PACKAGES: Final = frozenset({"pyraft", "pyraft.core", "pyraft.tracker", "pyraft.confchange"})
