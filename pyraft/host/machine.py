@@ -123,7 +123,7 @@ class HasDigest(Protocol):
 
     def digest(self) -> bytes:
         """Return at most 32 bytes that are the same for equal states, and different for different ones. Called on the
-        event loop, about every 1,000 entries.
+        event loop, about every 1,000 entries, and when the group has become quiet.
         """
         ...
 

@@ -1,4 +1,4 @@
-"""A plain state machine gets a new command in a rolling upgrade; and a joiner is noticed."""
+"""A plain state machine gets a new command in a rolling upgrade; members that differ, and joiners, are noticed."""
 
 import asyncio
 
@@ -9,6 +9,7 @@ from pyraft.host import (
     ChangeRefusedError,
     Client,
     GroupError,
+    GroupOptions,
     NewerVersionError,
     VersionError,
     Versions,
@@ -86,6 +87,24 @@ def test_an_older_program_stops_and_says_why(what, caplog):
         assert await hosts.propose(1, b"1") == b"1"
 
     play(scenario, size=1)
+
+
+@pytest.mark.parametrize("idle_ticks", [20, 0])
+@pytest.mark.parametrize("value", [0, 1])
+def test_a_quiet_group_compares_digests(idle_ticks, value):
+    async def scenario(hosts):
+        machines = {id: Counter(1) for id in (1, 2, 3)}
+        machines[3].value = value
+        for id, machine in machines.items():
+            host = await hosts.start(id)
+            await hosts.on(id, host.open_group("main", machine, options=GroupOptions(idle_ticks=idle_ticks)))
+        await hosts.propose(1, b"5")
+        await asyncio.sleep(8)
+        found = [hosts.group(id).status() for id in machines]
+        assert all(status.digest_index == status.applied for status in found)
+        assert [set(status.differing) for status in found] == ([{3}, {3}, {1, 2}] if value else [set()] * 3)
+
+    play(scenario)
 
 
 def test_a_client_cannot_raise_the_version():

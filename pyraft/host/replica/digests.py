@@ -5,6 +5,9 @@ others: of members, sessions, all replies so far, and of the state machine if it
 Who has another one at the same index has another state: a state machine that depends on more than the log, a damaged
 memory, or a log that was joined from two histories. It is logged once for each member and shown in `Group.status()`;
 what to do is the operator's decision.
+
+A quiet group may not reach such an index for months. So members also send the digest of their last index when they go
+to rest, and every `QUIET_TICKS` while they do not rest and apply nothing.
 """
 
 from __future__ import annotations
@@ -12,6 +15,7 @@ from __future__ import annotations
 from typing import Final
 
 EVERY: Final = 1024
+QUIET_TICKS: Final = 50
 _KEPT: Final = 16
 
 
@@ -26,6 +30,21 @@ class Digests:
         self._own: dict[int, bytes] = {}
         self._early: dict[int, tuple[int, bytes]] = {}
         """By member, the last digest of an index that this node has not reached yet."""
+        self._quiet_index = 0
+        self._quiet_ticks = 0
+
+    def own(self, index: int) -> bytes | None:
+        """Return this node's digest at `index`, if it is known."""
+        return self._own.get(index)
+
+    def is_quiet_after(self, ticks: int, index: int) -> bool:
+        """Count ticks; return True each time that the state has stayed at `index` for another `QUIET_TICKS`."""
+        self._quiet_ticks = self._quiet_ticks + ticks if index and index == self._quiet_index else 0
+        self._quiet_index = index
+        if self._quiet_ticks < QUIET_TICKS:
+            return False
+        self._quiet_ticks = 0
+        return True
 
     def add(self, index: int, digest: bytes) -> list[int]:
         """Take this node's digest; return the members that are now known to differ."""

@@ -373,6 +373,8 @@ class Driver(Duties):
     def set_resting(self, is_resting: bool) -> None:
         """Take note that the group gets no ticks, so that `wake` has to ask for them, or that it does again."""
         self.is_resting = is_resting
+        if is_resting:
+            self._digest()
 
     # -- commands of the host: ticks, messages and reports
 
@@ -425,6 +427,8 @@ class Driver(Duties):
             self._do_step(count)
         self.snapshots.on_ticks(count)
         self.machine_owner.on_ticks(count)
+        if self.is_readable and self.digests.is_quiet_after(count, self.state.index):
+            self._digest()
         if self._driven.wants_snapshot:
             self._driven.wants_snapshot = False
             self.snapshots.request()
@@ -722,7 +726,8 @@ class Driver(Duties):
             self.leadership.notify("members_changed", now)
 
     def _digest(self) -> None:
-        index, digest = self.state.index, self.state.digest()
+        index = self.state.index
+        digest = self.digests.own(index) or self.state.digest()
         for member in self.digests.add(index, digest):
             self._note_differing(member)
         self._network.send_digest(self.group, self.state.members.ids - {self.id}, index, digest)
