@@ -1,0 +1,328 @@
+"""Site: one process of an application: a host, its port for clients, and a state machine for each open group."""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Collection
+from functools import partial
+from typing import Any, Final, NoReturn, TypeVar
+
+from pyraft.host import (
+    ClientServer,
+    Group,
+    GroupBusyError,
+    GroupError,
+    Host,
+    Listener,
+    Members,
+    serve_clients,
+)
+from rafttest.host_sim.calls.settings import Settings
+from rafttest.host_sim.calls.world import World
+
+T = TypeVar("T")
+
+PLACE_BYTES: Final = 8
+"""Bytes in front of an answer to a client: how many requests the state holds."""
+
+
+class SiteEndedError(Exception):
+    """The process ended before it answered. The call may have taken effect or not."""
+
+
+class Site(ABC):
+    """See the module. It uses the host as the manual says."""
+
+    def __init__(self, world: World, host: Host, settings: Settings, client_address: str) -> None:
+        self.world = world
+        self.host = host
+        self.id = host.node
+        self.settings = settings
+        self.client_address = client_address
+        self.server = ClientServer(settings.clients, host.system)
+        self.port_lock = asyncio.Lock()
+        """Held by whoever opens or closes the port for clients."""
+        self.is_listening = False
+        self.is_closing = False
+        self.refuses_requests = False
+        """The port's `check` refuses every request."""
+        self.handles: dict[str, Group] = {}
+        """The last handle of each group, also if it is closed by now."""
+        self._machines: dict[str, Any] = {}
+        """Those that the host may use."""
+        self._events: dict[str, _Events] = {}
+        self._destroyed: set[str] = set()
+        self._has_ended = False
+
+    # -- what a world provides
+
+    @abstractmethod
+    def make_machine(self, name: str) -> Any:
+        """Return a state machine for a group. The one before it was released."""
+
+    @abstractmethod
+    def look(self, machine: Any, query: bytes) -> tuple[int, bytes]:
+        """Return how many requests `machine` has applied, and its answer to `query`."""
+
+    @abstractmethod
+    def release(self, machine: Any) -> None:
+        """Take back a state machine: the host has promised that nothing uses it any more."""
+
+    @abstractmethod
+    def ended(self) -> None:
+        """Take note that the host is closed: nothing of it may be left, and the node is to start again."""
+
+    async def run(self, work: Callable[[], Awaitable[T]]) -> T:
+        """Run `work` in this process. Raises SiteEndedError."""
+        return await work()
+
+    def is_disk_failure(self, error: BaseException) -> bool:
+        """Return True if a fault of this process's disk explains `error`."""
+        return False
+
+    def heard(self, name: str, event: str, *arguments: Any) -> None:
+        """Take an event of a group's listener."""
+        if event == "members_changed" and arguments[0].version > self.world.groups[name].members.version:
+            self.world.groups[name].members = arguments[0]
+
+    def founders_of(self, name: str) -> Collection[int] | None:
+        """Return the argument `founders` for a group."""
+        founders = self.world.groups[name].founders
+        return None if {*founders} == self.host.options.founders.keys() else founders
+
+    # -- groups
+
+    async def start(self) -> None:
+        """Open the groups and the port for clients."""
+        await self.reopen()
+
+    async def reopen(self) -> None:
+        """Open what drawn calls or failures have closed, as far as that is possible now."""
+        for name in [name for name in self.world.groups if name not in self._destroyed]:
+            try:
+                if name in self.host.groups and self.host.groups[name].closed:
+                    await self.close_group(name, self.host.close_group)
+                if name not in self.host.groups and not self.is_closing:
+                    await self.open_group(name)
+            except (GroupError, TimeoutError) as error:
+                if "was destroyed here" in str(error):
+                    self._destroyed.add(name)
+            except Exception as error:
+                if not self.is_disk_failure(error):
+                    raise
+        if not self.is_listening:
+            await self.listen()
+
+    async def open_group(self, name: str) -> Group:
+        """Open a group with a new state machine, and serve it to clients. Raises as `Host.open_group`."""
+        if await self._is_taken(name):
+            await self.host.open_group(name, _Unused(self.world))
+            self.world.report("H17", f"node {self.id} has opened group {name} beside its last state machine")
+        machine = self._machines[name] = self.make_machine(name)
+        events = self._events[name] = _Events(self, name, partial(self._release, name, machine))
+        founders = self.founders_of(name)
+        try:
+            group = await self.host.open_group(
+                name, machine, founders=founders, options=self.settings.group, listener=events
+            )
+        except GroupError:
+            for site in self.world.sites():  # the host may not know where the other founders are
+                if site.id in (founders or ()) and not self.host.addresses_of(site.id).address:
+                    self.host.add_node(site.id, site.host.address)
+            raise
+        self.handles[name] = group
+        events.machine = machine
+        self.serve(name)
+        return group
+
+    async def _is_taken(self, name: str) -> bool:
+        """Return True if the host may still use a state machine of this group. Never waits."""
+        if name in self.host.groups:
+            return True
+        if name in self._machines:  # an opening has failed, or was cancelled
+            try:
+                await self.host.close_group(name)
+            except GroupBusyError:
+                return True
+            except GroupError:
+                self._release(name, self._machines[name])
+        return False
+
+    async def close_group(self, name: str, close: Callable[[str], Awaitable[None]]) -> None:
+        """Close a group by one of the calls that wait for the end."""
+        machine = self._machines.get(name)
+        await close(name)
+        self._release(name, machine)
+
+    def _release(self, name: str, machine: Any) -> None:
+        if machine is not None and self._machines.get(name) is machine:
+            self._events.pop(name).check_stopped()
+            self.release(self._machines.pop(name))
+
+    def machine(self, name: str) -> Any:
+        """Return the state machine of an open group; None if it is not open."""
+        events = self._events.get(name)
+        return events.machine if events is not None and name in self.host.groups else None
+
+    def look_at(self, group: Group, query: bytes) -> tuple[int, bytes] | None:
+        """As `look`, for the state machine of `group`; None if it was closed meanwhile."""
+        return None if group.closed else self.look(self._machines[group.name], query)
+
+    # -- the port for clients
+
+    def serve(self, name: str) -> None:
+        """Serve a group at the port, if it is open."""
+        if self.machine(name) is not None:
+            self.server.add(self.handles[name], self._query_of(name), self._check)
+
+    def _query_of(self, name: str) -> Callable[[bytes], bytes]:
+        machine = self._machines[name]
+
+        def answer(query: bytes) -> bytes:
+            if self._machines.get(name) is not machine:
+                self.world.report("H17", f"node {self.id} answers a client from the closed group {name}")
+                return b""
+            place, found = self.look(machine, query)
+            return place.to_bytes(PLACE_BYTES) + found
+
+        return answer
+
+    def _check(self, _: bytes) -> None:
+        if self.refuses_requests:
+            raise ValueError("this node takes no requests now")
+
+    async def listen(self, first: str = "") -> None:
+        """Open the port unless it is open; with `first`, as a new server that begins with this group."""
+        async with self.port_lock:
+            if self.is_listening or self.is_closing:
+                return
+            await self.server.close()  # a cancelled call may have left it in any state
+            tls = self.world.client_tls
+            if self.machine(first) is None:
+                await self.server.start(self.client_address, tls)
+            else:
+                self.server = await serve_clients(
+                    self.handles[first],
+                    self.client_address,
+                    query=self._query_of(first),
+                    check=self._check,
+                    tls=tls,
+                    limits=self.settings.clients,
+                    system=self.host.system,
+                )
+            self.is_listening = True
+            for name in self.handles:
+                self.serve(name)
+
+    async def stop_listening(self) -> None:
+        """Close the port."""
+        async with self.port_lock:
+            self.is_listening = False
+            await self.server.close()
+
+    # -- the end
+
+    async def close(self) -> None:
+        """Close the port and the host, however long that takes, and call `ended` once."""
+        self.is_closing = True
+        await self.stop_listening()
+        while not await self._close_host():
+            await asyncio.sleep(0.05)
+        for name, machine in list(self._machines.items()):
+            self._release(name, machine)
+        if not self._has_ended:
+            self._has_ended = True
+            self.ended()
+
+    async def _close_host(self) -> bool:
+        try:
+            await self.host.close()
+        except TimeoutError:
+            return False
+        except Exception as error:
+            if not self.is_disk_failure(error):
+                raise
+        return True
+
+
+class _Events(Listener):
+    """Passes on the events of one opening of a group, and checks their order."""
+
+    def __init__(self, site: Site, name: str, release: Callable[[], None]) -> None:
+        self.machine: Any = None
+        """The state machine, once the group is open."""
+        self._site = site
+        self._name = name
+        self._release = release
+        self._leading = 0
+        self._last_term = 0
+
+    def _tell(self, event: str, *arguments: object) -> None:
+        try:
+            self._site.heard(self._name, event, *arguments)
+        except Exception as error:  # the host would only log it
+            self._site.world.report("H8", f"the test has failed at {event}: {error!r}")
+
+    def _report(self, what: str) -> None:
+        self._site.world.report("H19", f"group {self._name} on node {self._site.id}: {what}")
+
+    def check_stopped(self) -> None:
+        """Report it if the application still believes that it leads."""
+        if self._leading:
+            self._report(f"it has stopped, and leader_stopped({self._leading}) was not called")
+
+    def leader_started(self, term: int) -> None:
+        """As Listener."""
+        if self._leading or term <= self._last_term:
+            self._report(f"leader_started({term}) follows leader_started({self._last_term})")
+        self._leading = self._last_term = term
+        self._tell("leader_started", term)
+
+    def leader_stopped(self, term: int) -> None:
+        """As Listener."""
+        if term != self._leading:
+            self._report(f"leader_stopped({term}) without leader_started({term})")
+        self._leading = 0
+        self._tell("leader_stopped", term)
+
+    def following_started(self, leader: int, term: int) -> None:
+        """As Listener."""
+        if self._leading:
+            self._report(f"it follows node {leader}, and leader_stopped({self._leading}) was not called")
+        self._tell("following_started", leader, term)
+
+    def members_changed(self, members: Members) -> None:
+        """As Listener."""
+        self._tell("members_changed", members)
+
+    def snapshot_made(self, index: int) -> None:
+        """As Listener."""
+        self._tell("snapshot_made", index)
+
+    def snapshot_installed(self, index: int) -> None:
+        """As Listener."""
+        self._tell("snapshot_installed", index)
+
+    def failed(self, error: BaseException) -> None:
+        """As Listener."""
+        asyncio.get_running_loop().call_soon(self.check_stopped)
+        self._tell("failed", error)
+
+    def closed(self) -> None:
+        """As Listener."""
+        self._release()
+        self._tell("closed")
+
+
+class _Unused:
+    """The state machine for an `open_group` that must be refused."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+
+    def _refuse(self, *_: object) -> NoReturn:
+        self._world.report("H17", "a group was opened beside its last state machine")
+        raise ValueError("this state machine is not to be used")
+
+    apply = capture = install = _refuse

@@ -1,0 +1,127 @@
+"""The table: a row for each public call of `Host`, `Group`, `Client` and `ClientServer`, or a reason why it has none.
+
+`tests/host_sim/test_table_of_calls.py` fails for a call, a parameter or an option that is in neither. The values of
+options are in `settings`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+from rafttest.host_sim.calls import clients, lifecycle, operating, requests
+from rafttest.host_sim.calls.choices import Choices
+from rafttest.host_sim.calls.site import Site
+from rafttest.host_sim.calls.turn import CallFailedError, Turn
+from rafttest.host_sim.calls.world import World
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class Row:
+    """One kind of drawn call."""
+
+    act: Callable[[Turn], Awaitable[object]]
+    kind: str
+    """`load` and `client` are what applications do all the time; the others are names of the simulator's faults."""
+    weight: int
+    """How often it is drawn among those of its kind."""
+    covers: str
+    """The calls that it makes, each with the parameters that it draws: `Group.read(max_age forward)`."""
+
+    def __repr__(self) -> str:
+        return self.act.__name__
+
+
+ROWS: Final = (
+    Row(requests.propose, "load", 10, "Group.propose(data term forward)"),
+    Row(requests.read, "load", 14, "Group.read(max_age forward) Group.begin_read(forward)"),
+    Row(requests.propose_all, "load", 3, "Group.propose_all(requests term)"),
+    Row(requests.propose_in_session, "load", 4, "Group.register_client() Group.propose(client)"),
+    Row(requests.submit, "load", 1, "Group.submit(data)"),
+    Row(requests.ask_wrongly, "load", 1, "Group.propose(data term client)"),
+    Row(operating.announce, "load", 1, "Group.announce(name level) Group.supported(name) Group.announcements()"),
+    Row(
+        operating.inspect,
+        "load",
+        1,
+        "Group.status() Group.name() Group.leader() Group.term() Group.members() Group.is_removed() Group.closed() "
+        "Host.address() Host.addresses_of(id) Host.peers() Host.reachable() Host.figures() ClientServer.served() "
+        "Host.cluster_id()",
+    ),
+    Row(
+        clients.use_client,
+        "client",
+        12,
+        "Client(addresses group seconds tls limits random) Client.propose(data) Client.read(query) Client.close()",
+    ),
+    Row(
+        clients.restart_port,
+        "client",
+        1,
+        "ClientServer(limits system) ClientServer.start(listen tls) ClientServer.close() "
+        "serve_clients(group listen query check tls limits system)",
+    ),
+    Row(clients.withdraw_group, "client", 1, "ClientServer.remove(name) ClientServer.add(group query)"),
+    Row(clients.refuse_requests, "client", 2, "ClientServer.add(check)"),
+    Row(operating.change, "change", 8, "Group.change(add learners remove version force catch_up_seconds wait seconds)"),
+    Row(operating.add_node, "change", 1, "Host.add_node(id address) Host.watch_joiners(asked)"),
+    Row(
+        operating.upgrade,
+        "load",
+        1,
+        "Group.upgrade(to) Group.require_version(version) Group.version_status() Group.versions()",
+    ),
+    Row(operating.transfer, "transfer", 1, "Group.transfer(to seconds)"),
+    Row(operating.snapshot, "snapshot", 1, "Group.snapshot(seconds)"),
+    Row(operating.backup, "snapshot", 1, "Group.backup(max_age)"),
+    Row(lifecycle.found_group, "group", 3, "Host.open_group(name machine founders options listener) Host.groups()"),
+    Row(lifecycle.open_group, "group", 1, "Host.open_group(name)"),
+    Row(lifecycle.close_group, "group", 5, "Host.close_group(name) Group.close(reason) Group.abandon()"),
+    Row(lifecycle.destroy_group, "group", 2, "Host.destroy_group(name)"),
+    Row(lifecycle.close_host, "stop", 1, "Host.close() Host.fail(error) Host.failure()"),
+)
+
+REASONS: Final[Mapping[str, str]] = {
+    "Host(options store snapshots make_node system) "
+    "Group(driver options tick_seconds reachable addresses cluster versioned)": (
+        "only `Host.open` and `Host.open_group` make them"
+    ),
+    "Host.open(options store snapshots make_node system)": "each world starts its processes with it",
+    "Host.send(group message) Host.set_peer(group id address) Host.forget_peer(group id) Host.wake_group(group) "
+    "Host.announce(group levels) Host.announced(group id) Host.send_digest(group members index digest)": (
+        "the network as groups see it: every run calls them, and no application does"
+    ),
+    "Group.begin_request(done data client kind) Group.begin_registration(done) Group.forget_request(pending) "
+    "ClientServer.refuse(connection code text)": "the port for clients calls them for each `Client`",
+    "HostOptions(cluster node founders join listen advertise client_address)": "they say which node it is, and where",
+    "HostOptions(data_dir log tls)": "real disks and TLS: the world of real hosts draws them",
+    "HostOptions(limits) ClientLimits(network)": "each of their fields is drawn",
+}
+"""What has no row and no values, in the form of `Row.covers`, and why."""
+
+
+async def play(world: World, row: Row, choose: Choices) -> None:
+    """Make the calls of `row` on a drawn site and group. Broken laws go to `world.report`."""
+    sites: list[Site] = list(world.sites())
+    name = choose.pick([world.first_group, *world.groups])
+    members = [site for site in sites if site.id in world.groups[name].members.ids]
+    if sites:
+        with suppress(CallFailedError):
+            await row.act(Turn(world, choose, repr(row), choose.pick(choose.rarely(members or sites, sites)), name))
+
+
+async def serves(world: World, name: str, site: Site | None) -> bool:
+    """Return True if a plain write and a plain read are answered: by `site`, or for None through a `Client`."""
+    history, plain = world.history(name), Choices.from_tape(())
+    turn = Turn(world, plain, "a plain request", site or world.sites()[0], name)
+    if site is None:
+        return await clients.use_client(turn) == 2
+    try:
+        await requests.propose(turn)
+        reads = history.reads
+        await requests.read(turn)
+    except CallFailedError:
+        return False
+    return history.reads > reads

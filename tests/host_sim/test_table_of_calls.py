@@ -1,0 +1,86 @@
+"""The table of drawn calls is complete: each public call, parameter and option has a row, values or a reason."""
+
+from __future__ import annotations
+
+import inspect
+import re
+from dataclasses import fields
+from random import Random
+
+from pyraft.host import (
+    Client,
+    ClientLimits,
+    ClientServer,
+    Group,
+    GroupOptions,
+    Host,
+    HostOptions,
+    Limits,
+    serve_clients,
+)
+from rafttest.host_sim.calls import ROWS, Choices, Settings, draw_settings
+from rafttest.host_sim.calls.settings import VALUES
+from rafttest.host_sim.calls.table import REASONS
+
+OPTIONS = {"": HostOptions, "group": GroupOptions, "limits": Limits, "clients": ClientLimits}
+
+
+def parameters(call):
+    try:
+        return [name for name in inspect.signature(call).parameters if name != "self"]
+    except (TypeError, ValueError):  # a property, or compiled
+        return []
+
+
+def public():
+    calls = {"serve_clients": serve_clients}
+    for kind in (Host, Group, Client, ClientServer):
+        calls[kind.__name__] = kind
+        methods = {name: getattr(kind, name) for name in dir(kind) if not name.startswith("_")}
+        calls |= {
+            f"{kind.__name__}.{name}": one
+            for name, one in methods.items()
+            if callable(one) or isinstance(one, property)
+        }
+    found = {(name, parameter) for name, call in calls.items() for parameter in ("", *parameters(call))}
+    return found | {
+        (kind.__name__, name) for kind in OPTIONS.values() for name in ("", *(f.name for f in fields(kind)))
+    }
+
+
+def listed():
+    text = " ".join([*(row.covers for row in ROWS), *REASONS])
+    found = {(name, one) for name, inner in re.findall(r"([\w.]+)\((.*?)\)", text) for one in ("", *inner.split())}
+    return found | {(OPTIONS[part].__name__, name) for part, named in VALUES.items() for name in ("", *named)}
+
+
+def test_each_public_call_parameter_and_option_has_a_row_or_a_reason():
+    """Add it to ROWS or REASONS in rafttest/host_sim/calls/table.py, or to VALUES in settings.py beside it."""
+    missing = sorted(public() - listed())
+    assert not missing, str(missing)
+
+
+def test_the_table_names_nothing_that_is_gone():
+    has_signature = {name for name, parameter in public() if parameter}
+    gone = {one for one in listed() - public() if one[0] in has_signature or not one[1]}
+    assert sorted(gone - {("ClientServer.served", "")}) == []  # compiled, it is no property
+
+
+def test_every_value_of_every_option_is_accepted_and_drawn():
+    choose = Choices.of(Random(1))
+    drawn = [draw_settings(choose, Settings()) for _ in range(1500)]
+    for part, named in VALUES.items():
+        for name, values in named.items():
+            seen = {getattr(getattr(one, part) if part else one, name) for one in drawn}
+            assert {*values.workable, *values.unworkable} <= seen, name
+
+
+def test_an_empty_tape_makes_the_plainest_choices():
+    choose = Choices.from_tape([])
+    assert (choose.pick("abc"), choose.chance(0.9), choose.rarely(1, 2), choose.some("abc", 2)) == (
+        "a",
+        False,
+        1,
+        ["a", "b"],
+    )
+    assert draw_settings(choose, Settings()) == Settings()
