@@ -66,6 +66,8 @@ from pyraft.host.machine import (
 from pyraft.host.membership import Members
 from pyraft.host.moved import keep_old_paths
 from pyraft.host.net.limits import Limits
+from pyraft.host.net.streams import Streams, StreamServer, run_stream
+from pyraft.host.net.tcp import TcpStreams
 from pyraft.host.net.tls import TlsFiles
 from pyraft.host.net.transport import PeerStatus
 from pyraft.host.options import ClientLimits, GroupOptions, HostOptions
@@ -124,6 +126,9 @@ __all__ = [
     "SnapshotWriter",
     "SqliteStateMachine",
     "StateMachine",
+    "StreamServer",
+    "Streams",
+    "TcpStreams",
     "TermChangedError",
     "TlsFiles",
     "VersionError",
@@ -133,5 +138,6 @@ __all__ = [
     "new_event_loop",
     "normalize_address",
     "open_sqlite",
+    "run_stream",
     "serve_clients",
 ]

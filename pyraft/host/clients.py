@@ -23,6 +23,7 @@ from pyraft.host.net.connection import Connection
 from pyraft.host.net.frames import FrameError
 from pyraft.host.net.handshake import name_stranger
 from pyraft.host.net.nodes import Refusal
+from pyraft.host.net.tcp import TcpStreams
 from pyraft.host.net.tls import TlsFiles
 from pyraft.host.options import ClientLimits
 
@@ -69,13 +70,8 @@ class ClientServer(ClientPort):
         """The address at which it listens: host:port."""
         self._connections: dict[Connection, None] = {}
         self._closing: asyncio.Task[None] | None = None
-        self._acceptor = Acceptor(
-            self._serve,
-            limits=limits.network,
-            log=self.log,
-            open_ones=self._connections,
-            make_socket=(system or System()).make_socket,
-        )
+        self._system = system
+        self._acceptor = Acceptor(self._serve, limits=limits.network, log=self.log, open_ones=self._connections)
 
     def add(self, group: Group, query: Query | None = None, check: Check | None = None) -> None:
         """Also serve `group`, as `serve_clients` does. After you close and open a group again, add it again."""
@@ -99,7 +95,8 @@ class ClientServer(ClientPort):
         forks.own(self)
         if self._closing is not None and not self._closing.done():
             await outlive(self._closing)
-        self.address = await self._acceptor.start(listen, tls)
+        streams = TcpStreams(tls, self.limits.network, system=self._system, log=self.log)
+        self.address = await self._acceptor.start(listen, streams)
 
     async def _serve(self, connection: Connection, _: str) -> None:
         """Read which group a client wants, and serve it from then on."""

@@ -33,6 +33,7 @@ from pyraft.host.machine import Listener
 from pyraft.host.machine_checks import check_machine
 from pyraft.host.net.nodes import MAX_NAME_BYTES, NodeTable
 from pyraft.host.net.snapshot_frames import Ask
+from pyraft.host.net.streams import Streams
 from pyraft.host.net.transport import PeerStatus, Transport
 from pyraft.host.options import GroupOptions, HostOptions
 from pyraft.host.replica.announcements import NOTHING, REQUEST_BYTES, Announcements, Levels
@@ -76,6 +77,7 @@ class Host:
         snapshots: SnapshotStore,
         make_node: Callable[[Config], RawNode | NodeProxy],
         system: System,
+        streams: Streams | None = None,
     ) -> None:
         """Use `Host.open`."""
         forks.own(self)
@@ -128,6 +130,7 @@ class Host:
             first_notes=announcements.first_notes,
             limits=options.limits,
             tls=options.tls,
+            streams=streams,
             system=system,
             figures=self._figures,
         )
@@ -143,15 +146,18 @@ class Host:
         snapshots: SnapshotStore | None = None,
         make_node: Callable[[Config], RawNode | NodeProxy] = RawNode,
         system: System | None = None,
+        streams: Streams | None = None,
     ) -> Host:
         """Start a node: open and check the log store, then open the port, connect to other nodes, and start the clock.
         If one step fails, everything is closed again. Call `open_group` next.
 
         `store`: a log store to use instead of the one in `HostOptions.data_dir`. `snapshots`: a place for snapshots
         other than the default. `make_node`: creates the RawNode of each group, for example a recording one. `system`:
-        replaces clock, network and random numbers in a simulation. Raises ValueError, DataDirectoryError, OSError if
-        the port is in use.
+        replaces clock, network and random numbers in a simulation. `streams`: carries the bytes between nodes, in place
+        of TCP. Raises ValueError, DataDirectoryError, OSError if the port is in use.
         """
+        if streams is not None and not all(callable(getattr(streams, name, None)) for name in ("connect", "listen")):
+            raise TypeError(f"expected Streams, with the methods connect and listen, got {type(streams).__name__}")
         founded = cluster_id(options.cluster, options.founders) if options.founders else ""
         if store is None:
             store = await open_store(options, founded)
@@ -160,7 +166,7 @@ class Host:
                 raise ValueError("a log on the disk needs its snapshots there, too: give data_dir, or snapshots")
             if snapshots is None:
                 snapshots = snapshots_in(options.data_dir, options.limits.snapshot_bytes_per_second_made)
-            host = cls(options, store, snapshots, make_node, system or System())
+            host = cls(options, store, snapshots, make_node, system or System(), streams)
         except BaseException:
             store.close()
             raise

@@ -26,6 +26,7 @@ from pyraft.host.group import Group, GroupStatus
 from pyraft.host.host import Host
 from pyraft.host.machine import FileStateMachine, StateMachine
 from pyraft.host.membership import Members
+from pyraft.host.net.streams import Streams
 from pyraft.host.options import HostOptions
 
 T = TypeVar("T")
@@ -86,7 +87,7 @@ class BlockingHost:
 
     host: Host
 
-    def __init__(self, options: HostOptions) -> None:
+    def __init__(self, options: HostOptions, *, streams: Streams | None = None) -> None:
         """Start it. Raises as `Host.open`."""
         self._loop = asyncio.new_event_loop()
         self._is_open = True
@@ -101,7 +102,7 @@ class BlockingHost:
         forks.own(self)
         try:
             self._thread.start()
-            self._wait(self._open(options))
+            self._wait(self._open(options, streams))
         except BaseException:
             self._stop()
             raise
@@ -184,8 +185,8 @@ class BlockingHost:
 
     # -- in the host's thread
 
-    async def _open(self, options: HostOptions) -> None:
-        self.host = await Host.open(options)
+    async def _open(self, options: HostOptions, streams: Streams | None) -> None:
+        self.host = await Host.open(options, streams=streams)
 
     def _run(self) -> None:
         """Run the loop until `close`, or until somebody calls sys.exit() here. Then close everything."""

@@ -16,14 +16,13 @@ from pyraft.host.base import forks
 from pyraft.host.base.workers import outlive
 from pyraft.host.net.frames import FrameError, Kind, encode_frame, split_frame
 from pyraft.host.net.limits import Limits
+from pyraft.host.net.streams import peer_names
+from pyraft.host.net.tcp import cancel_later
 
 WRITE_BUFFER_BYTES: Final = 256 * 1024
 """With more than this unsent, writing pauses."""
 
 _GOODBYE_SECONDS: Final = 1.0
-
-_TURNS_TO_OPEN: Final = 4
-"""Turns of the loop after which it has taken over a connected socket, at the latest."""
 
 _WORK_A_TURN: Final = 1024
 """After so many messages of one peer the loop's other work comes first."""
@@ -37,9 +36,12 @@ class Connection(asyncio.Protocol):
         """The longest frame that is taken, as its `length` counts."""
         self.is_writable = False
         self.when_writable: Callable[[], None] = _nothing
+        self.when_made: Callable[[str], None] | None = None
+        """Called with the place of the other side once it is open."""
         self.certificate_names: list[str] = []
-        """The DNS names in the certificate that the peer has shown; none without TLS. They stay when it has hung up:
-        what it said before is still read."""
+        """The names that the peer has proved; none without TLS. They stay when it has hung up: what it said before is
+        still read."""
+        self.is_authenticated = False
         self._limits = limits
         self._open_ones = open_ones  # in their order; this one is among them from its beginning to its end
         self._loop = asyncio.get_running_loop()
@@ -68,11 +70,8 @@ class Connection(asyncio.Protocol):
     # -- its beginning
 
     async def open(self, opening: Awaitable[object]) -> None:
-        """Wait for `opening`, the loop's `create_connection` or `connect_accepted_socket` for this protocol. If that
-        fails, or the caller is cancelled, the connection ends, and `wait_ended` returns.
-
-        Neither loop calls `connection_lost` for every opening that fails. And if uvloop is cancelled while it takes
-        over a socket, some versions close a descriptor that the socket closes again: so it is cancelled later.
+        """Wait for `opening`, which connects this protocol. If that fails, or the caller is cancelled, the connection
+        ends, and `wait_ended` returns. Neither loop calls `connection_lost` for every opening that fails.
         """
         self._open_ones[self] = None
         task = asyncio.ensure_future(opening)
@@ -81,14 +80,8 @@ class Connection(asyncio.Protocol):
             await outlive(task)
         except asyncio.CancelledError:
             self.end(ConnectionResetError("hung up"))
-            self._cancel_after(_TURNS_TO_OPEN, task)
+            cancel_later(task)
             raise
-
-    def _cancel_after(self, turns: int, task: asyncio.Future[object]) -> None:
-        if turns and not task.done():
-            self._loop.call_soon(self._cancel_after, turns - 1, task)
-        else:
-            task.cancel()
 
     def _note_opened(self, task: asyncio.Future[object]) -> None:
         if task.cancelled() or task.exception() is not None:
@@ -281,12 +274,16 @@ class Connection(asyncio.Protocol):
                 end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._transport.set_write_buffer_limits(high=WRITE_BUFFER_BYTES)
         self.is_writable = True
-        shown = transport.get_extra_info("peercert") or {}
-        self.certificate_names = [name for kind, name in shown.get("subjectAltName", ()) if kind == "DNS"]
+        names = peer_names(transport)
+        self.is_authenticated, self.certificate_names = names is not None, names or []
         self._is_tls = transport.get_extra_info("sslcontext") is not None
         self._open_ones[self] = None
         if self._reason is not None:  # it was given up before it was there
             self._transport.abort()
+        elif self.when_made is not None:
+            call, self.when_made = self.when_made, None
+            place = transport.get_extra_info("peername")
+            call(str(place[0] if isinstance(place, tuple) else place or "somewhere"))
 
     def data_received(self, data: bytes) -> None:
         """See asyncio.Protocol."""

@@ -7,8 +7,6 @@ by NODES, or by REFUSED if the two must not speak: so both know why, and neither
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from socket import AddressFamily, socket
 from typing import Final
 
 from pyraft.host.net.connection import Connection
@@ -26,11 +24,13 @@ from pyraft.host.net.frames import (
 )
 from pyraft.host.net.limits import Limits
 from pyraft.host.net.nodes import Hello, NodeTable, PeerRefusedError, Refusal, RefusedByPeerError
-from pyraft.host.net.resolver import Resolver, Target
+from pyraft.host.net.streams import Streams
 from pyraft.host.net.tls import TlsFiles, explain
 
 FAILURES: Final = (OSError, FrameError, PeerRefusedError)
 """Raised for a peer that is dead, elsewhere, confused or unwilling. TimeoutError is an OSError."""
+
+_USUAL_NAMES: Final = TlsFiles(".", ".", ".")
 
 _STRANGERS: Final = {
     b"GET ": "HTTP",
@@ -46,7 +46,7 @@ _STRANGERS: Final = {
 
 
 class Dialer:
-    """Opens connections to other nodes. Raises OSError if the files of `tls` are missing, or do not fit together."""
+    """Opens connections to other nodes."""
 
     def __init__(
         self,
@@ -54,55 +54,25 @@ class Dialer:
         limits: Limits,
         tls: TlsFiles | None,
         open_ones: dict[Connection, None],
-        make_socket: Callable[[AddressFamily], socket],
+        streams: Streams,
     ) -> None:
         self._nodes = nodes
         self._limits = limits
         self._tls = tls
-        self._context = tls.renewing_context(is_server=False) if tls is not None else None
         self._open_ones = open_ones
-        self._make_socket = make_socket
-        self._resolver = Resolver(limits.lookups)
+        self._streams = streams
 
     async def dial(self, address: str, to: int, lane: Lane) -> tuple[Connection, Hello]:
         """Connect to node `to` (0: whoever it is) at `address` and shake hands. Raises one of FAILURES."""
         try:
             async with asyncio.timeout(self._limits.handshake_seconds):
-                host, _, port = address.rpartition(":")
-                targets = await self._resolver.resolve(host.strip("[]"), int(port))
-                connection = await self._connect(targets)
+                connection = Connection(self._limits, HELLO_BYTES, self._open_ones)
+                await connection.open(self._streams.connect(address, lambda: connection))
                 return connection, await self._greet(connection, to, lane)
         except TimeoutError:
             raise TimeoutError(f"no answer within {self._limits.handshake_seconds} s") from None
         except OSError as error:
-            raise explain(error, self._context is not None) from None
-
-    async def _connect(self, targets: list[Target]) -> Connection:
-        """Connect to the first of `targets` that accepts; each has its part of the time."""
-        seconds = self._limits.handshake_seconds / len(targets)
-        for target in targets[:-1]:
-            try:
-                async with asyncio.timeout(seconds):
-                    return await self._connect_to(target)
-            except OSError:
-                continue
-        return await self._connect_to(targets[-1])
-
-    async def _connect_to(self, target: Target) -> Connection:
-        loop = asyncio.get_running_loop()
-        family, place = target
-        end = self._make_socket(family)
-        try:
-            end.setblocking(False)
-            await loop.sock_connect(end, place)
-        except BaseException:
-            end.close()
-            raise
-        connection = Connection(self._limits, HELLO_BYTES, self._open_ones)
-        name = None if self._context is None else ""
-        opening = loop.create_connection(lambda: connection, sock=end, ssl=self._context, server_hostname=name)
-        await connection.open(opening)
-        return connection
+            raise explain(error, self._tls is not None) from None
 
     async def _greet(self, connection: Connection, to: int, lane: Lane) -> Hello:
         try:
@@ -110,8 +80,8 @@ class Dialer:
             kind, body = await _read_first(connection)
             if kind == Kind.REFUSED:
                 code, text = decode_refusal(body)
-                if self._tls is not None and to and code in (Refusal.OTHER_DIRECTORY, Refusal.STALE):
-                    self._tls.check_names(connection.certificate_names, to)  # these stop this node: who says so?
+                if to and code in (Refusal.OTHER_DIRECTORY, Refusal.STALE):
+                    check_name(connection, to, self._tls)  # these stop this node: who says so?
                 raise RefusedByPeerError(code, text)
         except BaseException:
             connection.end(ConnectionResetError("no handshake"))
@@ -121,8 +91,7 @@ class Dialer:
             if to not in (0, hello.node.id):
                 text = f"expected node {to} to answer, got an answer of node {hello.node.id}: correct its address"
                 raise PeerRefusedError(Refusal.WRONG_NODE, text)
-            if self._tls is not None:
-                self._tls.check_names(connection.certificate_names, hello.node.id)
+            check_name(connection, hello.node.id, self._tls)
             self._nodes.learn(await self._nodes.judge(hello))
         except PeerRefusedError as refusal:
             connection.finish(encode_refusal(refusal.code, refusal.text))
@@ -133,6 +102,15 @@ class Dialer:
         for frame in encode_nodes(() if lane is Lane.SNAPSHOT else self._nodes):
             connection.write(frame)
         return hello
+
+
+def check_name(connection: Connection, id: int, tls: TlsFiles | None) -> None:
+    """Raise PeerRefusedError if the other side has proved to be another node than `id`, or, with `tls`, nothing."""
+    if connection.is_authenticated:
+        (tls or _USUAL_NAMES).check_names(connection.certificate_names, id)
+    elif tls is not None:
+        text = f"the stream of node {id} is not authenticated, though HostOptions.tls is set: give the streams TLS, too"
+        raise PeerRefusedError(Refusal.OTHER_CERTIFICATE, text)
 
 
 def read_hello(expected: Kind, kind: int, body: bytes) -> tuple[Lane, Hello]:

@@ -6,7 +6,6 @@ Nothing that comes from outside is an error here: it is counted, and logged in o
 from __future__ import annotations
 
 import asyncio
-import socket
 from collections.abc import Callable
 from typing import Final
 
@@ -22,12 +21,13 @@ from pyraft.host.net.frames import (
     encode_nodes,
     encode_refusal,
 )
-from pyraft.host.net.handshake import name_stranger, read_hello
+from pyraft.host.net.handshake import check_name, name_stranger, read_hello
 from pyraft.host.net.incoming import Incoming
 from pyraft.host.net.limits import Limits
 from pyraft.host.net.nodes import Hello, Node, NodeTable, PeerRefusedError, Refusal, RefusedByPeerError, removed
 from pyraft.host.net.problems import describe
 from pyraft.host.net.quiet_log import QuietLog
+from pyraft.host.net.streams import Streams
 from pyraft.host.net.tls import TlsFiles, explain
 
 _TO_HTTP: Final = (
@@ -54,7 +54,6 @@ class Listener:
         refused: Callable[[Refusal], None],
         verdict: Callable[[int, Refusal], None] = lambda node, code: None,
         open_ones: dict[Connection, None],
-        make_socket: Callable[[socket.AddressFamily], socket.socket],
     ) -> None:
         self._nodes = nodes
         self._incoming = incoming
@@ -64,13 +63,13 @@ class Listener:
         self._refused = refused
         self._verdict = verdict
         self._tls: TlsFiles | None = None
-        self._acceptor = Acceptor(self._serve, limits=limits, log=log, open_ones=open_ones, make_socket=make_socket)
+        self._acceptor = Acceptor(self._serve, limits=limits, log=log, open_ones=open_ones)
         self._connections: dict[Connection, tuple[int, Lane]] = {}
 
-    async def start(self, listen: str, tls: TlsFiles | None) -> str:
+    async def start(self, listen: str, streams: Streams, tls: TlsFiles | None) -> str:
         """Listen, and return where; see `Acceptor.start`."""
         self._tls = tls
-        return await self._acceptor.start(listen, tls)
+        return await self._acceptor.start(listen, streams)
 
     async def close(self) -> None:
         """Stop listening, and hang up on everybody."""
@@ -95,8 +94,7 @@ class Listener:
         known = 0
         try:
             lane, hello = await self._read_hello(connection)
-            if self._tls is not None:
-                self._tls.check_names(connection.certificate_names, hello.node.id)
+            check_name(connection, hello.node.id, self._tls)
             node = await self._nodes.judge(hello)
             known = node.id
             self._enter((node.id, lane), connection)

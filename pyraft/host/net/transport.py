@@ -34,6 +34,8 @@ from pyraft.host.net.problems import report_crash
 from pyraft.host.net.quiet_log import QuietLog
 from pyraft.host.net.reports import Reports
 from pyraft.host.net.snapshot_frames import Ask
+from pyraft.host.net.streams import Streams
+from pyraft.host.net.tcp import TcpStreams
 from pyraft.host.net.tls import TlsFiles
 from pyraft.host.net.transfer import Transfers
 from pyraft.host.snapshots.store import SnapshotStore
@@ -118,12 +120,14 @@ class Transport:
         first_notes: Callable[[], Iterable[tuple[int, bytes]]] = tuple,
         limits: Limits = Limits(),  # noqa: B008 (a frozen value)
         tls: TlsFiles | None = None,
+        streams: Streams | None = None,
         system: System | None = None,
         figures: Figures | None = None,
     ) -> None:
         self._nodes = nodes
         self._limits = limits
         self._tls = tls
+        self._streams = streams
         self._verdict = verdict
         self._tell_met = met
         self._first_notes = first_notes
@@ -146,7 +150,6 @@ class Transport:
             refused=self._reports.refused,
             verdict=verdict,
             open_ones=self._open_ones,
-            make_socket=self._system.make_socket,
         )
         self._peers: set[int] = set()
         self._links: dict[int, Link] = {}
@@ -164,8 +167,11 @@ class Transport:
         no such text, or if others could not reach the node there; OSError if it cannot be bound, or files for TLS are
         missing.
         """
-        dialer = Dialer(self._nodes, self._limits, self._tls, self._open_ones, self._system.make_socket)
-        address = await self._listener.start(listen, self._tls)
+        streams = self._streams
+        if streams is None:
+            streams = TcpStreams(self._tls, self._limits, system=self._system, log=self._log)
+        dialer = Dialer(self._nodes, self._limits, self._tls, self._open_ones, streams)
+        address = await self._listener.start(listen, streams, self._tls)
         try:
             if not self._nodes.me.address:
                 self._nodes.advertise(address)

@@ -1,0 +1,160 @@
+"""GrpcStreams: votes, appends and snapshots over gRPC. `Host.open(options, streams=GrpcStreams(options.tls))`.
+
+Each stream is one call of `pyraft.Streams/Carry`, whose messages are plain bytes in both directions. It has a channel
+of its own, so that heartbeats never wait behind a snapshot. Nothing here is particular to shardkv.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Final
+
+import grpc
+
+from pyraft.host import StreamServer, TlsFiles, run_stream
+
+_SERVICE: Final = "pyraft.Streams"
+_OPTIONS: Final = (
+    ("grpc.so_reuseport", 0),  # or two nodes could listen at one port
+    ("grpc.use_local_subchannel_pool", 1),  # or channels share a connection
+    ("grpc.enable_http_proxy", 0),
+    ("grpc.enable_retries", 0),
+    ("grpc.http2.bdp_probe", 0),  # a fixed window bounds what waits for a reader that has stalled
+    ("grpc.http2.lookahead_bytes", 2**20),
+)
+
+
+class GrpcStreams:
+    """See `pyraft.host.Streams`. With `tls`, both sides show their certificates; renewed files are used at once."""
+
+    def __init__(self, tls: TlsFiles | None = None) -> None:
+        self._tls = tls
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    async def connect(self, address: str, protocol_factory: Callable[[], asyncio.Protocol]) -> None:
+        """See Streams."""
+        name = await self._probe(address)
+        if self._tls is None:
+            channel = grpc.aio.insecure_channel(address, _OPTIONS)
+        else:
+            authority, key, certificate = _read(self._tls)
+            options = (*_OPTIONS, ("grpc.ssl_target_name_override", name))
+            channel = grpc.aio.secure_channel(
+                address, grpc.ssl_channel_credentials(authority, key, certificate), options
+            )
+        try:
+            call = channel.stream_stream(f"/{_SERVICE}/Carry")()
+            if await _as_socket(call.read()) != b"!":
+                raise ConnectionResetError("the call has ended before it began")
+        except BaseException:
+            await channel.close()
+            raise
+        names = None if self._tls is None else [name]
+        task = asyncio.ensure_future(self._carry(channel, call, protocol_factory(), address, names))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        await asyncio.sleep(0)  # the task calls `connection_made`
+
+    async def _probe(self, address: str) -> str:
+        """Find out two things that a gRPC client is not told: whether the connection is refused, and the name in the
+        server's certificate. gRPC then checks that name on its own connection.
+        """
+        host, _, port = address.rpartition(":")
+        context: ssl.SSLContext | None = None
+        if self._tls is not None:
+            context = self._tls.context(is_server=False)
+            context.set_alpn_protocols(["h2"])
+        loop = asyncio.get_running_loop()
+        transport, _ = await loop.create_connection(asyncio.Protocol, host.strip("[]"), int(port), ssl=context)
+        certificate = transport.get_extra_info("peercert") or {}
+        transport.abort()
+        names: list[str] = [name for kind, name in certificate.get("subjectAltName", ()) if kind == "DNS"]
+        if self._tls is None:
+            return ""
+        if not names:
+            raise ConnectionResetError("its certificate has no DNS name, and gRPC needs one")
+        before, _, after = self._tls.node_name.partition("{id}")
+        return next((name for name in names if name.removeprefix(before).removesuffix(after).isdigit()), names[0])
+
+    @staticmethod
+    async def _carry(channel: Any, call: Any, protocol: asyncio.Protocol, place: str, names: list[str] | None) -> None:
+        try:
+            await run_stream(
+                protocol,
+                lambda: _as_socket(call.read()),
+                lambda data: _as_socket(call.write(data)),
+                write_eof=lambda: _as_socket(call.done_writing()),
+                peername=place,
+                peer_names=names,
+            )
+        finally:
+            await channel.close()
+
+    async def listen(self, address: str, protocol_factory: Callable[[], asyncio.Protocol]) -> StreamServer:
+        """See Streams."""
+
+        async def carry(_: object, call: Any) -> None:
+            proved = [name.decode() for name in call.auth_context().get("x509_subject_alternative_name", ())]
+            with suppress(OSError):
+                await _as_socket(call.write(b"!"))  # tells the caller that a node has taken the call
+                await run_stream(
+                    protocol_factory(),
+                    lambda: _as_socket(call.read()),
+                    lambda data: _as_socket(call.write(data)),
+                    peername=call.peer().rpartition(":")[0],
+                    peer_names=None if self._tls is None else proved,
+                )
+
+        methods = {"Carry": grpc.stream_stream_rpc_method_handler(carry)}
+        server = grpc.aio.server(handlers=[grpc.method_handlers_generic_handler(_SERVICE, methods)], options=_OPTIONS)
+        try:
+            if self._tls is None:
+                port = server.add_insecure_port(address)
+            else:
+                port = server.add_secure_port(address, _server_credentials(self._tls))
+        except RuntimeError:
+            raise OSError(f"cannot listen at {address}: it is in use, or no address of this machine") from None
+        await server.start()
+        return _Server(f"{address.rpartition(':')[0]}:{port}", server)
+
+
+@dataclass(frozen=True)
+class _Server:
+    address: str
+    server: Any
+
+    async def close(self) -> None:
+        await self.server.stop(None)
+
+
+async def _as_socket(operation: Awaitable[object]) -> bytes:
+    """Return the bytes of a read, b"" at the end, and raise OSError as a socket does."""
+    try:
+        result = await operation
+    except grpc.aio.AioRpcError as error:
+        raise ConnectionResetError(f"gRPC: {error.details()}") from None
+    except (grpc.aio.BaseError, asyncio.InvalidStateError) as error:
+        raise ConnectionResetError(f"gRPC: {error}") from None
+    return result if isinstance(result, bytes) else b""
+
+
+def _read(tls: TlsFiles) -> tuple[bytes, bytes, bytes]:
+    return tls.authority.read_bytes(), tls.key.read_bytes(), tls.certificate.read_bytes()
+
+
+def _server_credentials(tls: TlsFiles) -> Any:
+    def configuration() -> Any:
+        authority, key, certificate = _read(tls)
+        return grpc.ssl_server_certificate_configuration([(key, certificate)], authority)
+
+    def renewed() -> Any:
+        """Called for each connection. gRPC keeps the last files if it gets none, or ones that do not fit."""
+        with suppress(OSError):
+            return configuration()
+
+    tls.context(is_server=True)  # says what is wrong with the files, where gRPC would only fail to bind
+    return grpc.dynamic_ssl_server_credentials(configuration(), renewed, require_client_authentication=True)

@@ -1,0 +1,192 @@
+"""Streams: what carries the bytes between nodes. The default is `TcpStreams`; `Host.open(streams=...)` takes another.
+
+Frames, the checks of who is who, retries and the resumption of snapshots lie above this interface.
+`rafttest.streams.check_streams` tests an implementation.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import Any, Final, Protocol
+
+ProtocolFactory = Callable[[], asyncio.Protocol]
+
+_PIECE_BYTES: Final = 256 * 1024
+_GOODBYE_SECONDS: Final = 1.0
+
+
+class StreamServer(Protocol):
+    """What `Streams.listen` returns."""
+
+    @property
+    def address(self) -> str:
+        """Where it listens, as `host:port`; for port 0 with the port that was chosen."""
+        ...
+
+    async def close(self) -> None:
+        """Stop listening, and free the address. The streams that it accepted may end, too."""
+        ...
+
+
+class Streams(Protocol):
+    """Opens and accepts ordered streams of bytes, as asyncio's `create_connection` and `create_server` do.
+
+    For each stream, call `protocol_factory()` and drive that protocol by asyncio's rules for transports, flow control
+    in both directions included; `run_stream` does so for anything that can be read and written. A stream that is not
+    read must not hold up another one: heartbeats have their own, beside those of snapshots.
+
+    The transport's `get_extra_info("peer_names")` is the list of names that the other side has proved, or its
+    `get_extra_info("peercert")` has them as DNS names. If there are any, node N must have the name `node-N`. With
+    `HostOptions.tls` its `node_name` counts, and a stream without names is refused.
+    """
+
+    async def connect(self, address: str, protocol_factory: ProtocolFactory) -> None:
+        """Open a stream to `address` (`host:port`), and return after `connection_made`. It may be cancelled.
+
+        Raises OSError. Raise ConnectionRefusedError with an `errno` only if nobody listens there: the host then takes
+        that node for dead, and elects a new leader without waiting for a timeout.
+        """
+        ...
+
+    async def listen(self, address: str, protocol_factory: ProtocolFactory) -> StreamServer:
+        """Accept streams at `address` (`host:port`). Raises OSError if the address is in use."""
+        ...
+
+
+def peer_names(transport: asyncio.BaseTransport) -> list[str] | None:
+    """Return the names that the other side has proved; None if the stream is not authenticated."""
+    if (names := transport.get_extra_info("peer_names")) is not None:
+        return list(names)
+    if certificate := transport.get_extra_info("peercert"):
+        return [name for kind, name in certificate.get("subjectAltName", ()) if kind == "DNS"]
+    return None
+
+
+async def run_stream(
+    protocol: asyncio.Protocol,
+    read: Callable[[], Awaitable[bytes]],
+    write: Callable[[bytes], Awaitable[object]],
+    *,
+    write_eof: Callable[[], Awaitable[object]] | None = None,
+    peername: str = "",
+    peer_names: Sequence[str] | None = None,
+) -> None:
+    """Be the transport of `protocol` until the stream has ended; then the caller closes what carried it.
+
+    `read` returns the next bytes, and b"" at the end. `write` sends at most 256 KiB, and waits while the other side
+    has no room. `write_eof` says that nothing more follows; give it if closing would drop what is still on its way.
+    An OSError of any of them ends the stream. `connection_made` is called before anything is awaited.
+    """
+    transport = _Relay(protocol, {"peername": peername, "peer_names": peer_names})
+    protocol.connection_made(transport)
+    tasks = [
+        asyncio.ensure_future(transport.read_all(read)),
+        asyncio.ensure_future(transport.write_all(write, write_eof)),
+    ]
+    for task in tasks:
+        task.add_done_callback(transport.end_on_error)
+    try:
+        await transport.ended.wait()
+    finally:
+        transport.abort()
+        for task in tasks:
+            task.cancel()
+        protocol.connection_lost(transport.error)
+        await asyncio.wait(tasks)
+    if transport.error is not None and not isinstance(transport.error, OSError):
+        raise transport.error
+
+
+class _Relay(asyncio.Transport):
+    """The transport of `run_stream`: a buffer, and two coroutines that move bytes."""
+
+    def __init__(self, protocol: asyncio.Protocol, extra: dict[str, Any]) -> None:
+        super().__init__(extra)
+        self.ended = asyncio.Event()
+        self.error: Exception | None = None
+        self._protocol = protocol
+        self._unsent = bytearray()
+        self._high = self._low = _PIECE_BYTES
+        self._is_full = self._is_closing = False
+        self._has_work = asyncio.Event()
+        self._has_eof = asyncio.Event()
+        self._may_read = asyncio.Event()
+        self._may_read.set()
+
+    async def read_all(self, read: Callable[[], Awaitable[bytes]]) -> None:
+        while data := await read():
+            await self._may_read.wait()
+            if not self._is_closing:
+                self._protocol.data_received(data)
+        await self._may_read.wait()
+        self._has_eof.set()
+        if not self._is_closing:
+            self._protocol.eof_received()
+            self.close()
+
+    async def write_all(
+        self, write: Callable[[bytes], Awaitable[object]], write_eof: Callable[[], Awaitable[object]] | None
+    ) -> None:
+        while self._unsent or not self._is_closing:
+            if not self._unsent:
+                self._has_work.clear()
+                await self._has_work.wait()
+                continue
+            piece = bytes(self._unsent[:_PIECE_BYTES])
+            await write(piece)
+            del self._unsent[: len(piece)]
+            if self._is_full and len(self._unsent) <= self._low:
+                self._is_full = False
+                self._protocol.resume_writing()
+        if write_eof is not None:
+            await write_eof()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_GOODBYE_SECONDS):
+                    await self._has_eof.wait()
+        self.abort()
+
+    def end_on_error(self, task: asyncio.Task[None]) -> None:
+        error = asyncio.CancelledError() if task.cancelled() else task.exception()
+        if error is not None and not self.ended.is_set():
+            self.error = error if isinstance(error, Exception) else ConnectionResetError("the stream was cancelled")
+            self.abort()
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        if self._is_closing:
+            return
+        self._unsent += data
+        self._has_work.set()
+        if not self._is_full and len(self._unsent) > self._high:
+            self._is_full = True
+            self._protocol.pause_writing()
+
+    def get_write_buffer_size(self) -> int:
+        return len(self._unsent)
+
+    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
+        self._high = _PIECE_BYTES if high is None else high
+        self._low = self._high // 4 if low is None else low
+
+    def can_write_eof(self) -> bool:
+        return False
+
+    def pause_reading(self) -> None:
+        if not self._is_closing:
+            self._may_read.clear()
+
+    def resume_reading(self) -> None:
+        self._may_read.set()
+
+    def is_closing(self) -> bool:
+        return self._is_closing
+
+    def close(self) -> None:
+        self._is_closing = True
+        self._has_work.set()
+        self._may_read.set()
+
+    def abort(self) -> None:
+        self._is_closing = True
+        self.ended.set()

@@ -1,0 +1,187 @@
+"""TcpStreams: streams over TCP, with or without TLS. A host uses them unless it is given others."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import ssl
+from collections.abc import Awaitable
+from typing import Final
+
+from pyraft.host.base.system import System
+from pyraft.host.base.workers import outlive
+from pyraft.host.net.limits import Limits
+from pyraft.host.net.problems import describe, report_crash
+from pyraft.host.net.quiet_log import QuietLog
+from pyraft.host.net.resolver import Resolver, Target, split_address
+from pyraft.host.net.streams import ProtocolFactory, StreamServer
+from pyraft.host.net.tls import TlsFiles, explain
+
+_BACKLOG: Final = 128
+_ACCEPT_AGAIN_SECONDS: Final = 0.5
+_TURNS_TO_OPEN: Final = 4
+"""Turns of the loop after which it has taken over a connected socket, at the latest."""
+
+
+class TcpStreams:
+    """See `Streams`. Raises OSError if the files of `tls` are missing, or do not fit together."""
+
+    def __init__(
+        self,
+        tls: TlsFiles | None = None,
+        limits: Limits = Limits(),  # noqa: B008 (a frozen value)
+        *,
+        system: System | None = None,
+        log: QuietLog | None = None,
+    ) -> None:
+        self._limits = limits
+        self._make_socket = (system or System()).make_socket
+        self._log = log or QuietLog(logging.getLogger("pyraft.host.net.transport"))
+        self._client_context = tls.renewing_context(is_server=False) if tls is not None else None
+        self._server_context = tls.renewing_context(is_server=True) if tls is not None else None
+        self._resolver = Resolver(limits.lookups)
+
+    async def connect(self, address: str, protocol_factory: ProtocolFactory) -> None:
+        """Connect to the first of the addresses of a name that accepts; each has its part of the time."""
+        *others, last = await self._resolver.resolve(*split_address(address))
+        for target in others:
+            try:
+                async with asyncio.timeout(self._limits.handshake_seconds / (len(others) + 1)):
+                    end = await self._reach(target)
+                break
+            except OSError:
+                continue
+        else:
+            end = await self._reach(last)
+        context = self._client_context
+        name = None if context is None else ""
+        loop = asyncio.get_running_loop()
+        await _take_over(loop.create_connection(protocol_factory, sock=end, ssl=context, server_hostname=name))
+
+    async def _reach(self, target: Target) -> socket.socket:
+        family, place = target
+        end = self._make_socket(family)
+        try:
+            end.setblocking(False)
+            await asyncio.get_running_loop().sock_connect(end, place)
+        except BaseException:
+            end.close()
+            raise
+        return end
+
+    async def listen(self, address: str, protocol_factory: ProtocolFactory) -> StreamServer:
+        """Of several addresses that a name has, listen at the first of IPv4, if there is one."""
+        host, port = split_address(address)
+        targets = await Resolver(1).resolve(host, port)
+        family, place = min(targets, key=lambda target: target[0] != socket.AF_INET)
+        listening = self._make_socket(family)
+        try:
+            listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            listening.bind(place)
+            listening.listen(_BACKLOG)
+            listening.setblocking(False)
+        except OSError as error:
+            listening.close()
+            raise OSError(error.errno, f"cannot listen at {address}: {error.strerror}") from error
+        bound = f"{f'[{host}]' if ':' in host else host}:{listening.getsockname()[1]}"
+        return _Server(listening, bound, protocol_factory, self._server_context, self._limits, self._log)
+
+
+class _Server:
+    """Accepts connections. Each has `handshake_seconds` for TLS, and makes way for others if too many are at that."""
+
+    def __init__(
+        self,
+        listening: socket.socket,
+        address: str,
+        protocol_factory: ProtocolFactory,
+        context: ssl.SSLContext | None,
+        limits: Limits,
+        log: QuietLog,
+    ) -> None:
+        self.address = address
+        self._socket: socket.socket | None = listening
+        self._protocol_factory = protocol_factory
+        self._context = context
+        self._limits = limits
+        self._log = log
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._opening: dict[asyncio.Task[None], None] = {}  # the oldest first
+        self._listen()
+
+    async def close(self) -> None:
+        if self._socket is not None:
+            asyncio.get_running_loop().remove_reader(self._socket)
+            self._socket.close()
+            self._socket = None
+        await asyncio.sleep(0)  # a task that is cancelled before it has begun would leave its socket open
+        tasks = list(self._tasks)
+        for task in self._opening:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    def _listen(self) -> None:
+        if self._socket is not None:
+            asyncio.get_running_loop().add_reader(self._socket, self._accept)
+
+    def _accept(self) -> None:
+        """Take a connection that waits: one a turn, others have theirs."""
+        assert self._socket is not None
+        try:
+            end, place = self._socket.accept()
+        except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            return
+        except OSError as error:  # no descriptors are left: it would be tried at full speed
+            self._log.warn(0, f"cannot take a connection: {error}")
+            loop = asyncio.get_running_loop()
+            loop.remove_reader(self._socket)
+            loop.call_later(_ACCEPT_AGAIN_SECONDS, self._listen)
+            return
+        end.setblocking(False)
+        if self._context is not None and len(self._opening) >= self._limits.handshakes:
+            oldest = next(iter(self._opening))
+            del self._opening[oldest]  # it takes some turns to end, and others come meanwhile
+            oldest.cancel()
+            self._log.warn(0, "a connection was given up: it has not said yet what it wants, and others wait")
+        task = asyncio.ensure_future(self._open(end, str(place[0])))
+        self._tasks.add(task)
+        self._opening[task] = None
+        task.add_done_callback(self._forget)
+        task.add_done_callback(report_crash)
+
+    def _forget(self, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        self._opening.pop(task, None)
+
+    async def _open(self, end: socket.socket, place: str) -> None:
+        seconds = None if self._context is None else self._limits.handshake_seconds
+        opening = asyncio.get_running_loop().connect_accepted_socket(
+            self._protocol_factory, end, ssl=self._context, ssl_handshake_timeout=seconds
+        )
+        try:
+            await _take_over(opening)
+        except OSError as error:
+            error = explain(error, self._context is not None)
+            self._log.warn(0, f"a connection from {place} came to nothing: {describe(error)}")
+
+
+async def _take_over(opening: Awaitable[object]) -> None:
+    """Wait while the loop takes over a socket. If uvloop is cancelled just then, some versions close a descriptor that
+    the socket closes again: so it is cancelled a few turns later. The socket is closed when this has raised.
+    """
+    task = asyncio.ensure_future(opening)
+    try:
+        await outlive(task)
+    except asyncio.CancelledError:
+        cancel_later(task)
+        await asyncio.wait([task])
+        raise
+
+
+def cancel_later(task: asyncio.Future[object], turns: int = _TURNS_TO_OPEN) -> None:
+    """Cancel a task that opens a connection once the loop has taken over its socket."""
+    if turns and not task.done():
+        task.get_loop().call_soon(cancel_later, task, turns - 1)
+    else:
+        task.cancel()

@@ -1,0 +1,182 @@
+"""Every implementation of Streams passes one suite, and the suite finds what is wrong with one."""
+
+import asyncio
+import errno
+import itertools
+import subprocess
+import sys
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+
+import certificates
+import pytest
+import trustme
+from real_hosts import until
+
+from pyraft.host import BlockingHost, Host, HostOptions, TcpStreams, run_stream
+from rafttest.streams import CHECKS, check_streams
+
+ROOT = Path(__file__).parents[3]
+_PORTS = itertools.count(1)
+
+
+class UnixStreams:
+    """Asyncio's streams over Unix sockets, by way of `run_stream`."""
+
+    def __init__(self, folder):
+        self.folder = Path(folder)
+        self.tasks = set()
+
+    async def connect(self, address, protocol_factory):
+        try:
+            reader, writer = await asyncio.open_unix_connection(self.folder / address)
+        except FileNotFoundError:
+            raise ConnectionRefusedError(errno.ECONNREFUSED, address) from None
+        self.start(protocol_factory, reader, writer)
+        await asyncio.sleep(0)
+
+    def start(self, protocol_factory, reader, writer):
+        self.tasks.add(task := asyncio.ensure_future(self.carry(protocol_factory(), reader, writer)))
+        task.add_done_callback(self.tasks.discard)
+
+    async def carry(self, protocol, reader, writer):
+        async def write(data):
+            writer.write(data)
+            await writer.drain()
+
+        writer.transport.set_write_buffer_limits(0)
+        try:
+            await run_stream(protocol, lambda: reader.read(2**16), write)
+        finally:
+            writer.transport.abort()
+
+    async def listen(self, address, protocol_factory):
+        address = address.replace(":0", f":{next(_PORTS)}")
+        path = self.folder / address
+        if path.exists():
+            raise OSError(errno.EADDRINUSE, address)
+        server = await asyncio.start_unix_server(lambda *ends: self.start(protocol_factory, *ends), path)
+
+        class Server:
+            async def close(self):
+                server.close()
+                with suppress(FileNotFoundError):
+                    path.unlink()
+
+        Server.address = address
+        return Server()
+
+
+@pytest.fixture(scope="module")
+def folder():
+    with tempfile.TemporaryDirectory() as name:  # short: a socket's path has at most 108 bytes
+        yield Path(name)
+
+
+@pytest.fixture(scope="module")
+def tls(folder):
+    authority = trustme.CA()
+    return {id: certificates.files(folder, f"node-{id}", authority) for id in (1, 2, 3)}
+
+
+@pytest.mark.parametrize("check", [pytest.param(name, marks=[pytest.mark.long] * (name == "hosts")) for name in CHECKS])
+@pytest.mark.parametrize("kind", ["tcp", "tls", "unix"])
+def test_the_suite(kind, check, tls, folder):
+    make = {"tcp": lambda _: TcpStreams(), "tls": lambda n: TcpStreams(tls[n]), "unix": lambda _: UnixStreams(folder)}
+    asyncio.run(check_streams(make[kind], authenticated=kind == "tls", only=check))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("uses_tls", [False, True])
+def test_the_suite_over_grpc(uses_tls, tls, folder):
+    """In a process of its own: gRPC's threads outlive the test, and other tests fork, or count threads."""
+    program = GRPC.format(folder=str(folder), tls=uses_tls)
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False, cwd=ROOT)
+    assert (done.returncode, "Traceback" in done.stderr) == (0, False), done.stderr
+
+
+GRPC = """
+import asyncio
+from examples.shardkv.rpc.streams import GrpcStreams
+from pyraft.host import TlsFiles
+from rafttest.streams import check_streams
+
+def make(id):
+    files = [f"{folder}/node-{{id}}.{{end}}" for end in ("pem", "key", "ca")]
+    return GrpcStreams(TlsFiles(*files) if {tls} else None)
+
+asyncio.run(check_streams(make, authenticated={tls}))
+"""
+
+
+class WithoutBackPressure(UnixStreams):
+    async def carry(self, protocol, reader, writer):
+        protocol.pause_writing = protocol.resume_writing = lambda: None
+        await super().carry(protocol, reader, writer)
+
+
+class LosingBytes(UnixStreams):
+    async def carry(self, protocol, reader, writer):
+        write = writer.write
+        writer.write = lambda data: write(data[1:])
+        await super().carry(protocol, reader, writer)
+
+
+class NeverRefused(UnixStreams):
+    async def connect(self, address, protocol_factory):
+        raise ConnectionRefusedError("no errno")
+
+
+@pytest.mark.parametrize(
+    ("broken", "check", "text"),
+    [
+        (WithoutBackPressure, "stalled_reader", "reads nothing"),
+        (LosingBytes, "order", "bytes came"),
+        (NeverRefused, "refused", "no errno"),
+        (UnixStreams, "wrong_name", "was let in"),
+    ],
+)
+def test_the_suite_finds_a_fault(broken, check, text, folder):
+    with pytest.raises(AssertionError, match=f"{check}: .*{text}"):
+        asyncio.run(check_streams(lambda _: broken(folder), authenticated=True, only=check))
+
+
+def test_streams_that_prove_no_name_are_refused_where_tls_is_asked_for(tls, folder):
+    async def run():
+        founders = {1: "a:1", 2: "b:2"}
+        options = [HostOptions(cluster="c", node=id, founders=founders, tls=tls[id]) for id in founders]
+        async with (
+            await Host.open(options[0], streams=UnixStreams(folder)) as first,
+            await Host.open(options[1], streams=UnixStreams(folder)),
+        ):
+            await first.open_group("g", Nothing())
+            await until(lambda: "is not authenticated" in str(first.peers()))
+            assert not first.peers()[2].connected
+
+    asyncio.run(run())
+
+
+class Nothing:
+    def apply(self, requests):
+        return [request.data for request in requests]
+
+    def capture(self):
+        return bytes
+
+    def install(self, data):
+        pass
+
+
+def test_a_blocking_host_takes_streams(folder):
+    options = HostOptions(cluster="c", node=1, founders={1: "alone:1"})
+    with BlockingHost(options, streams=UnixStreams(folder)) as host:
+        assert host.open_group("g", Nothing()).propose(b"x").result(30) == b"x"
+        assert (folder / "alone:1").exists()
+
+
+def test_what_is_no_streams_is_refused_before_anything_is_opened(tmp_path):
+    options = HostOptions(cluster="c", node=1, founders={1: "alone:1"}, data_dir=tmp_path / "data")
+    with pytest.raises(TypeError, match="expected Streams"):
+        asyncio.run(Host.open(options, streams="grpc"))
+    assert not (tmp_path / "data").exists()
