@@ -39,6 +39,7 @@ nav:
       - Large and durable state: guide/state.md
       - Back up and restore: guide/backup.md
       - Operating a cluster: operating.md
+      - A network of your own: streams.md
       - The Ready contract: ready.md
       - Writing a Storage: storage.md
       - Writing a transport: transport.md

@@ -29,13 +29,15 @@ async def check_streams(
     `make(id)` returns the streams of node `id`, from 1 to 3. Each listens at `listen`, whose port must be 0.
     `authenticated`: the streams prove the name `node-<id>`. `only`: the name of one of `CHECKS`.
     """
-    for name in CHECKS if only is None else [only]:
-        if name != "wrong_name" or authenticated:
-            try:
-                async with asyncio.timeout(_PATIENCE_SECONDS):
-                    await CHECKS[name](make, listen)
-            except (AssertionError, OSError) as error:
-                raise AssertionError(f"{name}: {error or 'no end in time'}; {CHECKS[name].__doc__}") from error
+    names = [name for name in CHECKS if only in (None, name) and (authenticated or name != "wrong_name")]
+    if only is not None and only not in CHECKS:
+        raise ValueError(f"expected one of {', '.join(CHECKS)}, got {only!r}")
+    for name in names:
+        try:
+            async with asyncio.timeout(_PATIENCE_SECONDS):
+                await CHECKS[name](make, listen)
+        except (AssertionError, OSError) as error:
+            raise AssertionError(f"{name}: {str(error) or 'no end in time'}; {CHECKS[name].__doc__}") from error
 
 
 def _expect(condition: object, otherwise: str) -> None:
