@@ -69,6 +69,15 @@ def pytest_collection_finish() -> None:
     gc.set_threshold(50_000, 20, 10)
 
 
+@pytest.fixture(autouse=True, scope="module")
+def _collect_garbage():
+    """Report what a file's tests left unclosed at its end. Later it would fail some other test: by its warning, or
+    within `ast.parse`, which a finalizer must not interrupt before Python 3.11.8 (CPython gh-106905).
+    """
+    yield
+    gc.collect()
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Begin with the slow files. With --cov, leave out those that reach no branch that the others do not;
     with the profile `sample`, most of the simulated histories.
