@@ -1,0 +1,70 @@
+"""pyraft.service: a replicated class, inside your application. It needs the extra `service`.
+
+    class Shop(State):
+        stock: dict[str, int] = {}
+
+        @command
+        def add(self, item: str, count: int) -> int:
+            self.stock[item] = self.stock.get(item, 0) + count
+            return self.stock[item]
+
+    app = Service(Shop)
+    async with app:
+        count = await app.call(Shop.add, "tea", 3)
+
+Read `state` (what an author writes), `service` and `clients` first. `schema` and `method` turn calls into bytes,
+`machine` applies them, and `node` runs all of it on a `pyraft.host`.
+"""
+
+from __future__ import annotations
+
+from pyraft.command import what_is_missing
+from pyraft.host import (
+    ChangeRefusedError,
+    HostError,
+    NewerVersionError,
+    NotServedError,
+    RemovedError,
+    SessionExpiredError,
+    TermChangedError,
+    VersionError,
+)
+from pyraft.user_input import escape_logs
+
+try:
+    import msgspec as _msgspec  # noqa: F401
+except ModuleNotFoundError as error:
+    raise ModuleNotFoundError(f"pyraft.service {what_is_missing(error)}", name=error.name) from None
+
+from pyraft.service.clients import AsyncClient, BlockingClient, connect
+from pyraft.service.errors import ArgumentError, ResultError, SettingsError
+from pyraft.service.node import Node
+from pyraft.service.service import Service
+from pyraft.service.settings import Settings
+from pyraft.service.state import State, command, migration, query
+
+escape_logs(__name__)
+
+__all__ = [
+    "ArgumentError",
+    "AsyncClient",
+    "BlockingClient",
+    "ChangeRefusedError",
+    "HostError",
+    "NewerVersionError",
+    "Node",
+    "NotServedError",
+    "RemovedError",
+    "ResultError",
+    "Service",
+    "SessionExpiredError",
+    "Settings",
+    "SettingsError",
+    "State",
+    "TermChangedError",
+    "VersionError",
+    "command",
+    "connect",
+    "migration",
+    "query",
+]

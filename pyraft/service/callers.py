@@ -1,0 +1,106 @@
+"""What nodes and clients have in common. The ready-made parts are written against these."""
+
+from __future__ import annotations
+
+import inspect
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
+
+from pyraft.host import Group, Host
+from pyraft.service.state import State
+
+P = ParamSpec("P")
+R = TypeVar("R")
+S = TypeVar("S", bound=State)
+
+
+class LocalNode(Protocol):
+    """A node that runs in this process; `pyraft.service.Node` describes its methods."""
+
+    id: int
+    host: Host
+    group: Group
+
+    async def call(self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Call a command or a query."""
+        ...
+
+    async def call_in_term(
+        self, term: int, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R:
+        """Call a command that takes effect only in `term`."""
+        ...
+
+    def state(self, cls: type[S]) -> S:
+        """Return the state as it is here."""
+        ...
+
+    async def changed(self) -> None:
+        """Return when the state may have changed."""
+        ...
+
+
+class Caller(ABC):
+    """Calls commands and queries from asyncio code."""
+
+    @abstractmethod
+    async def call(self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Call a command or a query, such as `call(Shop.take, "tea", 1)`, and return a copy of its result.
+
+        A command is applied once. A query sees every command that was acknowledged before the call. Raises what the
+        method declares; ArgumentError, VersionError, ResultError; NotServedError, whose `may_still_happen` tells
+        whether a command may have been applied.
+        """
+
+    @property
+    def local(self) -> LocalNode | None:
+        """The node that serves the calls, if it runs in this process."""
+        return None
+
+
+class BlockingCaller(ABC):
+    """Calls commands and queries from blocking code, in any thread."""
+
+    @abstractmethod
+    def run(self, work: Callable[[Any], Coroutine[Any, Any, R]]) -> R:
+        """Run `work(client)` with an asyncio client in the background thread, and wait for its result."""
+
+    def call(self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Call a command or a query and wait for its result, as `Caller.call`."""
+        result: R = self.run(lambda client: client.call(method, *args, **kwargs))
+        return result
+
+
+RunningTask = TypeVar("RunningTask", bound=Callable[[Any], Awaitable[object]])
+LeadingTask = TypeVar("LeadingTask", bound=Callable[[Any, int], Awaitable[object]])
+
+
+class Tasks:
+    """The coroutine functions that each node of a service runs. Add them before it starts. One that raises is logged,
+    and started again after a second.
+    """
+
+    def __init__(self) -> None:
+        self.running_tasks: list[Callable[[Any], Awaitable[object]]] = []
+        self.leading_tasks: list[Callable[[Any, int], Awaitable[object]]] = []
+
+    def while_running(self, task: RunningTask) -> RunningTask:
+        """Run `await task(node)` on each node, and cancel it when the node stops or fails. Use it as a decorator."""
+        self.running_tasks.append(_checked(task, "node"))
+        return task
+
+    def while_leading(self, task: LeadingTask) -> LeadingTask:
+        """Run `await task(node, term)` when a node begins to lead, and cancel it when that ends. Use it as a decorator.
+        A leader may learn late that it was replaced: `node.call_in_term(term, ...)` then has no effect.
+        """
+        self.leading_tasks.append(_checked(task, "node", "term"))
+        return task
+
+
+def _checked(task: Callable[..., Awaitable[object]], *parameters: str) -> Callable[..., Awaitable[object]]:
+    try:
+        inspect.signature(task).bind(*parameters)
+    except TypeError as error:
+        raise TypeError(f"expected `async def task({', '.join(parameters)})`, got {task!r}: {error}") from None
+    return task

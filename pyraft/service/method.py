@@ -1,0 +1,208 @@
+"""Method: one command or query as bytes, from the caller to the state and back.
+
+    request    FORMAT | length of the name | name | the arguments, an array of MessagePack
+    reply      0 | the result          1 | a declared exception          2 | why there is no result, as text
+
+Arguments are stored by position, up to the last one that was given. Both directions go through bytes on the caller's
+own node too, so neither an argument nor a result shares an object with the state.
+"""
+
+from __future__ import annotations
+
+import inspect
+import typing
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Final
+
+import msgspec
+from msgspec.msgpack import Decoder, Encoder
+
+from pyraft.host import NewerVersionError
+from pyraft.service.errors import ArgumentError, ResultError
+from pyraft.service.state import Mark
+from pyraft.service.value_types import check_type, has_floats
+
+FORMAT: Final = 1
+
+NOT_ENCODED: Final = (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError)
+"""What msgspec raises for a value that it cannot encode, or for bytes that are not of a type."""
+
+_RESULT: Final = b"\0"
+_RAISED: Final = b"\1"
+_FAILED: Final = b"\2"
+_ARRAY: Final = 0x90
+"""MessagePack's first byte of an empty array; up to 15 items are added to it."""
+_MOST_ARGUMENTS: Final = 15
+_MOST_NAME_BYTES: Final = 255
+_encode: Final = Encoder().encode
+_encode_sorted: Final = Encoder(order="deterministic").encode
+_decode_raised: Final = Decoder(tuple[list[str], list[Any], dict[str, Any]]).decode
+
+
+class Method:
+    """A command or query of the state `part`; that of the user is named "". Raises TypeError for a method whose
+    arguments or result cannot be replicated.
+    """
+
+    def __init__(self, part: str, name: str, function: Callable[..., Any], mark: Mark, owner: type) -> None:
+        self.part = part
+        self.name = f"{part}.{name}" if part else name
+        self.title = title = f"{owner.__name__}.{name}"
+        self.since = mark.since
+        self.is_query = mark.kind == "query"
+        self.is_internal = mark.internal
+        if len(encoded := self.name.encode()) > _MOST_NAME_BYTES:
+            raise TypeError(f"the name of {title} has more than {_MOST_NAME_BYTES} bytes")
+        self.head = bytes((FORMAT, len(encoded))) + encoded
+        """The bytes that its requests begin with."""
+        self._function = function
+        self._raises = mark.raises
+        parameters = list(inspect.signature(function).parameters.values())[1:]
+        self._signature = inspect.Signature(parameters)
+        self._names = [one.name for one in parameters]
+        types, result = _annotations(function, parameters, title, owner)
+        check_type(result, f"the result of {title}", may_have_sets=self.is_query)
+        self._decode_result = Decoder(result).decode
+        self._has_floats = not self.is_query and has_floats(result)
+        self._positional = sum(one.kind is not one.KEYWORD_ONLY for one in parameters)
+        self._least = max((n for n, one in enumerate(parameters, 1) if one.default is one.empty), default=0)
+        self._decoders = {
+            bytes((_ARRAY + count,)): Decoder(tuple.__class_getitem__(tuple(types[:count]))).decode
+            for count in range(self._least, len(types) + 1)
+        }
+
+    # -- at the caller
+
+    def encode(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> bytes:
+        """Return the request for a call. Raises ArgumentError."""
+        try:
+            if kwargs or not self._least <= len(args) <= self._positional:
+                args = self._by_position(args, kwargs)
+            data = _encode(args)
+            self._decoders[data[:1]](data)
+        except NOT_ENCODED as error:
+            raise ArgumentError(f"{self.title}: {self._with_names(error)}") from None
+        return self.head + data
+
+    def _by_position(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[Any, ...]:
+        bound = self._signature.bind(*args, **kwargs)
+        count = max((n for n, name in enumerate(self._names, 1) if name in bound.arguments), default=0)
+        bound.apply_defaults()
+        return tuple(bound.arguments[name] for name in self._names[:count])
+
+    def _with_names(self, error: Exception) -> str:
+        text = str(error)
+        for position, name in enumerate(self._names):
+            text = text.replace(f"`$[{position}]", f"`{name}")
+        return text
+
+    def result(self, reply: bytes) -> Any:
+        """Return the result in a reply. Raises the exception in it, or ResultError."""
+        kind = reply[:1]
+        if kind == _RAISED:
+            raise self._rebuild(*_decode_raised(reply[1:]))
+        if kind != _RESULT:
+            raise ResultError(f"{self.title} {reply[1:].decode(errors='replace')}")
+        try:
+            return self._decode_result(reply[1:])
+        except NOT_ENCODED as error:
+            raise ResultError(f"{self.title} has run, but its result does not fit its annotation: {error}") from None
+
+    def _rebuild(self, names: list[str], args: list[Any], attributes: dict[str, Any]) -> Exception:
+        """Make an exception of the first of the classes `names` that is declared here, or derives from one that is."""
+        known = {cls.__qualname__: cls for declared in self._raises for cls in _family(declared)}
+        cls = next((known[name] for name in names if name in known), None)
+        if cls is None:
+            return ResultError(f"{self.title} has raised {names[0]}{tuple(args)!r}, which it does not declare here")
+        built_in: Any = next(base for base in cls.__mro__ if base.__module__ == "builtins")
+        try:  # its own __init__ may take other arguments than it passes on
+            error: Exception = built_in.__new__(cls, *args)
+            built_in.__init__(error, *args)
+        except TypeError:
+            return ResultError(f"{self.title} has raised {names[0]}{tuple(args)!r}, which cannot be made again here")
+        vars(error).update(attributes)
+        return error
+
+    # -- at the state
+
+    def arguments(self, request: bytes) -> tuple[Any, ...]:
+        """Return the arguments in a request. Raises NewerVersionError if they are not those of this program."""
+        data = request[len(self.head) :]
+        try:
+            arguments: tuple[Any, ...] = self._decoders[data[:1]](data)
+        except (KeyError, *NOT_ENCODED) as error:
+            problem = "their number is another" if isinstance(error, KeyError) else self._with_names(error)
+            raise NewerVersionError(
+                f"a call of {self.title} has arguments that this program does not take ({problem}): start the program "
+                "that has made it. A method must keep its parameters; add a new one with since="
+            ) from None
+        return arguments
+
+    def run(self, state: object, request: bytes) -> bytes:
+        """Call the method, and return the reply. Raises what it raises and does not declare; NewerVersionError."""
+        args = self.arguments(request)
+        try:
+            if len(args) <= self._positional:
+                result = self._function(state, *args)
+            else:
+                named = dict(zip(self._names[self._positional :], args[self._positional :], strict=False))
+                result = self._function(state, *args[: self._positional], **named)
+        except self._raises as error:
+            return _RAISED + _encode_exception(error)
+        except Exception as error:
+            error.add_note(f"raised by {self.title}, which does not declare it with raises=")
+            raise
+        try:
+            data = _encode(result)
+            if self._has_floats:  # 0 on one node is 0.0 on another that has loaded a snapshot
+                data = _encode(self._decode_result(data))
+        except NOT_ENCODED:  # the text of the error may differ between nodes
+            return failure(f"has run, but its result, a {type(result).__name__}, does not fit its annotation")
+        return _RESULT + data
+
+
+def failure(text: str) -> bytes:
+    """Return the reply that makes the caller raise ResultError."""
+    return _FAILED + text.encode(errors="replace")
+
+
+def _annotations(
+    function: Callable[..., Any], parameters: list[inspect.Parameter], title: str, owner: type
+) -> tuple[list[Any], Any]:
+    """Return the types of the parameters and of the result. Raises TypeError."""
+    try:
+        hints = typing.get_type_hints(function, localns={owner.__name__: owner}, include_extras=True)
+    except NameError as error:
+        raise TypeError(f"an annotation of {title} must be defined at the top of its module: {error}") from None
+    if len(parameters) > _MOST_ARGUMENTS:
+        raise TypeError(f"{title} has more than {_MOST_ARGUMENTS} parameters; put some into a dataclass")
+    for one in parameters:
+        if one.kind in (one.VAR_POSITIONAL, one.VAR_KEYWORD):
+            raise TypeError(f"{title} cannot have {str(one).partition(':')[0]}; take a list or a dict")
+        if one.name not in hints:
+            raise TypeError(f"the parameter {one.name} of {title} needs an annotation")
+        check_type(hints[one.name], f"the parameter {one.name} of {title}")
+    return [hints[one.name] for one in parameters], hints.get("return", Any)
+
+
+def _family(cls: type[Exception]) -> Iterator[type[Exception]]:
+    """Yield the classes derived from `cls`, then itself."""
+    for derived in cls.__subclasses__():
+        yield from _family(derived)
+    yield cls
+
+
+def _encode_exception(error: Exception) -> bytes:
+    """Encode the names of its classes, its arguments and its attributes. No module: it may be `__main__`."""
+    names = [cls.__qualname__ for cls in type(error).__mro__ if issubclass(cls, Exception)]
+    attributes = {name: _plain(value) for name, value in vars(error).items()}
+    return _encode_sorted((names, [_plain(value) for value in error.args], attributes))
+
+
+def _plain(value: object) -> object:
+    """Return `value` if it can be sent, else the name of its type: its `repr` may differ between nodes."""
+    try:
+        msgspec.msgpack.decode(_encode_sorted(value))
+    except NOT_ENCODED:
+        return f"<{type(value).__name__}>"
+    return value

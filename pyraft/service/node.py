@@ -1,0 +1,278 @@
+"""Node: one running member of a service, with its group, its ports and its tasks."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import AsyncExitStack, suppress
+from contextvars import ContextVar, copy_context
+from typing import Any, Concatenate, Final
+
+from pyraft.host import Group, Host, HostError, Listener, NotServedError, VersionError, serve_clients
+from pyraft.service.callers import P, R, S, Tasks
+from pyraft.service.joining import add_joiners
+from pyraft.service.machine import Machine, begin
+from pyraft.service.method import Method
+from pyraft.service.parts import AsyncParts
+from pyraft.service.port import Port, too_early
+from pyraft.service.schema import GROUP
+from pyraft.service.settings import Settings
+
+logger = logging.getLogger(__name__)
+
+CURRENT: Final[ContextVar[Node | None]] = ContextVar("pyraft.service.node", default=None)
+"""The node whose task is running. A test runs several nodes of one `Service` in one process."""
+
+_RESTART_SECONDS: Final = 1.0
+_CANCEL_SECONDS: Final = 10.0
+_TRANSFER_SECONDS: Final = 1.0
+
+
+class Node(AsyncParts):
+    """A running node. `Service.start` makes it; use it on the event loop that has started it."""
+
+    group: Group
+    """The service's group, for membership changes, backups and the status."""
+
+    def __init__(self, machine: Machine, tasks: Tasks, host: Host, settings: Settings) -> None:
+        self.id = host.node
+        self.host = host
+        self.settings = settings
+        self.tasks = tasks
+        self.machine = machine
+        self.client_address = ""
+        """The address of the port for clients; empty if there is none."""
+        self.admin_address = ""
+        """The address of the admin port; empty if there is none."""
+        self._find = machine.schema.find
+        self._loop = asyncio.get_running_loop()
+        self._version = 0
+        """A version that is known to be in force; 0 until the state is known to have begun in this cluster."""
+        self._term = 0
+        """The term that this node leads; 0 if it does not."""
+        self._running: dict[asyncio.Task[None], None] = {}
+        self._leading: list[asyncio.Task[None]] = []
+        self._changed = asyncio.Event()
+        self._is_serving = False
+        self._ports = AsyncExitStack()
+        self._stopping: asyncio.Task[None] | None = None
+
+    # -- calls
+
+    async def call(self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """See `Service.call`."""
+        found = self._find(method)
+        request = found.encode(args, kwargs)
+        if found.since > self._version or asyncio.get_running_loop() is not self._loop:
+            await self._prepare(found)
+        if found.is_query:
+            await self.group.read()
+            reply = self.machine.answer(request)
+        else:
+            reply = await self.group.propose(request)
+        result: R = found.result(reply)
+        return result
+
+    async def call_in_term(
+        self, term: int, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R:
+        """Call a command that takes effect only if it is logged in `term`. Raises TermChangedError, or as `call`."""
+        found = self._find(method)
+        if found.is_query:
+            raise TypeError(f"{found.title} is a query; only a command has a term")
+        request = found.encode(args, kwargs)
+        await self._prepare(found)
+        result: R = found.result(await self.group.propose(request, term=term))
+        return result
+
+    async def version(self) -> int:
+        """Return the version in force. Raises NotServedError."""
+        await self._look_up_version()
+        return self._version
+
+    async def upgrade(self, to: int | None = None) -> int:
+        """Put version `to` into force, by default the newest of this program, as `pyraft upgrade` does. Return the
+        version in force. Raises ChangeRefusedError unless all members run a program that has it; NotServedError.
+        """
+        await self._look_up_version()
+        return await self.group.upgrade(to)
+
+    async def _prepare(self, method: Method) -> None:
+        """Return once `method` may be called. Raises VersionError."""
+        self._check_loop()
+        if method.since > self._version:
+            await self._look_up_version()
+        if method.since > self._version:
+            raise VersionError(too_early(method, self._version))
+
+    async def _look_up_version(self) -> None:
+        self._check_loop()
+        await self.group.read()
+        if not self._has_begun():
+            try:
+                await self.group.propose(self._begin_request())
+            except NotServedError as error:  # the caller's own request was not sent
+                raise NotServedError(error.reason, may_still_happen=False) from error.__cause__
+        self._version = self.machine.version
+
+    def _check_loop(self) -> None:
+        if asyncio.get_running_loop() is not self._loop:
+            raise RuntimeError(
+                "this node runs on another event loop, or in the process from which this one was forked; call it from "
+                "an `async def` on its own loop, or use pyraft.service.connect"
+            )
+
+    def _has_begun(self) -> bool:
+        return self.machine.cluster == self.host.cluster_id != ""
+
+    def _begin_request(self) -> bytes:
+        """A new cluster begins at the newest version of the founders that are there."""
+        status = self.group.version_status()
+        assert status is not None
+        version = min(filter(None, status.members.values()), default=status.newest)
+        return begin(self.host.cluster_id, self.settings.epoch or int(time.time()), version)
+
+    # -- the state on this node
+
+    @property
+    def local(self) -> Node:
+        """The node itself."""
+        return self
+
+    def state(self, cls: type[S]) -> S:
+        """Return the state itself, as far as it is applied here: it may be stale. Do not change it, and do not keep it
+        across an `await`, because a snapshot replaces it.
+        """
+        for state in self.machine.states.values():
+            if isinstance(state, cls):
+                return state
+        raise TypeError(f"this service has no state of the class {cls.__name__}")
+
+    async def changed(self) -> None:
+        """Return after the next commands were applied here, or a snapshot. Raises NotServedError after the stop."""
+        if not self.group.closed:
+            self._changed.clear()
+            await self._changed.wait()
+        if self.group.closed:
+            raise NotServedError(self.group.closed, may_still_happen=False)
+
+    # -- start and stop
+
+    async def open(self) -> None:
+        """Open the group and the ports, and start the tasks. It does not wait for the other nodes."""
+        settings = self.settings
+        self.machine.on_apply = self._changed.set
+        self.group = await self.host.open_group(GROUP, self.machine, options=settings.group, listener=_Events(self))
+        if settings.client_port:
+            port = Port(self.id, self.group, self.machine, lambda: bool(self._term) and self._has_begun())
+            clients = await serve_clients(
+                self.group,
+                settings.client_port,
+                query=port.query,
+                check=port.check,
+                tls=settings.tls,
+                system=self.host.system,
+            )
+            self._ports.push_async_callback(clients.close)
+            self.client_address = clients.address
+        self._is_serving = True
+        if settings.accept_joiners:
+            self._spawn(add_joiners(self.host, self.group))
+        for task in self.tasks.running_tasks:
+            self._spawn(_keep_running(task, self))
+        self._start_leading_tasks()
+
+    async def stop(self) -> None:
+        """Cancel the tasks, hand over the leadership, and close the ports and the host. It goes on if the caller is
+        cancelled. Raises as `Host.close`.
+        """
+        if self._stopping is None:
+            self._stopping = self._loop.create_task(self._stop())
+        await asyncio.shield(self._stopping)
+
+    async def _stop(self) -> None:
+        async with self.host, self._ports:
+            self._cancel_tasks()
+            if self._running and (await asyncio.wait(self._running, timeout=_CANCEL_SECONDS))[1]:
+                logger.warning("a task goes on %g s after it was cancelled; the node stops without it", _CANCEL_SECONDS)
+            if self._term:
+                with suppress(HostError):  # there is no other voter, or none that answers
+                    await self.group.transfer(seconds=_TRANSFER_SECONDS)
+
+    # -- tasks
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        context = copy_context()
+        context.run(CURRENT.set, self)
+        task = self._loop.create_task(work, context=context)
+        self._running[task] = None
+        task.add_done_callback(self._running.pop)
+        return task
+
+    def _cancel_tasks(self) -> None:
+        if self._is_serving:
+            self._is_serving = False
+            for task in self._running:
+                if not task.cancelling():
+                    task.cancel()
+
+    def _lead(self, term: int) -> None:
+        """Take note that this node leads `term`; 0: that it does not lead."""
+        self._term = term
+        for task in self._leading:
+            if not task.cancelling():
+                task.cancel()
+        self._start_leading_tasks()
+
+    def _start_leading_tasks(self) -> None:
+        self._leading = []
+        if self._term and self._is_serving:
+            tasks = [_begin_as_leader, *self.tasks.leading_tasks]
+            self._leading = [self._spawn(_keep_running(task, self, self._term)) for task in tasks]
+
+
+async def _begin_as_leader(node: Node, term: int) -> None:
+    """Have the state begin in this cluster, which clients wait for."""
+    while not node._has_begun():
+        with suppress(NotServedError):
+            await node.version()
+            return
+        await asyncio.sleep(node.settings.tick_seconds)
+
+
+async def _keep_running(task: Callable[..., Awaitable[object]], *arguments: object) -> None:
+    this = asyncio.current_task()
+    while True:
+        try:
+            await task(*arguments)
+        except Exception:
+            if this is not None and this.cancelling():  # it has turned its cancellation into an error
+                return
+            name = getattr(task, "__qualname__", task)
+            logger.exception("the task %s has failed, and starts again in %g s", name, _RESTART_SECONDS)
+            await asyncio.sleep(_RESTART_SECONDS)
+        else:
+            return
+
+
+class _Events(Listener):
+    def __init__(self, node: Node) -> None:
+        self._node = node
+
+    def leader_started(self, term: int) -> None:
+        self._node._lead(term)
+
+    def leader_stopped(self, term: int) -> None:
+        self._node._lead(0)
+
+    def snapshot_installed(self, index: int) -> None:
+        self._node._changed.set()
+
+    def failed(self, error: BaseException) -> None:
+        self.closed()
+
+    def closed(self) -> None:
+        self._node._cancel_tasks()
+        self._node._changed.set()

@@ -1,0 +1,70 @@
+"""The client port of a service: what a node checks before a client's bytes reach the log or the state.
+
+Every node would stop at a command that it cannot decode, so the leader decodes it first. A refusal travels as text.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from pyraft.host import Group, HostError, NewerVersionError, NotServedError, VersionError
+from pyraft.service.errors import ArgumentError
+from pyraft.service.machine import Machine
+from pyraft.service.method import Method
+
+_VERSION: Final = "version: "
+_ARGUMENT: Final = "argument: "
+
+
+def too_early(method: Method, version: int) -> str:
+    """Return why `method` cannot be called at `version`."""
+    return (
+        f"{method.title} needs version {method.since}, and the service is at {version}: start the new program on all "
+        "nodes, then run `pyraft upgrade`"
+    )
+
+
+def error_of(refusal: ValueError) -> HostError | ValueError:
+    """At the client: return the error that a node's refusal stands for."""
+    text = str(refusal)
+    if text.startswith(_VERSION):
+        return VersionError(text.removeprefix(_VERSION))
+    return ArgumentError(text.removeprefix(_ARGUMENT))
+
+
+class Port:
+    """The `check` and the `query` of `serve_clients`. `is_ready`: this node leads, and the state has begun here."""
+
+    def __init__(self, node: int, group: Group, machine: Machine, is_ready: Callable[[], bool]) -> None:
+        self._node = node
+        self._group = group
+        self._machine = machine
+        self._is_ready = is_ready
+
+    def check(self, request: bytes) -> None:
+        """Raise ValueError for a command that must not reach the log; NotServedError while that cannot be known."""
+        if self._group.leader != self._node:  # the client is sent to the leader, whose program may be newer
+            return
+        if not self._is_ready():
+            raise NotServedError("this node has only just begun to lead", may_still_happen=False)
+        method = self._method_of(request)
+        if method.is_query or method.is_internal:
+            raise ValueError(f"{_ARGUMENT}{method.title} is no command for clients")
+
+    def query(self, request: bytes) -> bytes:
+        """Return the reply to a query; nothing if the client is to ask again. Raises ValueError."""
+        if not self._machine.cluster:
+            return b""
+        self._method_of(request)
+        return self._machine.answer(request)
+
+    def _method_of(self, request: bytes) -> Method:
+        try:
+            method = self._machine.schema.method_of(request)
+            method.arguments(request)
+        except NewerVersionError as error:
+            raise ValueError(f"{_VERSION}node {self._node} does not know the call: {error}") from None
+        if method.since > self._machine.version:
+            raise ValueError(_VERSION + too_early(method, self._machine.version))
+        return method

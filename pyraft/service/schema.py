@@ -1,0 +1,111 @@
+"""Schema: the states of a service, with their methods and versions. Nodes and clients each build it from the class."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+import msgspec
+
+from pyraft.host import NewerVersionError, Versions
+from pyraft.service.method import FORMAT, NOT_ENCODED, Method
+from pyraft.service.state import State, mark_of
+from pyraft.service.value_types import check_type
+
+GROUP: Final = "service"
+"""The name of a service's group."""
+
+
+class Schema:
+    """`state`: the user's class, if there is one; `parts`: the library's own states, by name. Raises TypeError for a
+    class that cannot be replicated.
+    """
+
+    def __init__(self, state: type[State] | None, parts: Mapping[str, type[State]]) -> None:
+        self.classes: dict[str, type[State]] = {"": State if state is None else state, **parts}
+        self.migrations: list[tuple[int, Callable[[Any], object]]] = []
+        """Those of the user's state with their versions, in the order in which they run."""
+        self._by_head: dict[bytes, Method] = {}
+        self._by_function: dict[object, Method] = {}
+        for part, cls in self.classes.items():
+            _check_state(cls)
+            self._add_methods(part, cls)
+        self.migrations.sort(key=lambda pair: pair[0])
+        known = [method.since for method in self._by_head.values()] + [since for since, _ in self.migrations]
+        self.versions = Versions(max(known, default=1))
+
+    def _add_methods(self, part: str, cls: type[State]) -> None:
+        for name in dict.fromkeys(name for base in reversed(cls.__mro__) for name in vars(base)):
+            functions = [vars(base)[name] for base in cls.__mro__ if name in vars(base)]
+            marks = [mark_of(getattr(function, "__func__", function)) for function in functions]
+            if not any(marks):
+                continue
+            if (mark := mark_of(functions[0])) is None:
+                raise TypeError(f"{cls.__name__}.{name} must be a plain method with @{next(filter(None, marks)).kind}")
+            if mark.kind == "migration":
+                self.migrations.append((mark.since, functions[0]))
+                continue
+            method = Method(part, name, functions[0], mark, cls)
+            self._by_head[method.head] = method
+            self._by_function.update(dict.fromkeys(functions, method))
+
+    def find(self, function: object) -> Method:
+        """Return the method that a caller names, such as `Shop.take`. Raises TypeError."""
+        method = self._by_function.get(function)
+        if method is None:
+            name = getattr(function, "__qualname__", repr(function))
+            if (cls := self.classes[""]) is State:
+                raise TypeError(f"{name} cannot be called: no class of the state was given")
+            raise TypeError(f"expected a method of the class {cls.__name__} with @command or @query, got {name}")
+        return method
+
+    def method_of(self, request: bytes) -> Method:
+        """Return the method that a request calls. Raises NewerVersionError if this program has none."""
+        head = request[: 2 + request[1]] if len(request) > 1 else request
+        method = self._by_head.get(head)
+        if method is None:
+            what = (
+                f"no method {head[2:].decode(errors='replace')!a}" if head[:1] == bytes((FORMAT,)) else "no such format"
+            )
+            raise NewerVersionError(
+                f"this program has {what}: start the program that has it. Give a new method since=, and keep old ones"
+            )
+        return method
+
+
+def has_own_snapshot(cls: type[State]) -> bool:
+    """Return True if the class defines `capture` and `from_snapshot`."""
+    return hasattr(cls, "from_snapshot")
+
+
+def _check_state(cls: type[State]) -> None:
+    if not (isinstance(cls, type) and issubclass(cls, State)):
+        raise TypeError(f"expected a class derived from pyraft.service.State, got {cls!r}")
+    if has_own_snapshot(cls):
+        if not callable(getattr(cls, "capture", None)):
+            raise TypeError(f"{cls.__name__} has from_snapshot, and so needs capture")
+        return
+    try:
+        fields = msgspec.structs.fields(cls)
+    except NameError as error:
+        raise TypeError(f"an annotation of {cls.__name__} must be defined at the top of its module: {error}") from None
+    for field in fields:
+        if field.required:
+            raise TypeError(f"the field {cls.__name__}.{field.name} needs a default")
+        check_type(field.type, f"the field {cls.__name__}.{field.name}")
+    for name in dir(cls):
+        if isinstance(getattr(cls, name, None), list | dict | set) and not name.startswith("__"):
+            if not any(name in vars(base).get("__annotations__", ()) for base in cls.__mro__):
+                raise TypeError(f"{cls.__name__}.{name} would not be replicated: annotate it, as a field or a ClassVar")
+    first = cls()
+    try:
+        data = msgspec.msgpack.encode(first)
+        msgspec.msgpack.decode(data, type=cls)
+    except NOT_ENCODED as error:
+        raise TypeError(f"a default of {cls.__name__} does not fit its annotation: {error}") from None
+    for field in fields:
+        value = getattr(first, field.name)
+        if isinstance(value, dict | list) and type(value) not in (dict, list):
+            raise TypeError(f"{cls.__name__}.{field.name} is a {type(value).__name__}, which a snapshot does not keep")
+    if msgspec.msgpack.encode(cls()) != data:
+        raise TypeError(f"a default of {cls.__name__} differs from call to call, and so would between nodes")

@@ -1,0 +1,185 @@
+"""Service: the definition of a replicated service, and the node of it that runs in this process."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import signal
+import sys
+import threading
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from typing import Concatenate, Final, NoReturn
+
+from pyraft.host import DataDirectoryError, GroupError, Host, NotServedError
+from pyraft.service.callers import P, R, S
+from pyraft.service.machine import Machine
+from pyraft.service.node import CURRENT, Node
+from pyraft.service.parts import STATES, ServiceParts
+from pyraft.service.schema import Schema
+from pyraft.service.settings import Settings
+from pyraft.service.state import State
+
+logger = logging.getLogger(__name__)
+
+_EXIT_SECONDS: Final = 10.0
+"""After a failure, the server has so long to finish its requests."""
+_ONE_PROCESS: Final = (
+    "A node is one process. With several workers (uvicorn --workers, gunicorn, Celery), run `pyraft serve module:app` "
+    "beside them, and give them pyraft.service.connect(). Nodes on one machine each need their own PYRAFT_DATA_DIR"
+)
+
+
+class Service(ServiceParts):
+    """A replicated service. `state`: the class of its data, if it needs more than the ready-made parts. `settings`: by
+    default the PYRAFT_* variables at the time of the start.
+
+    Making it does no I/O. Raises TypeError for a class that cannot be replicated.
+    """
+
+    def __init__(self, state: type[State] | None = None, *, settings: Settings | None = None) -> None:
+        self.schema = Schema(state, STATES)
+        self.settings = settings
+        self._node: Node | None = None
+        self._process = 0
+        """The process that has started the node, or is starting it; 0 if none."""
+        super().__init__()
+
+    # -- calls
+
+    @property
+    def node(self) -> Node:
+        """The node that runs in this process. Raises NotServedError if none does."""
+        node = CURRENT.get()
+        if node is None or node.tasks is not self:
+            node = self._node
+        if node is None:
+            raise NotServedError(
+                "the service does not run in this process: start it by `lifespan` or `async with`, or reach one "
+                "elsewhere by pyraft.service.connect()",
+                may_still_happen=False,
+            )
+        return node
+
+    @property
+    def local(self) -> Node:
+        """The same as `node`."""
+        return self.node
+
+    async def call(self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Call a command or a query, such as `call(Shop.take, "tea", 1)`, and return a copy of its result.
+
+        A command is applied once. A query sees every command that was acknowledged before the call, on any node. Raises
+        what the method declares; ArgumentError, VersionError, ResultError; NotServedError, whose `may_still_happen`
+        tells whether a command may have been applied; RemovedError.
+        """
+        return await self.node.call(method, *args, **kwargs)
+
+    async def version(self) -> int:
+        """Return the version in force. Raises NotServedError."""
+        return await self.node.version()
+
+    async def upgrade(self, to: int | None = None) -> int:
+        """As `Node.upgrade`."""
+        return await self.node.upgrade(to)
+
+    # -- start and stop
+
+    async def start(self) -> Node:
+        """Start this process's node. It returns once the node has loaded its data, and does not wait for the others.
+
+        Raises SettingsError, DataDirectoryError, NewerVersionError; OSError if a port is in use.
+        """
+        if self._process == os.getpid():
+            raise RuntimeError("the service runs already in this process")
+        if self._process:
+            raise RuntimeError(f"the service was started before this process was forked. {_ONE_PROCESS}")
+        settings = self.settings or Settings.from_env()
+        self._process = os.getpid()
+        try:
+            self._node = await self.attach(await _open_host(settings), settings)
+        except BaseException:
+            self._process = 0
+            raise
+        node = self._node
+        ports = {"other nodes": node.host.address, "clients": node.client_address, "operators": node.admin_address}
+        where = ", ".join(f"for {who} at {address}" for who, address in ports.items() if address)
+        logger.info("node %d has its data in %s, and listens %s", node.id, node.host.options.data_dir, where)
+        return node
+
+    async def attach(self, host: Host, settings: Settings, machine: Machine | None = None) -> Node:
+        """Run a node on a host that is open, such as a simulated one, and return it. It closes the host when it stops,
+        or fails to start. It does not become `node`, except within its own tasks. `machine`: a new one of this
+        service's schema, for a test that watches it.
+        """
+        node = Node(machine or Machine(self.schema), self, host, settings)
+        try:
+            await node.open()
+        except (Exception, asyncio.CancelledError) as error:
+            await node.stop()
+            if isinstance(error, GroupError) and error.__cause__ is not None:
+                raise error.__cause__ from None  # what a command has raised, or NewerVersionError
+            raise
+        return node
+
+    async def stop(self) -> None:
+        """Stop this process's node, if it runs, as `Node.stop`. The service can be started again."""
+        if self._node is not None and self._process == os.getpid():
+            try:
+                await self._node.stop()
+            finally:
+                self._node, self._process = None, 0
+
+    async def __aenter__(self) -> Service:
+        await self.start()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.stop()
+
+    @asynccontextmanager
+    async def lifespan(self, application: object = None) -> AsyncIterator[None]:
+        """Run the node as long as an ASGI application: `FastAPI(lifespan=app.lifespan)`.
+
+        A node that has failed serves nothing until it is restarted. So the process then gets SIGTERM, and ends with
+        status 1 when the server has shut down, after ten seconds at the latest.
+        """
+        host = (await self.start()).host
+        watch = asyncio.create_task(_end_after_failure(host))
+        try:
+            yield
+        finally:
+            watch.cancel()
+            try:
+                await self.stop()
+            finally:
+                if host.failure.done():
+                    _exit()
+
+
+async def _open_host(settings: Settings) -> Host:
+    try:
+        return await Host.open(settings.host_options())
+    except DataDirectoryError as error:
+        if error.problem.startswith("is locked"):
+            raise DataDirectoryError(error.path, error.problem, _ONE_PROCESS) from None
+        raise
+
+
+async def _end_after_failure(host: Host) -> None:
+    error = await asyncio.shield(host.failure)
+    logger.critical("the process ends, because its node has failed: %s: %s", type(error).__name__, error)
+    timer = threading.Timer(_EXIT_SECONDS, _exit)
+    timer.daemon = True
+    timer.start()
+    os.kill(os.getpid(), signal.SIGTERM)
+
+
+def _exit() -> NoReturn:
+    """End with a status that makes a supervisor start the process again; a server would end with 0, or by SIGTERM."""
+    try:
+        logging.shutdown()
+        sys.stdout.flush()
+    finally:
+        os._exit(1)

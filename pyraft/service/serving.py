@@ -1,0 +1,67 @@
+"""Serving: a node as a process of its own, for `pyraft serve`."""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+import logging
+import os
+import signal
+import sys
+from typing import Any
+
+from pyraft.host import new_event_loop
+from pyraft.service.service import Service
+
+logger = logging.getLogger(__name__)
+
+
+def serve(name: str | None, log_level: str) -> int:
+    """Run the service `MODULE:NAME` until a signal; return 0 then, and 1 if its node has failed. Raises ValueError if
+    there is no such service, and as `Service.start`.
+    """
+    service = Service() if name is None else find_service(name)
+    logging.basicConfig(level=log_level.upper(), format="%(asctime)s %(levelname)s %(name)s: %(message)s")
+    with asyncio.Runner(loop_factory=new_event_loop) as runner:
+        return runner.run(_run(service))
+
+
+def find_service(name: str) -> Service:
+    """Import `MODULE:NAME`, also from the working directory; NAME is `app` if it is left out. Raises ValueError."""
+    module_name, _, attribute = name.partition(":")
+    if module_name.endswith(".py") or not all(part.isidentifier() for part in module_name.split(".")):
+        raise ValueError(f"expected MODULE:NAME, such as shop:app for `app` in shop.py, got {name!r}")
+    sys.path.insert(0, os.getcwd())
+    try:
+        module = importlib.import_module(module_name)
+    except ModuleNotFoundError as error:
+        if not f"{module_name}.".startswith(f"{error.name}."):
+            raise ImportError(f"{module_name} cannot be imported") from error
+        raise ValueError(f"there is no module {module_name} in {os.getcwd()}, and none is installed") from None
+    except (ValueError, OSError) as error:  # the command would show these without their traceback
+        raise ImportError(f"{module_name} cannot be imported") from error
+    found = getattr(module, attribute or "app", None)
+    if not isinstance(found, Service):
+        others = [f"{module_name}:{key}" for key, value in vars(module).items() if isinstance(value, Service)]
+        hint = f"use {' or '.join(others)}" if others else "the module has none"
+        raise ValueError(f"{module_name}:{attribute or 'app'} is no pyraft.service.Service; {hint}")
+    return found
+
+
+async def _run(service: Service) -> int:
+    loop = asyncio.get_running_loop()
+    stopped: asyncio.Future[Any] = loop.create_future()
+
+    def stop() -> None:
+        for number in (signal.SIGTERM, signal.SIGINT):  # a second one ends the process at once
+            loop.remove_signal_handler(number)
+            signal.signal(number, signal.SIG_DFL)
+        if not stopped.done():
+            stopped.set_result(None)
+
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(number, stop)
+    async with service:
+        host = service.node.host
+        await asyncio.wait([stopped, host.failure], return_when=asyncio.FIRST_COMPLETED)
+    return 1 if host.failure.done() else 0

@@ -1,0 +1,9 @@
+"""Does a state machine depend only on its log? Apply the same requests in two other processes, and compare.
+
+Simulated nodes share one process, and so one hash seed and one wall clock. The two processes here differ in both, and
+in their time zone and random numbers. They start with the first check, and end with this process.
+"""
+
+from rafttest.determinism.check import DeterminismError, NotImportableError, check_replay
+
+__all__ = ["DeterminismError", "NotImportableError", "check_replay"]

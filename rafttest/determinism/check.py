@@ -1,0 +1,137 @@
+"""The side that asks: it keeps two processes (`rafttest.determinism.worker`), sends them requests, and compares."""
+
+from __future__ import annotations
+
+import atexit
+import os
+import pickle
+import reprlib
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from pyraft.host import Request
+from rafttest.determinism import worker
+from rafttest.determinism.worker import Job, Source, Step
+
+_SETTINGS: Final = (("1", "WEST+11", 0), ("2", "EAST-13", 400 * 86400 + 18433))
+"""The hash seed, the time zone and the seconds by which the clocks are ahead."""
+
+
+class DeterminismError(AssertionError):
+    """Two processes that have applied the same requests differ."""
+
+
+class NotImportableError(TypeError):
+    """Another process cannot make the state machine."""
+
+
+class _Workers:
+    """The two processes, and the version of the module that they have loaded."""
+
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+        self._processes: list[subprocess.Popen[bytes]] = []
+        self._key: object = None
+
+    def ask(self, jobs: Sequence[Job]) -> list[Any]:
+        """Give each process its job; return their answers."""
+        source = jobs[0].source
+        key = (os.getpid(), source, os.path.getmtime(source.file))
+        try:
+            if key != self._key:
+                self.close()
+                self._processes, self._key = [_start(*settings) for settings in _SETTINGS], key
+            for process, job in zip(self._processes, jobs, strict=True):
+                assert process.stdin is not None
+                pickle.dump(job, process.stdin)
+                process.stdin.flush()
+            return [pickle.load(process.stdout) for process in self._processes if process.stdout]  # noqa: S301
+        except BaseException as error:
+            self.close()
+            if isinstance(error, EOFError | BrokenPipeError):
+                raise RuntimeError("a process that replays the log has ended; its output says why") from None
+            raise
+
+    def close(self) -> None:
+        """End the processes."""
+        processes, self._processes, self._key = self._processes, [], None
+        for process in processes:
+            with suppress(OSError), process:
+                process.kill()
+
+    def disown(self) -> None:
+        """In a forked child: leave the processes to the parent."""
+        for process in self._processes:
+            process.returncode = 0
+        self.lock = threading.Lock()
+        self.close()
+
+
+_WORKERS: Final = _Workers()
+atexit.register(_WORKERS.close)
+os.register_at_fork(after_in_child=_WORKERS.disown)
+
+
+def check_replay(
+    make_machine: Callable[[], Any],
+    cls: type,
+    requests: Sequence[Request],
+    *,
+    describe: Callable[[bytes], str] = reprlib.repr,
+    snapshots: bool = False,
+) -> None:
+    """Raise DeterminismError, with the first request whose reply or digest differs between the two processes.
+
+    `make_machine` is pickled; `cls` is the user's class in it, whose module the processes import. `describe` puts a
+    request into words. `snapshots`: one of the two also goes on from a snapshot after each request. Raises
+    NotImportableError if the class is not at the top of a file.
+    """
+    file = getattr(sys.modules.get(cls.__module__), "__file__", None)
+    try:
+        if file is None or not os.path.isfile(file):
+            raise AttributeError("its module has no file")
+        maker = pickle.dumps(make_machine)
+    except (pickle.PicklingError, AttributeError, TypeError) as error:
+        raise _not_importable(cls, error) from None
+    source = Source(cls.__module__, os.path.abspath(file), tuple(sys.path), os.getcwd())
+    plain = [(one.index, one.term, one.data) for one in requests]
+    with _WORKERS.lock:
+        first, second = _WORKERS.ask([Job(source, maker, plain, False), Job(source, maker, plain, snapshots)])
+    for answer in (first, second):
+        if isinstance(answer, str):
+            raise _not_importable(cls, answer)
+    for request, one, other in zip(requests, first, second, strict=False):
+        if difference := _difference(one, other):
+            kept = ", or on something that a snapshot does not keep" if snapshots else ""
+            cause = f"The state machine depends on a clock, on random numbers or on the order of a set{kept}"
+            where = f"{describe(request.data)}, at index {request.index}"
+            raise DeterminismError(f"the replay differs first at {where}: {difference}. {cause}")
+
+
+def _difference(one: Step, other: Step) -> str:
+    if one.error != other.error:
+        return f"one process has failed with {one.error or other.error}"
+    if one.reply != other.reply:
+        return f"one process replies {one.reply[:60]!r}, another {other.reply[:60]!r}"
+    return "it leaves different states in two processes" if one.digest != other.digest else ""
+
+
+def _not_importable(cls: type, why: object) -> NotImportableError:
+    return NotImportableError(
+        f"the log cannot be replayed in another process, which has to import {cls.__qualname__} ({why}): define the "
+        "class at the top of a file"
+    )
+
+
+def _start(hash_seed: str, zone: str, ahead: int) -> subprocess.Popen[bytes]:
+    environment = {**os.environ, "PYTHONHASHSEED": hash_seed, "TZ": zone}
+    root = str(Path(worker.__file__).parents[2])
+    program = f"import sys; sys.path.append({root!r}); from {worker.__name__} import main; main({ahead})"
+    return subprocess.Popen(
+        [sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment
+    )

@@ -1,0 +1,154 @@
+"""The process that replays: it reads jobs from its input, and writes what each request has led to."""
+
+from __future__ import annotations
+
+import ast
+import ctypes
+import datetime
+import gc
+import importlib
+import importlib.util
+import logging
+import os
+import pickle
+import signal
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from types import ModuleType
+from typing import Any, Final, NamedTuple
+
+from pyraft.host import HasDigest, Request
+
+_MOST_LOOKS: Final = 500
+"""The state is compared so many times at most; the replies always are."""
+
+
+class Source(NamedTuple):
+    """Where the user's class is."""
+
+    module: str
+    file: str
+    path: tuple[str, ...]
+    directory: str
+
+
+class Job(NamedTuple):
+    """`maker`: the pickled function that returns a state machine; `requests`: index, term and data of each."""
+
+    source: Source
+    maker: bytes
+    requests: list[tuple[int, int, bytes]]
+    snapshots: bool
+
+
+class Step(NamedTuple):
+    """What a request has led to."""
+
+    reply: bytes = b""
+    digest: bytes = b""
+    error: str = ""
+
+
+def main(ahead: int) -> None:
+    """Answer each job with its steps, or with the reason why there is no state machine."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the parent
+    jobs, answers = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb")
+    for number in (0, 1):  # the user's code may print
+        os.dup2(os.open(os.devnull, os.O_RDWR), number)
+    logging.disable()
+    if ahead:
+        _set_clocks(ahead)
+    while jobs.peek(1):
+        job: Job = pickle.load(jobs)  # noqa: S301
+        try:
+            _load(job.source)
+            make = pickle.loads(job.maker)  # noqa: S301
+            machine = make()
+        except Exception as error:
+            pickle.dump(f"{type(error).__name__}: {error}", answers)
+        else:
+            pickle.dump(list(_steps(machine, make, job)), answers)
+        answers.flush()
+
+
+def _steps(machine: Any, make: Callable[[], Any], job: Job) -> Iterator[Step]:
+    every = 1 + len(job.requests) // _MOST_LOOKS
+    for number, request in enumerate(job.requests, 1):
+        try:
+            reply, digest = bytes(machine.apply([Request(*request)])[0]), b""
+            if number % every == 0 or number == len(job.requests):
+                if job.snapshots:
+                    data, machine = machine.capture()(), make()
+                    machine.install(data)
+                digest = bytes(machine.digest()) if isinstance(machine, HasDigest) else b""
+        except Exception as error:
+            yield Step(error=f"{type(error).__name__}: {error}")
+            return
+        yield Step(reply, digest)
+
+
+def _load(source: Source) -> None:
+    """Import the user's module, also if it is a script, or a test that pytest has loaded by its path."""
+    sys.path[:] = source.path
+    os.chdir(source.directory)
+    if getattr(sys.modules.get(source.module), "__file__", None) == source.file:
+        return
+    if source.module == "__main__":
+        _load_script(source.file)
+        return
+    with suppress(ImportError, ValueError):
+        found = importlib.util.find_spec(source.module)
+        if found is not None and found.origin is not None and os.path.abspath(found.origin) == source.file:
+            importlib.import_module(source.module)
+            return
+    spec = importlib.util.spec_from_file_location(source.module, source.file)
+    assert spec is not None
+    assert spec.loader is not None
+    name = source.module
+    while name := name.rpartition(".")[0]:  # pickle imports the first of them
+        sys.modules.setdefault(name, ModuleType(name))
+    sys.modules[source.module] = module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+
+
+def _load_script(file: str) -> None:
+    """Run a script up to its last definition: what follows would start the test again."""
+    tree = ast.parse(Path(file).read_bytes(), file)
+    while tree.body and not _defines(tree.body[-1]):
+        tree.body.pop()
+    module = sys.modules["__main__"] = sys.modules["__replay__"] = ModuleType("__replay__")
+    module.__file__ = file
+    exec(compile(tree, file, "exec", dont_inherit=True), vars(module))  # noqa: S102
+
+
+def _defines(statement: ast.stmt) -> bool:
+    """Return True for a class, a function, or an assignment that calls nothing."""
+    if isinstance(statement, ast.Assign | ast.AnnAssign):
+        return not any(isinstance(node, ast.Call) for node in ast.walk(statement))
+    return isinstance(statement, ast.ClassDef | ast.FunctionDef)
+
+
+def _set_clocks(ahead: int) -> None:
+    """Put the clocks of `time` and `datetime` ahead."""
+    for name in ("time", "monotonic", "perf_counter"):
+        for suffix, unit in (("", 1), ("_ns", 10**9)):
+            setattr(time, name + suffix, partial(_ahead, getattr(time, name + suffix), ahead * unit))
+    for name in ("localtime", "gmtime", "ctime"):
+        setattr(time, name, partial(_by_default_now, getattr(time, name)))
+    # A subclass in its place would not be the type that libraries encode, so the class itself is changed.
+    methods = gc.get_referents(vars(datetime.datetime))[0]
+    methods["now"] = classmethod(lambda cls, tz=None: cls.fromtimestamp(time.time(), tz))
+    methods["utcnow"] = classmethod(lambda cls: cls.now(datetime.UTC).replace(tzinfo=None))
+    ctypes.pythonapi.PyType_Modified(ctypes.py_object(datetime.datetime))
+
+
+def _ahead(clock: Callable[[], float], ahead: int) -> float:
+    return clock() + ahead
+
+
+def _by_default_now(convert: Callable[[float], object], seconds: float | None = None) -> object:
+    return convert(time.time() if seconds is None else seconds)

@@ -1,0 +1,356 @@
+"""Cluster: the nodes of a service under virtual time, and the faults that a test can cause."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Coroutine, Iterator
+from dataclasses import replace
+from itertools import permutations
+from random import Random
+from typing import Any, Concatenate, Final, cast
+
+from pyraft.host import GroupOptions, Host, MemoryLog, NotServedError, SnapshotStore, cluster_id
+from pyraft.host.base.system import System
+from pyraft.host.snapshots.files import Files
+from pyraft.service import AsyncClient, Node, Service, Settings
+from pyraft.service.callers import P, R, S
+from pyraft.service.node import CURRENT
+from pyraft.service.parts import AsyncParts
+from rafttest.host_sim.system.disk import VirtualDisk
+from rafttest.host_sim.system.files import FilesOfProcess
+from rafttest.host_sim.system.loop import VirtualLoop
+from rafttest.host_sim.system.network import VirtualNetwork
+from rafttest.host_sim.system.process import Process
+from rafttest.service.replay import History
+
+_LATENCY_SECONDS: Final = 0.001
+_WAIT_SECONDS: Final = 60.0
+_POLL_SECONDS: Final = 0.02
+_MOST_NODES: Final = 250
+
+
+class _Loop(VirtualLoop):
+    """A virtual loop with a network, and the clusters on it."""
+
+    def __init__(self, seed: int) -> None:
+        super().__init__()
+        self.random = Random(seed)
+        self.network = self.net = VirtualNetwork(self, self.random, lambda *_: _LATENCY_SECONDS, lambda _: None)
+        self.clusters: list[Cluster] = []
+
+
+def run(main: Coroutine[Any, Any, R], *, seed: int = 0, seconds: float = 3600.0) -> R:
+    """Run `main` under virtual time, as `asyncio.run` would, then `Cluster.check` each cluster that it has started.
+
+    `seed` decides the election timeouts. Raises TimeoutError if `main` has not ended after `seconds` of virtual time.
+    """
+    loop = _Loop(seed)
+
+    async def bounded() -> R:
+        try:
+            async with asyncio.timeout(seconds) as limit:
+                return await main
+        except TimeoutError as error:
+            if limit.expired():
+                raise TimeoutError(f"the test still waits after {seconds:g} s of virtual time") from error.__cause__
+            raise
+
+    try:
+        result: R = loop.run_until_complete(bounded())
+        for failure in loop.find_failures():
+            raise AssertionError(failure["message"]) from failure.get("exception")
+        for cluster in loop.clusters:
+            cluster.check()
+    finally:
+        loop.end()
+    return result
+
+
+async def start_cluster(
+    service: Service, size: int = 3, *, options: GroupOptions | None = None, replay: bool = True
+) -> Cluster:
+    """Start `size` nodes of `service`, with the ids from 1 on; return once all follow a leader. Call it within `run`.
+
+    `options`: by default those in the service's settings. `replay=False` leaves `Cluster.check_replay` out at the end.
+    """
+    loop = asyncio.get_running_loop()
+    if not isinstance(loop, _Loop):
+        raise RuntimeError(
+            "a virtual cluster needs virtual time: use the fixture raft_cluster, or rafttest.service.run"
+        )
+    if not isinstance(service, Service):
+        raise TypeError(f"expected a pyraft.service.Service, got {service!r}")
+    if not 1 <= size <= _MOST_NODES:
+        raise ValueError(f"expected a size from 1 to {_MOST_NODES}, got {size}")
+    cluster = Cluster(loop, service, size, options or (service.settings or Settings()).group, replay)
+    for node in cluster:
+        await node.restart()
+    await cluster.leader()
+    for node in cluster:
+        await node.version()
+    return cluster
+
+
+class ClusterNode(AsyncParts):
+    """One machine of a cluster. Its disk outlives its processes. It has the calls of a `Service`."""
+
+    def __init__(self, cluster: Cluster, service: Service, settings: Settings) -> None:
+        self.id = settings.node
+        self.service = service
+        """The program that it runs."""
+        self.settings = settings
+        self._cluster = cluster
+        self._loop = loop = cluster._loop
+        self._machine = cluster._first_machine + self.id
+        self._process = Process(self._machine)
+        self._process.die()
+        self._node: Node | None = None
+        self._waiting: dict[asyncio.Future[Any], None] = {}
+        founded = cluster_id(settings.cluster, settings.founders) if settings.founders else ""
+        directory = loop.random.getrandbits(61)
+
+        def make_log() -> MemoryLog:
+            return MemoryLog(cluster=settings.cluster, cluster_id=founded, node=self.id, random=lambda _: directory)
+
+        self._disk = VirtualDisk(self.id, loop.random, loop.spend, make_log)
+
+    def __repr__(self) -> str:
+        return f"<node {self.id}, {'up' if self.is_up else 'down'}>"
+
+    @property
+    def is_up(self) -> bool:
+        """True from its start until it is killed or stopped."""
+        return self._node is not None
+
+    @property
+    def node(self) -> Node:
+        """The running node, to look at. Use `run` for its coroutines. Raises NotServedError if it is down."""
+        if self._node is None:
+            raise NotServedError(f"node {self.id} is down", may_still_happen=False)
+        return self._node
+
+    @property
+    def failure(self) -> BaseException | None:
+        """The error that has stopped its node, if any. It fails the test unless the node is killed or restarted."""
+        return self._node.host.failure.result() if self._node is not None and self._node.host.failure.done() else None
+
+    # -- calls
+
+    async def run(self, work: Coroutine[Any, Any, R]) -> R:
+        """Run `work` in this node's process, where the `Service` means this node. If the node is killed, `work` gets no
+        further step, and this raises NotServedError.
+        """
+        try:
+            node = self.node
+        except NotServedError:
+            work.close()
+            raise
+        return await self._in_process(work, node)
+
+    async def call(self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """As `Service.call` on this node."""
+        return await self.run(self.node.call(method, *args, **kwargs))
+
+    async def version(self) -> int:
+        """As `Service.version` on this node."""
+        return await self.run(self.node.version())
+
+    async def upgrade(self, to: int | None = None) -> int:
+        """As `Service.upgrade` on this node."""
+        return await self.run(self.node.upgrade(to))
+
+    def state(self, cls: type[S]) -> S:
+        """As `Node.state`: what this node has applied."""
+        return self.node.state(cls)
+
+    async def _in_process(self, work: Coroutine[Any, Any, R], node: Node | None = None) -> R:
+        context = self._process.context.copy()
+        context.run(CURRENT.set, node)
+        task: asyncio.Task[R] = context.run(self._loop.create_task, work)
+        killed = self._loop.create_future()
+        self._waiting[killed] = None
+        try:
+            await asyncio.wait([task, killed], return_when=asyncio.FIRST_COMPLETED)
+        except asyncio.CancelledError:
+            task.cancel()
+            raise
+        finally:
+            self._waiting.pop(killed)
+        if not task.done():
+            raise NotServedError(f"node {self.id} was killed", may_still_happen=True)
+        return task.result()
+
+    # -- faults
+
+    def kill(self, *, loses_power: bool = False) -> None:
+        """End its process at once, as SIGKILL does. `loses_power`: its connections fall silent instead of breaking, and
+        its disk loses what was not synced.
+        """
+        self._node = None
+        self._process.die()
+        self._loop.net.end_process(self._process, loses_power)
+        if loses_power:
+            self._disk.lose_power()
+        for killed in self._waiting:
+            if not killed.done():
+                killed.set_result(None)
+
+    async def stop(self) -> None:
+        """Stop it in order, as SIGTERM does."""
+        if self._node is not None:
+            self.resume()
+            await self.run(self._node.stop())
+        self.kill()
+
+    async def restart(self, service: Service | None = None) -> None:
+        """Kill it if it is up, and start it with its disk. `service`: another version of the program, from now on.
+        Raises as `Service.start`; the node is down then.
+        """
+        self.kill()
+        self.service = service or self.service
+        self._process = Process(self._machine)
+        self._loop.net.light(self._machine)
+        try:
+            self._node = await self._in_process(self._start())
+        except BaseException:
+            self.kill()
+            raise
+
+    async def _start(self) -> Node:
+        snapshots = SnapshotStore(cast(Files, FilesOfProcess(self._disk.files, self._process)))
+        system = System(Random(self._loop.random.getrandbits(64)), self._loop.net.make_socket)
+        options = replace(self.settings.host_options(), data_dir=None)
+        host = await Host.open(options, store=self._disk.open(), snapshots=snapshots, system=system)
+        return await self.service.attach(host, self.settings, self._cluster._history.machine(self.service.schema))
+
+    def pause(self) -> None:
+        """Hold its process up, as SIGSTOP or a long garbage collection does. Its clock goes on."""
+        self._process.is_paused = True
+
+    def resume(self) -> None:
+        """End a `pause`."""
+        self._loop.resume(self._process)
+
+
+class Cluster:
+    """The nodes of a service; `start_cluster` makes it. `cluster[id]` is a node, and iteration yields all."""
+
+    def __init__(self, loop: _Loop, service: Service, size: int, options: GroupOptions, replay: bool) -> None:
+        self._loop = loop
+        self._number = len(loop.clusters)
+        self._first_machine = self._number * (_MOST_NODES + 1)
+        self._options = options
+        self._replays = replay
+        self._history = History()
+        self._cut: set[tuple[int, int]] = set()
+        founders = {id: self._address(id) for id in range(1, size + 1)}
+        self._nodes = {id: ClusterNode(self, service, self._settings(id, founders=founders)) for id in founders}
+        loop.clusters.append(self)
+
+    def _address(self, id: int, port: int = 9021) -> str:
+        return f"10.0.{self._number}.{id}:{port}"
+
+    def _settings(self, id: int, **more: Any) -> Settings:
+        listen, clients = self._address(id), self._address(id, 8021)
+        return Settings(node=id, listen=listen, client_listen=clients, epoch=1, group=self._options, **more)
+
+    def __getitem__(self, id: int) -> ClusterNode:
+        if id not in self._nodes:
+            raise KeyError(f"there is no node {id!r}; the ids are {list(self._nodes)}")
+        return self._nodes[id]
+
+    def __iter__(self) -> Iterator[ClusterNode]:
+        return iter(list(self._nodes.values()))
+
+    def __len__(self) -> int:
+        return len(self._nodes)
+
+    async def leader(self) -> ClusterNode:
+        """Wait until a node leads and reaches a quorum; return it. Raises TimeoutError after a virtual minute."""
+        await self.until(lambda: self._leader() is not None, what="a leader that reaches a quorum")
+        return cast(ClusterNode, self._leader())
+
+    def _leader(self) -> ClusterNode | None:
+        awake = [one for one in self if one.is_up and not one._process.is_paused and not one.node.group.closed]
+        for one in awake:
+            group = one.node.group
+            reached = [other for other in awake if (one._machine, other._machine) not in self._cut]
+            following = {
+                other.id
+                for other in reached
+                if (other.node.group.leader, other.node.group.term) == (one.id, group.term)
+            }
+            if one.id in following and 2 * len(following & group.members.voters) > len(group.members.voters):
+                return one
+        return None
+
+    async def followers(self) -> list[ClusterNode]:
+        """Wait as `leader` does; return the other nodes that are up."""
+        leader = await self.leader()
+        return [one for one in self if one.is_up and one is not leader]
+
+    async def until(self, condition: Callable[[], object], seconds: float = _WAIT_SECONDS, what: str = "") -> None:
+        """Let time pass until `condition()` is true. Raises TimeoutError after so many virtual seconds."""
+        end = self._loop.time() + seconds
+        while not condition():
+            if self._loop.time() >= end:
+                failure = next((one.failure for one in self if one.failure), None)
+                raise TimeoutError(f"waited {seconds:g} s in vain for {what or 'the condition'}") from failure
+            await asyncio.sleep(_POLL_SECONDS)
+
+    def client(self, service: Service | None = None, *, seconds: float = 30.0) -> AsyncClient:
+        """Return a client of `service`, by default the program of node 1. No partition cuts it off."""
+        state = (service or self[1].service).schema.classes[""]
+        addresses = [one.settings.client_listen for one in self]
+        return AsyncClient(state, addresses, seconds=seconds, tls=None, random=self._loop.random.random)
+
+    async def add(self, service: Service | None = None) -> ClusterNode:
+        """Start a new node with `join`, and wait until it is a voter. `service`: by default that of the leader."""
+        id, leader = len(self) + 1, await self.leader()
+        settings = self._settings(id, join=[one.settings.listen for one in self if one.is_up])
+        node = self._nodes[id] = ClusterNode(self, service or leader.service, settings)
+        await node.restart()
+        await self.until(lambda: id in (members := node.node.group.members).voters and members.goal is None)
+        return node
+
+    async def remove(self, node: int | ClusterNode) -> None:
+        """Remove a node from the members, and kill it."""
+        gone, leader = self._find(node), await self.leader()
+        asked = leader if leader is not gone else next(iter(await self.followers()), leader)
+        await asked.run(asked.node.group.change(remove=[gone.id]))
+        gone.kill()
+
+    def partition(self, *sides: Collection[int | ClusterNode]) -> None:
+        """Let nothing pass between the sides, in place of an earlier partition. The nodes that are not named are one
+        more side: `partition([leader])` cuts the leader off.
+        """
+        named = [{self._find(one)._machine for one in side} for side in sides]
+        rest = {one._machine for one in self}.difference(*named)
+        cut = {(a, b) for here, there in permutations([*named, rest], 2) for a in here - there for b in there - here}
+        self._loop.net.open(self._cut - cut)
+        self._loop.net.cut |= cut
+        self._cut = cut
+
+    def heal(self) -> None:
+        """End the partition."""
+        self.partition()
+
+    def _find(self, node: int | ClusterNode) -> ClusterNode:
+        return node if isinstance(node, ClusterNode) else self[node]
+
+    def check_replay(self) -> None:
+        """Apply the log so far in two other processes, with different hash seeds and clocks, and in one of them from
+        snapshots. Raises DeterminismError, which names the first command after which they differ.
+        """
+        self._history.check()
+
+    def check(self) -> None:
+        """Raise AssertionError if a node has failed, the replay differs, or the members have seen different digests."""
+        for one in self:
+            if one.failure is not None:
+                raise AssertionError(f"node {one.id} has failed: {one.failure!r}") from one.failure
+        if self._replays:
+            self.check_replay()
+        for one in self:
+            if one.is_up and (differing := one.node.group.status().differing):
+                raise AssertionError(f"the state of node {one.id} differs from that of the nodes {sorted(differing)}")

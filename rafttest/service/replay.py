@@ -1,0 +1,70 @@
+"""History: the log of a virtual cluster, kept to be applied again elsewhere (`rafttest.determinism`)."""
+
+from __future__ import annotations
+
+import reprlib
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+
+from pyraft.host import NewerVersionError, Request
+from pyraft.service import State
+from pyraft.service.machine import BEGIN, Machine
+from pyraft.service.parts import STATES
+from pyraft.service.schema import Schema
+from rafttest.determinism import check_replay
+
+
+class History:
+    """All requests that some node has applied, and the newest program that has run."""
+
+    def __init__(self) -> None:
+        self.entries: dict[int, list[Request]] = {}
+        self._schema: Schema | None = None
+
+    def machine(self, schema: Schema) -> Machine:
+        """Return a new state machine that adds to this history."""
+        if self._schema is None or schema.versions.newest >= self._schema.versions.newest:
+            self._schema = schema
+        return _Recording(schema, self)
+
+    def check(self) -> None:
+        """Raise DeterminismError."""
+        if (schema := self._schema) is not None:
+            cls = schema.classes[""]
+            requests = [request for index in sorted(self.entries) for request in self.entries[index]]
+            check_replay(partial(_machine, cls), cls, requests, describe=partial(_describe, schema), snapshots=True)
+
+
+class _Recording(Machine):
+    def __init__(self, schema: Schema, history: History) -> None:
+        super().__init__(schema)
+        self._history = history
+
+    def apply(self, requests: Sequence[Request]) -> list[bytes]:
+        entries: dict[int, list[Request]] = {}
+        for request in requests:
+            entries.setdefault(request.index, []).append(request)
+        self._history.entries.update(entries)
+        return super().apply(requests)
+
+
+_SCHEMAS: dict[type[State], Schema] = {}
+
+
+def _machine(cls: type[State]) -> Machine:
+    if cls not in _SCHEMAS:
+        _SCHEMAS[cls] = Schema(cls, STATES)
+    return Machine(_SCHEMAS[cls])
+
+
+def _describe(schema: Schema, data: bytes) -> str:
+    """Return a request as the call that it is."""
+    if data.startswith(BEGIN):
+        return "the founding (the defaults and the migrations)"
+    with suppress(NewerVersionError):
+        if (version := schema.versions.requested(data)) is not None:
+            return f"the upgrade to version {version}"
+        method = schema.method_of(data)
+        return f"{method.title}({', '.join(map(reprlib.repr, method.arguments(data)))})"
+    return reprlib.repr(data)

@@ -1,0 +1,234 @@
+"""Commands, queries, tasks and versions of a service, on virtual clusters."""
+
+import asyncio
+import logging
+
+import pytest
+from shops import Order, Shop, Shop2, SoldOutError, app, app2
+
+from pyraft.host import Client, GroupOptions
+from pyraft.service import (
+    ArgumentError,
+    ChangeRefusedError,
+    NewerVersionError,
+    NotServedError,
+    ResultError,
+    Service,
+    TermChangedError,
+    VersionError,
+)
+
+pytest_plugins = ["pytest_pyraft"]
+
+
+async def callers(raft_cluster, service=app):
+    nodes = await raft_cluster(service)
+    return nodes, [await nodes.leader(), (await nodes.followers())[0], nodes.client()]
+
+
+async def test_calls_keep_their_types_and_are_seen_everywhere_at_once(raft_cluster):
+    _, everyone = await callers(raft_cluster)
+    for number, caller in enumerate(everyone, 1):
+        assert await caller.call(Shop.add, count=3, item="tea") == 2 + number
+        assert await caller.call(Shop.take, Order("tea", 2), price=1.5) == [Order("tea", 2)] * number
+        assert [await other.call(Shop.count, "tea") for other in everyone] == [number] * 3
+
+
+async def test_a_declared_exception_reaches_the_caller_and_stops_nobody(raft_cluster):
+    _, everyone = await callers(raft_cluster)
+    await everyone[0].call(Shop.add, "tea")
+    for caller in everyone:
+        with pytest.raises(KeyError, match="'milk'"):
+            await caller.call(Shop.take, Order("milk", 1))
+        with pytest.raises(SoldOutError, match=r"^only 1 of tea$") as caught:
+            await caller.call(Shop.take, Order("tea", 2))
+        assert caught.value.left == 1
+        with pytest.raises(ResultError, match=r"Shop\.count has raised KeyError"):
+            await caller.call(Shop.count, "milk")
+
+
+async def test_wrong_arguments_do_not_reach_the_log(raft_cluster):
+    nodes, everyone = await callers(raft_cluster)
+    applied = everyone[0].node.group.status().applied
+    for caller in everyone:
+        for args in [(), (1,), ("a", "1"), ("a", 0), ("a", True), ("a", 2**70), ("\ud800",), ("a", 1, 1), (object(),)]:
+            with pytest.raises(ArgumentError, match=r"Shop\.add"):
+                await caller.call(Shop.add, *args)
+        with pytest.raises(ArgumentError, match=r"Expected `int`, got `str` - at `order\.count`"):
+            await caller.call(Shop.take, Order("tea", "1"))
+        with pytest.raises(TypeError, match="expected a method of the class Shop"):
+            await caller.call(Shop2.double, "tea")
+    assert (await nodes.leader()).node.group.status().applied == applied
+
+
+async def test_the_client_port_takes_only_commands_that_every_node_can_apply(raft_cluster):
+    nodes = await raft_cluster(app)
+    add, items = (app.schema.find(method).head for method in (Shop.add, Shop.items))
+    client = Client([node.settings.client_listen for node in nodes])
+    for data in [
+        b"",
+        b"\0",
+        b"\1",
+        b"\1\1x\x90",
+        add,
+        add + b"\x91\1",
+        items + b"\x90",
+        app.schema.versions.request(2),
+    ]:
+        with pytest.raises(ValueError, match=r"does not know|no command"):
+            await client.propose(data)
+    with pytest.raises(ValueError, match="no query"):
+        await client.read(add + b"\x91\xa1a")
+    with pytest.raises(ArgumentError, match="no command for clients"):
+        await nodes.client().call(Shop.audit)
+    with pytest.raises(VersionError, match="no method 'double'"):
+        await nodes.client(app2).call(Shop2.double, "tea")
+    assert await nodes[1].call(Shop.items) == {}
+
+
+async def test_arguments_and_results_share_nothing_with_the_state(raft_cluster):
+    nodes = await raft_cluster(app, size=1)
+    order = Order("tea", 1)
+    await nodes[1].call(Shop.add, "tea", 2)
+    (await nodes[1].call(Shop.take, order))[0].count = order.count = 9
+    (await nodes[1].call(Shop.items)).clear()
+    assert nodes[1].state(Shop) == Shop({"tea": 1}, [Order("tea", 1)])
+
+
+@pytest.mark.parametrize("fault", ["kill", "power", "partition", "stop"])
+async def test_a_command_is_applied_once_while_leaders_fail(raft_cluster, fault):
+    nodes = await raft_cluster(app)
+    for turn in range(3):
+        leader, (follower, _) = await nodes.leader(), await nodes.followers()
+        calls = [asyncio.ensure_future(one.call(Shop.add, "tea")) for one in (follower, nodes.client()) * 5]
+        await asyncio.sleep(0.002 + 0.004 * turn)
+        if fault == "partition":
+            nodes.partition([leader])
+        elif fault == "stop":
+            await leader.stop()
+        else:
+            leader.kill(loses_power=fault == "power")
+        assert sorted(await asyncio.gather(*calls)) == list(range(10 * turn + 1, 10 * turn + 11))
+        nodes.heal()
+        await leader.restart()
+        assert await leader.call(Shop.count, "tea") == 10 * turn + 10
+
+
+async def test_a_node_that_is_cut_off_answers_no_query(raft_cluster):
+    nodes = await raft_cluster(app)
+    old = await nodes.leader()
+    nodes.partition([old])
+    await (await nodes.leader()).call(Shop.add, "tea")
+    with pytest.raises(NotServedError):
+        await old.call(Shop.items)
+    nodes.heal()
+    assert await old.call(Shop.items) == {"tea": 1}
+
+
+async def test_snapshots_keep_the_order_of_dicts_and_a_joiner_adds_itself(raft_cluster):
+    nodes = await raft_cluster(app, options=GroupOptions(snapshot_entries=5, catch_up_entries=0))
+    items = [*"zyxabcmlk"]
+    for item in items:
+        await nodes[1].call(Shop.add, item)
+    await nodes[2].restart()
+    new = await nodes.add()
+    await nodes.remove(await nodes.leader())
+    assert new.node.group.status().snapshot_index > 0
+    assert await new.call(Shop.audit) == 0
+    await asyncio.sleep(8)  # the members compare digests, though some have 0 and some 0.0
+    assert all(list(node.state(Shop).stock) == items for node in nodes if node.is_up)
+
+
+async def test_an_undeclared_exception_stops_the_node_and_names_the_command(raft_cluster):
+    nodes = await raft_cluster(app, size=1)
+    with pytest.raises(NotServedError) as caught:
+        await nodes[1].call(Shop.divide, 0)
+    assert "raised by Shop.divide" in caught.value.__cause__.__notes__[0]
+    assert isinstance(nodes[1].failure, ZeroDivisionError)
+    nodes[1].kill()
+
+
+async def test_a_rolling_upgrade(raft_cluster):
+    nodes = await raft_cluster(app)
+    await nodes[1].call(Shop.add, "tea")
+    await nodes[1].restart(app2)
+    await nodes[2].restart(app2)
+    await nodes[2].run(nodes[2].node.group.snapshot())
+    await asyncio.sleep(8)  # the two versions compare digests
+    assert not any(node.node.group.status().differing for node in nodes)
+    for caller in (nodes[1], nodes.client(app2)):
+        with pytest.raises(VersionError):
+            await caller.call(Shop2.double, "tea")
+        with pytest.raises(VersionError):
+            await caller.call(Shop2.all_prices)
+    with pytest.raises(ChangeRefusedError, match=r"members \[3\]"):
+        await nodes[1].upgrade()
+    await nodes[2].restart(app)  # back, from a snapshot of the new program
+    assert await nodes[2].call(Shop.add, "milk") == 1
+    for id in (2, 3):
+        await nodes[id].restart(app2)
+    await asyncio.sleep(3)
+    assert (await nodes[3].version(), await nodes[1].upgrade()) == (1, 2)
+    assert await nodes[3].call(Shop2.double, "tea") == 2
+    assert await nodes.client(app2).call(Shop2.all_prices) == {"tea": 2, "milk": 1}
+    assert await nodes.client(app).call(Shop.count, "tea") == 1
+    for _ in ("from the log", "from a snapshot"):
+        await nodes[3].stop()
+        with pytest.raises(NewerVersionError, match="version 1 or before, got 2"):
+            await nodes[3].restart(app)
+        await nodes[3].restart(app2)
+        await nodes[3].run(nodes[3].node.group.snapshot())
+
+
+async def test_a_new_cluster_begins_at_its_newest_version(raft_cluster):
+    nodes = await raft_cluster(app2)
+    assert await nodes.client().call(Shop2.double, "tea") == 2
+
+
+async def test_tasks_run_while_their_node_runs_or_leads(raft_cluster, caplog):
+    service, leading, starts = Service(Shop), {}, []
+
+    @service.while_leading
+    async def lead(node, term):
+        assert service.node is node
+        leading[node.id] = term
+        try:
+            await asyncio.Future()
+        finally:
+            del leading[node.id]
+
+    @service.while_running
+    async def work(node):
+        starts.append(node.id)
+        if starts.count(node.id) == 1:
+            raise OSError("once")
+        await service.call(Shop.add, "tea")
+
+    with caplog.at_level(logging.ERROR):
+        nodes = await raft_cluster(service)
+        await asyncio.sleep(2)
+    assert (await nodes[1].call(Shop.count, "tea"), caplog.text.count("starts again")) == (3, 3)
+    old = await nodes.leader()
+    ((id, term),) = leading.items()
+    assert id == old.id
+    nodes.partition([old])
+    await nodes.until(lambda: len(leading) == 1 and id not in leading)
+    nodes.heal()
+    with pytest.raises(TermChangedError):
+        await old.run(old.node.call_in_term(term, Shop.add, "tea"))
+    for node in nodes:
+        await node.stop()
+    assert not leading
+
+
+async def test_changed_returns_after_a_command_and_raises_after_the_stop(raft_cluster):
+    node = (await raft_cluster(app, size=1))[1]
+    waits = [asyncio.ensure_future(node.node.changed()) for _ in range(2)]
+    await asyncio.sleep(1)
+    assert not any(one.done() for one in waits)
+    await node.call(Shop.add, "tea")
+    await asyncio.gather(*waits)
+    waiting = asyncio.ensure_future(node.node.changed())
+    await node.stop()
+    with pytest.raises(NotServedError):
+        await waiting
