@@ -90,6 +90,8 @@ class DrivenNode(Waker):
         """Writes that are under way, the oldest first."""
         self._unapplied: list[Message] = []
         """Requests to the apply thread that came while nothing was applied."""
+        self._stopped_at: u64 = 0
+        """The index after which `apply` has left entries for the next `serve`; 0 if it has not."""
         self._reads: list[ReadState] = []
         """Reads that wait for an index to be applied."""
         self._is_serving = False
@@ -115,12 +117,13 @@ class DrivenNode(Waker):
             if node._guard.failure is not None and not self.is_removed:  # it had time to fail since
                 node._guard.open()
             if self._unapplied or self._reads:
+                self._stopped_at = 0
                 self._apply_rest()
                 self._answer_reads()
             if self._writes:
                 self._go_on()
             while self._ready is None and not self.is_removed and node.has_ready():
-                if self.is_paused and self._would_apply():
+                if (self.is_paused or self._stopped_at != 0) and self._would_apply():
                     break
                 if taken == most:
                     self._is_serving = False
@@ -139,7 +142,8 @@ class DrivenNode(Waker):
             raise
         self._is_serving = False
         if self._can_go_on():
-            return taken  # a duty has finished a write, or resumed applying
+            # A duty has finished a write, resumed applying, or left entries for later; a part counts as a Ready.
+            return 1 if taken == 0 and self._stopped_at != 0 else taken
         self.is_active = False
         if self._ready is None and not self.is_removed:
             node._guard.rest(self)
@@ -238,12 +242,24 @@ class DrivenNode(Waker):
 
     def _apply_rest(self) -> None:
         """Do the work of the apply thread, unless the application has paused it."""
-        while self._unapplied and not self.is_paused:
+        while self._unapplied and not self.is_paused and self._stopped_at == 0:
             request = self._unapplied.pop(0)
             applied = self._apply(request.entries)
+            if self._stopped_at != 0 and self._keep_rest(request):
+                return
             for response in request.responses:
                 self._step_storage(response)
             self.applied = applied
+
+    def _keep_rest(self, request: Message) -> bool:
+        """Keep the entries of `request` that `apply` has left, with its responses; return False if there are none."""
+        rest = [entry for entry in request.entries if entry.index > self._stopped_at]
+        if not rest:
+            self._stopped_at = 0
+            return False
+        self._unapplied.insert(0, Message(request.type, entries=rest, responses=request.responses))
+        self.applied = self._stopped_at
+        return True
 
     def _go_on(self) -> None:
         """Do what waits for the writes that are finished."""
@@ -391,6 +407,8 @@ class DrivenNode(Waker):
             if entry.type is not normal:
                 if begin < end:
                     self._apply_duty(entries[begin:end])
+                if self._stopped_at != 0:
+                    return last
                 self._apply_change(entry)
                 begin = end + 1
             end += 1
@@ -468,6 +486,20 @@ class DrivenNode(Waker):
         """Let the next `ReadyLoop.run` apply what has come since `pause_applying`, and answer reads."""
         self.is_paused = False
         self.wake()
+
+    def stop_applying_at(self, index: int) -> None:
+        """Say, within `Duties.apply`, that it has applied its entries only up to `index`, because they take long. It
+        gets the others again after the node's next Ready, and the other nodes of the loop, have had their turn. Each
+        part counts as a Ready for `ReadyLoop.run`.
+
+        Raises MisuseError outside a duty, and without `Config.async_storage_writes`; ValueError for an index that was
+        applied before.
+        """
+        if not (self._is_serving and self._is_async):
+            raise MisuseError("stop_applying_at() is for Duties.apply, with Config.async_storage_writes")
+        if index <= self.applied:
+            raise ValueError(f"index is {index}; expected one of the entries after {self.applied}")
+        self._stopped_at = index
 
     def make_snapshot(self, data: bytes, keep: int = 0) -> Snapshot:
         """Make a snapshot of the state as it is now, encoded as `data`, and compact the log in memory, but for the last

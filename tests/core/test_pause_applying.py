@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
 from looped_nodes import MODES, DurableApp, Group, Lone
 
-from raftpb import ConfState, Message, MessageType, Snapshot
+from pyraft import Config, Duties, MemoryStorage, MisuseError, Peer, RawNode, ReadyLoop
+from raftpb import ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, Message, MessageType, Snapshot
 from raftpb.message import SnapshotMetadata
 
 
@@ -69,3 +71,35 @@ def test_a_snapshot_waits_while_the_state_rests(is_async: bool) -> None:
     lone.loop.run()
     assert [call for call in lone.app.calls if call in ("apply", "restore")] == ["apply", "restore"]
     assert lone.app.state == [b"a", b"b", b"c"]
+
+
+def test_entries_that_apply_has_left_come_again_in_order() -> None:
+    class OneAtATime(Duties):
+        def apply(self, entries):
+            applied.append(entries[0].index)
+            driven.stop_applying_at(entries[0].index)
+
+        def apply_change(self, entry, conf_state, error):
+            applied.append(entry.index)
+
+    applied: list[int] = []
+    loop, log = ReadyLoop(), MemoryStorage()
+    node = RawNode(Config(id=1, storage=log, async_storage_writes=True))
+    node.bootstrap([Peer(1)])
+    driven = loop.add(node, log, OneAtATime())
+    loop.run()
+    node.campaign()
+    loop.run()
+    for _ in range(5):
+        node.propose(b"x")
+    node.propose_conf_change(ConfChangeV2((ConfChangeSingle(ConfChangeType.ConfChangeAddLearnerNode, 1),)))
+    node.propose(b"y")
+    count = len(applied)
+    while loop.run(1):
+        assert len(applied) <= count + 2
+        assert node.status().applied <= driven.applied <= applied[-1]
+        count = len(applied)
+    assert applied == list(range(1, 10))
+    assert node.status().applied == driven.applied == 9
+    with pytest.raises(MisuseError):
+        driven.stop_applying_at(10)

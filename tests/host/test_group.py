@@ -56,9 +56,11 @@ def test_requests_that_wait_together_go_into_one_entry() -> None:
     async def scenario() -> None:
         cluster = Cluster()
         leader = await cluster.leader()
+        for _ in range(2):  # entries grow as the state machine proves to be fast
+            await leader.group.propose_all([b"x"] * 100)
         before = leader.group.status().core.last_index
         answers = await asyncio.gather(*(leader.group.propose(b"%d" % number) for number in range(100)))
-        assert answers == [b"%d" % number for number in range(1, 101)]
+        assert answers == [b"%d" % number for number in range(201, 301)]
         assert leader.group.status().core.last_index - before <= 2
         await cluster.end()
 
@@ -89,7 +91,7 @@ def test_a_forwarded_request_that_was_lost_is_sent_again() -> None:
 @pytest.mark.parametrize("batch_bytes", [1, 1000], ids=["an entry each", "one entry"])
 def test_requests_proposed_together_are_applied_in_their_order_whatever_is_lost(batch_bytes: int) -> None:
     async def scenario() -> None:
-        cluster = Cluster(options=GroupOptions(batch_bytes=batch_bytes))
+        cluster = Cluster(options=GroupOptions(batch_bytes=batch_bytes, request_seconds=30))
         follower = await cluster.follower()
         await follower.group.propose(b"first")
         lost: list[Message] = []

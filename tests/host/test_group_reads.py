@@ -94,15 +94,16 @@ def test_an_old_answer_does_not_pass_for_a_new_one(loss: str) -> None:
             process.reads.on_ticks(1, 10)
             assert process.reads.why_waiting == "the leader does not answer"
         elif loss == "another leader":
-            process.reads.give_up_round()
+            process.reads.ask_again()
         else:
             process.reads.abort(old)
+        later = process.reads.add()
         new = process.ask()
         assert new != old
         process.reads.answer(old)
-        assert not reader.done()
+        assert (reader.done(), later.done()) == (True, False)  # late, it still counts for who came before it
         process.reads.answer(new)
-        assert reader.done()
+        assert later.done()
 
     run(scenario())
 

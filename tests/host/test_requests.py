@@ -88,10 +88,8 @@ def test_an_outbox_sends_in_order_and_forgets(is_given_up: bool) -> None:
         entry = outbox.next_entry()
         assert entry == Batch(5, 2, [second.item])
         outbox.note_sent()
-        outbox.on_ticks(9, 10)
+        outbox.send_overtaken_again()
         assert process.send() == [[3]]
-        outbox.on_ticks(1, 10)
-        assert process.send() == [[2]]
         outbox.send_all_again()
         outbox.send_all_again()
         assert process.send() == [[2], [3]]
@@ -112,11 +110,8 @@ def test_a_process_registers_before_its_first_request_and_again_if_nobody_answer
         outbox.put_back("there is no leader")
         assert process.send() == [[]]
         assert process.send() == []
-        outbox.on_ticks(9, 10)
-        assert process.send() == []
-        outbox.on_ticks(1, 10)
-        assert process.send() == [[]]
-        outbox.send_all_again()  # there is another leader
+        assert outbox.awaits_answer
+        outbox.send_all_again()
         assert process.send() == [[]]
         outbox.take_registration(76, 4)  # that of an earlier process of this node
         assert (outbox.session, process.send()) == (0, [])

@@ -25,6 +25,8 @@ PROMISE: Final = "pyraft.promise_microseconds"
 """The time for which the node gives no vote after a message of a leader (`pyraft.host.replica.promises`)."""
 REQUEST_BYTES: Final = "pyraft.request_bytes"
 """The longest request that fits into a message which the node takes."""
+ENTRY_REQUESTS: Final = "pyraft.entry_requests"
+"""The requests that an entry should have at most; only of a node that applies slowly (`pyraft.host.replica.pace`)."""
 
 Levels = Mapping[str, int]
 NOTHING: Final[Levels] = MappingProxyType({})

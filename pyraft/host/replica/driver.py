@@ -47,18 +47,24 @@ from pyraft.host.membership import Members, founding_contexts
 from pyraft.host.options import GroupOptions
 from pyraft.host.replica import digests
 from pyraft.host.replica.access import Mode
-from pyraft.host.replica.announcements import PROMISE, REQUEST_BYTES, Levels, with_level
+from pyraft.host.replica.admission import Admission
+from pyraft.host.replica.announcements import ENTRY_REQUESTS, PROMISE, REQUEST_BYTES, Levels, with_level
 from pyraft.host.replica.core_config import core_config
 from pyraft.host.replica.digests import Digests
+from pyraft.host.replica.election_clock import ElectionClock
 from pyraft.host.replica.group_log import GroupLog, Log
+from pyraft.host.replica.handover import Handover
 from pyraft.host.replica.leadership import Leadership
 from pyraft.host.replica.lease_clock import LeaseClock
 from pyraft.host.replica.lifecycle import Lifecycle, Phase
 from pyraft.host.replica.machine_owner import MachineOwner
 from pyraft.host.replica.network import Network
 from pyraft.host.replica.outbox import Outbox, Pending, W
+from pyraft.host.replica.pace import CALL_SECONDS, MOST_REQUESTS, Pace
+from pyraft.host.replica.probes import Probes
 from pyraft.host.replica.promises import Promises
 from pyraft.host.replica.reads import Reads
+from pyraft.host.replica.retries import Retries
 from pyraft.host.replica.snapshots.loading import Loaded
 from pyraft.host.replica.snapshots.making import Snapshots
 from pyraft.host.replica.state import Registered
@@ -67,13 +73,14 @@ from pyraft.host.replica.steps import Steps, best_voter, needed_from
 from pyraft.host.replica.turns import ApplyError, Turns
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotReader, SnapshotStore
 from raftpb import ConfChangeV2, ConfState, Entry, EntryType, Message, Snapshot
-from raftpb.enums import MSG_SNAP
+from raftpb.enums import MSG_APP, MSG_APP_RESP, MSG_HEARTBEAT, MSG_HEARTBEAT_RESP, MSG_SNAP
 
 logger = logging.getLogger("pyraft.host.driver")
 
 REMOVED = "this node has been removed from the group"
 _REPLAYING = Phase.REPLAYING  # looked up once
 _APPLYING = Mode.APPLYING
+_SIGNS_OF_LIFE = (MSG_HEARTBEAT, MSG_HEARTBEAT_RESP)
 _REFUSED = "group %s: a membership change was refused: %s"
 
 
@@ -138,6 +145,7 @@ class Driver(Duties):
         self.log = GroupLog(group, log, turns, hard_state)
         self.node = make_node(core_config(id, name, loaded, options, random))
         self._promises = Promises(name, self.node, tick_seconds, options)
+        self._make_pacing(options.election_ticks, tick_seconds, patience)
         self._levels: Levels = {PROMISE: self._promises.own} if self._promises.own else {}
         if founders is not None:
             self.node.bootstrap([Peer(peer, context) for peer, context in founding_contexts(founders).items()])
@@ -146,6 +154,18 @@ class Driver(Duties):
         self.snapshots = Snapshots(group, self.machine_owner, storage, log, snapshots, life, options, self._needed_from)
         self.leadership.term = hard_state.term
         self._start()
+
+    def _make_pacing(self, timeout: int, tick_seconds: float, patience: int) -> None:
+        """Make the parts that deal with what is slow (docs/slowness.md)."""
+        self._retries = Retries(self.node, self.outbox, self.reads, timeout, tick_seconds)
+        self._admission = Admission(self.name, self.node, self.state, self.outbox, patience)
+        self._handover = Handover(self.id, self.name, self.node, timeout, tick_seconds)
+        self._election_clock = ElectionClock(self.node, timeout)
+        self._probes = Probes()
+        self._pace = Pace(self.name, tick_seconds, timeout)
+        self._others_requests = MOST_REQUESTS
+        """The requests that an entry may have for the slowest member."""
+        self._clock = asyncio.get_running_loop().time
 
     def _start(self) -> None:
         """Register what to do at the end, and begin to replay the log."""
@@ -196,6 +216,11 @@ class Driver(Duties):
     def write_ticks(self) -> int:
         """Ticks for which writes to the log have been under way without one of them ending."""
         return self.log.ticks_under_way
+
+    @property
+    def is_unfit_to_lead(self) -> bool:
+        """True if this node's disk is slow now, or has made it give up leadership not long ago."""
+        return self.log.ticks_under_way >= self.options.election_ticks or self._handover.is_unfit
 
     def status(self) -> GroupStatus:
         """Return the status. Never raises."""
@@ -342,8 +367,9 @@ class Driver(Duties):
         self.wake()
 
     def campaign(self) -> None:
-        """Begin an election."""
-        self.node.campaign()
+        """Begin an election, unless one may be under way on slow disks."""
+        if not self._election_clock.is_slow:
+            self.node.campaign()
         self.wake()
 
     def is_idle(self, last: int) -> bool:
@@ -392,6 +418,7 @@ class Driver(Duties):
         """Give the node the requests and reads that wait for it, and see to snapshots; part of a turn."""
         if self.life.reason:
             return
+        self.outbox.entry_requests = min(self._pace.requests, self._others_requests)
         while (entry := self.outbox.next_entry()) is not None:
             try:
                 self.node.propose(entry.encode())
@@ -411,18 +438,24 @@ class Driver(Duties):
             return
         options = self.options
         self.outbox.give_up_late(count)
+        self._admission.on_ticks(count)
         missed, count = count, min(count, max(1, options.election_ticks // 2))
-        for question in self._lease_clock.tick(self.node, missed, count, due):
-            with suppress(StepError):
-                self.step(question)
+        self.log.on_ticks(count)
+        self._tick_node(missed, count, due)
         if self.leadership.leader != self.id:
-            self.outbox.on_ticks(count, options.election_ticks)
+            self._retries.on_ticks(count, self.state.index)
         else:
             self._promises.on_ticks(count)
         self.reads.on_ticks(count, options.election_ticks)
-        self.log.on_ticks(count)
-        if self.is_removed or self.log.ticks_under_way >= options.election_ticks:
+        if self.is_removed:
             self._yield_leadership()
+        elif self.log.ticks_under_way and self.leadership.leader == self.id:
+            self._handover.on_ticks(count, self.log.ticks_under_way)
+        else:
+            self._handover.stop()
+        if (level := self._pace.level()) != self._levels.get(ENTRY_REQUESTS, 0):
+            self._levels = {name: one for name, one in {**self._levels, ENTRY_REQUESTS: level}.items() if one}
+            self._network.announce(self.group, self._levels)
         if self.state.members.goal is not None:
             self._do_step(count)
         self.snapshots.on_ticks(count)
@@ -436,21 +469,49 @@ class Driver(Duties):
             self.wake()
         self._schedule_turn()
 
-    def step(self, message: Message) -> None:
-        """Take a message of another member. Raises StepError if it makes no sense."""
+    def _tick_node(self, missed: int, count: int, due: float) -> None:
+        if not self.leadership.leader:
+            count = self._election_clock.pass_on(count, self.log.ticks_under_way)
+        for question in self._lease_clock.tick(self.node, missed, count, due) if count else ():
+            with suppress(StepError):
+                self.step(question)
+
+    def step(self, message: Message) -> bool:
+        """Take a message of another member. Return False if it is a proposal that was dropped, which its proposer
+        should hear of. Raises StepError if it makes no sense.
+        """
         if message.type is MSG_SNAP and message.snapshot is not None:
             try:
                 self.snapshots.check(message.snapshot)
             except ValueError as error:
                 raise StepError(f"MsgSnap from {message.from_}: {error}") from error
         if self._lease_clock.holds(message):
-            return
+            return True
+        if message.type is MSG_APP_RESP:
+            self._probes.forget(message.from_)
         self._promises.before_step(message)
         try:
             self.node.step(message)
         except ForwardedProposalDroppedError:
-            self.dropped_proposals += 1  # the node that forwarded it will ask again
+            self.dropped_proposals += 1
+            return False
         self._schedule_turn()
+        return True
+
+    def note_alive(self, id: int) -> None:
+        """Take a heartbeat of node `id`, or its answer to one, for granted: it waits behind data that is arriving. This
+        commits nothing, confirms no read, and renews no lease.
+        """
+        leader, term = self.leadership.leader, self.leadership.term
+        if leader in (id, self.id) and not self.suspended:
+            with suppress(StepError):
+                self.step(Message(MSG_HEARTBEAT if leader == id else MSG_HEARTBEAT_RESP, self.id, id, term))
+
+    def note_loss(self, id: int) -> None:
+        """Take note that something was dropped on its way to node `id`, there, or on its way back."""
+        self._probes.forget(id)
+        if id == self.leadership.leader:
+            self._retries.note_loss()
 
     def check_offer(self, message: Message) -> None:
         """Raise StepError if a snapshot need not come: an old leader sends it, or the log is beyond it. Then the core
@@ -472,6 +533,7 @@ class Driver(Duties):
     def report_unreachable(self, id: int) -> None:
         """Messages to `id` were lost."""
         self.node.report_unreachable(id)
+        self.note_loss(id)
         self.wake()
 
     def report_snapshot(self, id: int, ok: bool) -> None:
@@ -517,6 +579,8 @@ class Driver(Duties):
         members = self.state.members
         voters = sorted(members.voters - {self.id})
         self._promises.note_promises({id: self.announced(id).get(PROMISE, 0) for id in voters})
+        levels = (self.announced(id).get(ENTRY_REQUESTS, MOST_REQUESTS) for id in members.ids - {self.id})
+        self._others_requests = min(levels, default=MOST_REQUESTS)
         own = self.options.max_request_bytes
         self.max_request_bytes = min([own, *(self.announced(id).get(REQUEST_BYTES, own) for id in members.ids)])
 
@@ -585,10 +649,11 @@ class Driver(Duties):
         if self.suspended:
             return
         if self.log.changes_under_way:
-            self._kept += messages
-            return
+            self._kept += [one for one in messages if one.type not in _SIGNS_OF_LIFE]
+            messages = [one for one in messages if one.type in _SIGNS_OF_LIFE]
         for message in messages:
-            self._network.send(self.group, message)
+            is_append = message.type is MSG_APP and message.entries
+            self._network.send(self.group, self._probes.thin(message) if is_append else message)
 
     def send_snapshot(self, message: Message) -> bool | None:
         """Give it to the network with its files, which may be those of another snapshot that will do as well; the
@@ -614,9 +679,8 @@ class Driver(Duties):
     def change_role(self, soft_state: SoftState) -> None:
         """Another node leads, or none."""
         if self.leadership.note(self.node.basic_status().term, soft_state):
-            # Whatever was on its way to another leader may be lost.
-            self.outbox.send_all_again()
-            self.reads.give_up_round()
+            self._retries.note_leader()
+            self._election_clock.stop()
             self.snapshots.begun.clear()
             self.wake()
 
@@ -635,16 +699,20 @@ class Driver(Duties):
             self.reads.abort(read.context)
 
     def apply(self, entries: list[Entry]) -> None:
-        """Apply requests in order; those between two digests go together."""
-        start = 0
-        for end, entry in enumerate(entries, 1):
-            if entry.index % digests.EVERY == 0:
-                self._apply_requests(entries[start:end])
+        """Apply requests in order, in calls that `Pace` sizes and that end at digests; leave the rest for another
+        turn once that has taken long.
+        """
+        seconds = 0.0
+        while entries:
+            if seconds >= CALL_SECONDS:
+                self._driven.stop_applying_at(self.state.index)
+                break
+            first = entries[0].index
+            seconds += self._apply_requests(entries[: digests.EVERY - (first - 1) % digests.EVERY])
+            if self.state.index % digests.EVERY == 0:
                 self.state.forget_old_replies()
                 self._digest()
-                start = end
-        if start < len(entries):
-            self._apply_requests(entries[start:] if start else entries)
+            entries = entries[self.state.index - first + 1 :]
         self._note_replayed()
         if self.snapshots.is_due() or self.outbox.has_unsent:
             self.wake()
@@ -677,16 +745,20 @@ class Driver(Duties):
             kept, self._kept = self._kept, []
             self._send(kept)
 
-    def _apply_requests(self, entries: Sequence[Entry]) -> None:
-        if not entries:
-            return
-        before = self.state.members
+    def _apply_requests(self, entries: Sequence[Entry]) -> float:
+        """Apply the first of `entries`, as many as go into one call; return the seconds that it took."""
+        state, first = self.state, entries[0].index
+        before, count, began = state.members, state.requests_applied, self._clock()
+        try:
+            decisions = state.apply_requests(entries, self._pace.requests)
+        except Exception as error:
+            raise self._apply_error(entries[: max(1, state.index - first + 1)], error) from error
+        seconds = self._clock() - began
+        if state.requests_applied != count:
+            self._pace.note_call(state.requests_applied - count, seconds)
+        entries = entries[: state.index - first + 1]
         for entry in entries:
             self.snapshots.note_applied(entry)
-        try:
-            decisions = self.state.apply_requests(entries)
-        except Exception as error:
-            raise self._apply_error(entries, error) from error
         for decided in decisions:
             if isinstance(decided, Registered):
                 self.outbox.take_registration(decided.nonce, decided.session)
@@ -697,6 +769,7 @@ class Driver(Duties):
         self.leadership.applied(entries[-1].term)
         if self.state.members is not before:
             self._on_members_changed(before)
+        return seconds
 
     def _apply_error(self, entries: Sequence[Entry], error: Exception) -> ApplyError:
         """Add the group and the indexes to an exception of the state machine, and wrap it for `Turns`."""
@@ -752,10 +825,10 @@ class Driver(Duties):
             self.snapshots.begin(self.wake)
 
     def _yield_leadership(self) -> None:
-        """Let another node lead, if this one does. After a removal no other may win without that: logs may be short."""
+        """Let another node lead, if this removed one does. No other may win without that: logs may be short."""
         target = self._best_other_voter() if self.leadership.leader == self.id else None
         if target is not None and self.node.transfer_leader(target) is None:
-            logger.warning("group %s: writes are slow, or this node was removed; %d is to lead", self.name, target)
+            logger.warning("group %s: this node was removed; %d is to lead", self.name, target)
 
     def _best_other_voter(self) -> int | None:
         progress = self.node.status().progress

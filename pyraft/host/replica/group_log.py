@@ -2,7 +2,7 @@
 
     entries, term, vote     at once, synced
     commit index            later: losing it costs time, not data
-    membership change       its commit at once, synced, and no message leaves before
+    membership change       its commit at once, synced, and only heartbeats and their answers leave before
 
 Source: thesis §3.8, §10.2.1; docs/ready.md.
 """
@@ -40,7 +40,7 @@ class GroupLog:
         self.ticks_under_way = 0
         """Ticks for which writes have been under way, since one of them ended."""
         self.changes_under_way = 0
-        """Membership changes whose commit is not durable yet: until then nothing may be sent."""
+        """Membership changes whose commit is not durable yet: until then only signs of life may be sent."""
         self._group = group
         self._log = log
         self._turns = turns

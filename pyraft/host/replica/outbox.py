@@ -1,9 +1,9 @@
 """Outbox: the requests that this process has taken for a group and not answered yet.
 
     add ─> unsent ─> next_entry ─> the log ─> take_outcomes ─> whoever waits
-              └──────── again, after a new leader or a long silence
+              └──────── again, when `pyraft.host.replica.retries` says so
 
-A request is forwarded to the leader by a message that nobody acknowledges, so a process that waits in vain proposes it
+A request is forwarded to the leader by a message that nobody acknowledges, so a process may have to propose it
 again, and the log may hold it several times; the session sees to it that it is applied once (`base.sessions`).
 The process registers its session with its first request.
 
@@ -31,15 +31,17 @@ W = TypeVar("W", bound=Waiter)
 
 
 class Pending(Generic[W]):
-    """One request that waits: `is_sent` once a copy of it may be in somebody's log, `age` in ticks since then."""
+    """One request that waits: `is_sent` once a copy of it may be in somebody's log; `entry` counts the entries that
+    this process had proposed with the last copy.
+    """
 
-    __slots__ = ("age", "done", "is_sent", "item")
+    __slots__ = ("done", "entry", "is_sent", "item")
 
     def __init__(self, item: Item, done: W) -> None:
         self.item = item
         self.done = done
         self.is_sent = False
-        self.age = 0
+        self.entry = 0
 
 
 class _Nobody:
@@ -66,6 +68,17 @@ class Outbox:
         """The number of this process's session; 0 until the group has registered it."""
         self.why_waiting = "no quorum answers"
         """The reason why the last requests could not be sent, for people."""
+        self.entry_requests = options.max_requests
+        """The requests that one entry holds at most."""
+        self.answers = 0
+        """Outcomes that have come so far, also too late."""
+        self.timeouts = 0
+        """Requests that were sent, and not answered in time."""
+        self.overload = ""
+        """The reason why fewer requests may wait than the options allow; empty if there is none."""
+        self.has_refused = False
+        """A request was refused since the last call of `limit`."""
+        self._room = options.max_requests
         self._registration = Registration(node, nonce, MAX_PROCESSES)
         self._options = options
         self._waiting: dict[int, Pending[Any]] = {}
@@ -79,8 +92,12 @@ class Outbox:
         self._next = 1
         self._leaving: list[Pending[Any]] = []
         """The requests that the last `next_entry` holds."""
-        self._registration_age: int | None = None
-        """Ticks since the registration was sent; None: it was not."""
+        self._is_registering = False
+        """The registration was sent."""
+        self._entries = 0
+        """Entries that were proposed."""
+        self._answered_entry = 0
+        """The last of them in which a request was answered."""
 
     def __len__(self) -> int:
         return len(self._waiting)
@@ -89,6 +106,30 @@ class Outbox:
     def has_unsent(self) -> bool:
         """True if requests wait to be sent, perhaps for a session."""
         return bool(self._unsent)
+
+    @property
+    def awaits_answer(self) -> bool:
+        """True if a request, or the registration, is on its way."""
+        return self._is_registering or len(self._waiting) > len(self._unsent)
+
+    @property
+    def size(self) -> int:
+        """The bytes of all requests."""
+        return self._bytes
+
+    @property
+    def longest_wait(self) -> int:
+        """Ticks for which the oldest request with a deadline has waited, after `give_up_late`."""
+        return self._clock + self._patience - self._deadlines[0][0] if self._deadlines else 0
+
+    def limit(self, room: int, overload: str) -> None:
+        """Let only `room` requests wait, but always one, for the reason `overload`; without a reason, as many as the
+        options allow.
+        """
+        most = self._options.max_requests
+        self.overload = overload if room < most else ""
+        self._room = room if self.overload else most
+        self.has_refused = False
 
     def add(
         self,
@@ -123,10 +164,10 @@ class Outbox:
     def _take_in(
         self, done: W, data: bytes, kind: Kind, term: int, client: ClientNumber | None, follows: bool
     ) -> Pending[W]:
-        options = self._options
-        is_full = len(self._waiting) >= options.max_requests or self._bytes + len(data) > options.max_waiting_bytes
+        is_full = len(self._waiting) >= self._room or self._bytes + len(data) > self._options.max_waiting_bytes
         if is_full and self._waiting:
-            raise NotServedError("too many requests are waiting here", may_still_happen=False)
+            self.has_refused = True
+            raise NotServedError(self.overload or "too many requests are waiting here", may_still_happen=False)
         pending = Pending(Item(self._next, data, kind, term, client, follows), done)
         self._next += 1
         self._waiting[pending.item.number] = pending
@@ -150,7 +191,7 @@ class Outbox:
     def next_entry(self) -> Registration | Batch | None:
         """Return what to propose next; None if there is nothing. Follow it by `note_sent` or `put_back`."""
         if not self.session:
-            if self._registration_age is not None or not self._unsent:
+            if self._is_registering or not self._unsent:
                 return None
             return self._registration
         self._leaving = self._take()
@@ -162,10 +203,11 @@ class Outbox:
     def note_sent(self) -> None:
         """Note that a copy of the last entry is on its way."""
         if not self.session:
-            self._registration_age = 0
+            self._is_registering = True
+        self._entries += 1
         for pending in self._leaving:
             pending.is_sent = True
-            pending.age = 0
+            pending.entry = self._entries
         self._leaving = []
 
     def put_back(self, why: str) -> None:
@@ -180,6 +222,7 @@ class Outbox:
         while self._deadlines and (self._deadlines[0][0] <= self._clock or self._deadlines[0][1].done.done()):
             pending = self._deadlines.popleft()[1]
             if not pending.done.done():
+                self.timeouts += pending.is_sent
                 reason = "it was not committed in time" if pending.is_sent else self.why_waiting
                 self._fail(pending, NotServedError(reason, may_still_happen=pending.is_sent))
         waiting = self._waiting  # without a leader, others come and go behind one that stays
@@ -188,22 +231,14 @@ class Outbox:
         if len(self._deadlines) > len(waiting):
             self._deadlines = deque(one for one in self._deadlines if one[1].item.number in waiting)
 
-    def on_ticks(self, ticks: int, limit: int) -> None:
-        """Time passed: what was sent `limit` ticks ago and has not come by is sent again."""
-        if not self._waiting and self._registration_age is None:
-            return
-        if self._registration_age is not None:
-            self._registration_age += ticks
-            if self._registration_age >= limit:
-                self._registration_age = None
-        for pending in self._waiting.values():
-            if pending.is_sent:
-                pending.age += ticks
-        self._send_again(pending for pending in self._waiting.values() if pending.is_sent and pending.age >= limit)
+    def send_overtaken_again(self) -> None:
+        """Send again what left before a request that has been answered: it was lost."""
+        answered = self._answered_entry
+        self._send_again([one for one in self._waiting.values() if one.entry < answered and one.is_sent])
 
     def send_all_again(self) -> None:
-        """There is a new leader; whatever was on the way to the old one may be lost."""
-        self._registration_age = None
+        """Send everything again that was sent."""
+        self._is_registering = False
         self._send_again(pending for pending in self._waiting.values() if pending.is_sent)
 
     # -- from the log
@@ -212,10 +247,15 @@ class Outbox:
         """Take `session` if the process that has registered is this one."""
         if nonce == self._registration.nonce and not self.session:
             self.session = session
-            self._registration_age = None
+            self._is_registering = False
+            self.answers += 1
 
     def take_outcomes(self, outcomes: Sequence[tuple[int, Outcome]]) -> None:
         """Requests of this process were decided."""
+        self.answers += len(outcomes)
+        last = self._waiting.get(outcomes[-1][0]) if outcomes else None
+        if last is not None:
+            self._answered_entry = last.entry
         for number, outcome in outcomes:
             pending = self._waiting.get(number)
             if pending is None:
@@ -260,7 +300,7 @@ class Outbox:
     def _end_session(self) -> None:
         """Register again before the next request. The new session knows nothing of what was decided in the old one."""
         self.session = 0
-        self._registration_age = None
+        self._is_registering = False
         for number, pending in self._waiting.items():
             if pending.item.follows and number - 1 not in self._waiting:
                 pending.item = pending.item._replace(follows=False)
@@ -269,7 +309,7 @@ class Outbox:
         """Remove and return the oldest unsent requests, as many as one entry should hold."""
         taken: list[Pending[Any]] = []
         size = 0
-        while self._unsent:
+        while self._unsent and len(taken) < self.entry_requests:
             pending = self._unsent[0]
             if pending.item.number in self._waiting:
                 size += REQUEST_BYTES + len(pending.item.data)
@@ -282,8 +322,6 @@ class Outbox:
     def _send_again(self, requests: Iterable[Pending[Any]]) -> None:
         queued = {pending.item.number for pending in self._unsent}
         again = [pending for pending in requests if pending.item.number not in queued]
-        for pending in again:
-            pending.age = 0
         self._unsent.extendleft(reversed(again))
 
     def _fail(self, pending: Pending[Any], error: NotServedError) -> None:

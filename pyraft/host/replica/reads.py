@@ -2,9 +2,9 @@
 
     readers ─> round ─> read_index ─> (the index is applied) ─> readers
 
-One question answers all readers who came before it was asked; who comes later waits for the next. A question can be
-lost without a word, so one that is not answered is asked again, each time under a new context: an old answer must not
-pass for a new one.
+One question answers all readers who came before it was asked, however late its answer is. Who comes later waits for the
+next question, which is asked once the last one is answered, or a tick old. A question can be lost without a word, so
+another follows after a back-off. Each has a context of its own: an old answer must not pass for a new one.
 
 Source: thesis §6.4.
 """
@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import struct
 from collections import deque
+from typing import Final, NamedTuple
 
 from pyraft import NodeLike, ReadDroppedError
 from pyraft.host.errors import NotServedError
@@ -21,6 +22,19 @@ from pyraft.host.errors import NotServedError
 _CONTEXT = struct.Struct(">QQQ")
 
 Waiters = list[asyncio.Future[None]]
+
+_MOST_TIMEOUTS: Final = 16
+"""The longest back-off, in election timeouts."""
+_MOST_ROUNDS: Final = 64
+"""With so many questions unanswered, new readers wait for the back-off, too."""
+
+
+class _Round(NamedTuple):
+    """A question, and the readers who came between the one before and this one."""
+
+    context: bytes
+    asked_at: float
+    readers: Waiters
 
 
 class Reads:
@@ -41,12 +55,14 @@ class Reads:
         """Readers by the tick at which they give up, in order."""
         self._count = 0
         self._waiting: Waiters = []
-        self._asked: Waiters = []
-        self._asked_at = 0.0
-        self._context = b""
-        """The context of the round under way; empty: none is."""
+        self._asked: list[_Round] = []
+        """The questions without an answer, the oldest first."""
         self._rounds = 0
         self._age = 0
+        """Ticks since the last question."""
+        self._timeouts = 1
+        """The back-off."""
+        self._asks_again = False
 
     def __len__(self) -> int:
         return self._count
@@ -63,11 +79,12 @@ class Reads:
         return reader
 
     def ask(self, node: NodeLike) -> None:
-        """Begin a round for all who wait, unless one is under way."""
-        if self._context or not self._waiting:
+        """Ask for all who wait, if a question is due."""
+        is_again = self._asks_again and bool(self._asked)
+        if not is_again and (not self._waiting or (self._asked and (not self._age or self._is_full))):
             return
         self._waiting = [reader for reader in self._waiting if not reader.done()]
-        if not self._waiting:
+        if not self._waiting and not is_again:
             return
         self._rounds += 1
         context = _CONTEXT.pack(self._node, self._nonce, self._rounds)
@@ -77,40 +94,52 @@ class Reads:
         except ReadDroppedError as error:
             self.why_waiting = error.reason.value
             return
-        self._context = context
         self._age = 0
-        self._asked_at = now
-        self._asked, self._waiting = self._waiting, []
+        self._asks_again = False
+        self._asked.append(_Round(context, now, self._waiting))
+        self._waiting = []
+
+    @property
+    def _is_full(self) -> bool:
+        return len(self._asked) >= _MOST_ROUNDS
 
     def answer(self, context: bytes) -> None:
-        """Let all read who asked under `context`: the state is new enough. Answers to earlier questions are ignored."""
-        if not self._context or context != self._context:
+        """Let all read who came before the question under `context`: the state is new enough for them."""
+        count = next((place for place, one in enumerate(self._asked, 1) if one.context == context), 0)
+        if not count:
             return
-        self._context = b""
-        self.fresh_at = self._asked_at
-        readers, self._asked = self._asked, []
-        for reader in readers:
-            if not reader.done():
-                reader.set_result(None)
+        answered, self._asked = self._asked[:count], self._asked[count:]
+        self._timeouts = 1
+        self.fresh_at = answered[-1].asked_at
+        for one in answered:
+            for reader in one.readers:
+                if not reader.done():
+                    reader.set_result(None)
 
     def abort(self, context: bytes) -> None:
-        """Give up the question under `context`."""
-        if context == self._context:
-            self.give_up_round()
+        """Take note that the question under `context` will have no answer."""
+        if self._asked and self._asked[-1].context == context:
+            self.ask_again()
 
-    def give_up_round(self) -> None:
-        """End the round without an answer; those who wait for it join the next one."""
-        self._waiting = self._asked + self._waiting
-        self._asked = []
-        self._context = b""
+    def ask_again(self) -> None:
+        """Let `ask` put another question at once. The answers to earlier ones still count."""
+        self._asks_again = bool(self._asked)
 
-    def on_ticks(self, ticks: int, limit: int) -> None:
-        """Time passed: a round of `limit` ticks ago is lost, and readers who have waited too long give up."""
+    def on_ticks(self, ticks: int, timeout: int) -> None:
+        """Time passed: ask again after the back-off, which begins with `timeout` ticks, and let readers give up who
+        have waited too long.
+        """
         self._age += ticks
         self._clock += ticks
-        if self._context and self._age >= limit:
+        if not self._count:
+            self._asked.clear()
+            self._timeouts = 1
+        elif self._asked and not self._asks_again and self._age >= self._timeouts * timeout:
             self.why_waiting = "the leader does not answer"
-            self.give_up_round()
+            self._timeouts = min(2 * self._timeouts, _MOST_TIMEOUTS)
+            self._asks_again = True
+        while len(self._asked) > 1 and all(reader.done() for reader in self._asked[0].readers):
+            del self._asked[0]
         while self._deadlines and (self._deadlines[0][0] <= self._clock or self._deadlines[0][1].done()):
             reader = self._deadlines.popleft()[1]
             if not reader.done():
@@ -118,8 +147,8 @@ class Reads:
 
     def fail_all(self, reason: str, cause: BaseException | None = None) -> None:
         """Give an error to everybody who waits."""
-        waiting = self._waiting + self._asked
-        self._waiting, self._asked, self._context = [], [], b""
+        waiting = self._waiting + [reader for one in self._asked for reader in one.readers]
+        self._waiting, self._asked = [], []
         self._deadlines.clear()
         for reader in waiting:
             if not reader.done():

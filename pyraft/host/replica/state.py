@@ -112,13 +112,17 @@ class ReplicaState:
         """The last session number that was given."""
         self.foreign_entries = 0
         """Entries that no host of this version wrote; they change nothing."""
+        self.requests_applied = 0
+        """Requests that this process has given to the state machine."""
         self.replies_crc = 0
         """A checksum of all replies of the state machine, which shows most differences even if it has no `digest`."""
 
     # -- requests
 
-    def apply_requests(self, entries: Sequence[Entry]) -> list[Decided | Registered]:
-        """Apply the normal entries `entries`; the state machine gets all new commands in them in one call."""
+    def apply_requests(self, entries: Sequence[Entry], most: int = 0) -> list[Decided | Registered]:
+        """Apply the normal entries `entries`; the state machine gets all new commands in them in one call. `most`: stop
+        after the entry with which there are so many; `index` says which that was.
+        """
         before = self._problem  # a commit that has failed stays so
         self._problem = before or "the state machine has failed while it applied requests"
         commands = _Commands()
@@ -134,7 +138,10 @@ class ReplicaState:
                 else:
                     self.foreign_entries += 1
             self.index = entry.index
+            if 0 < most <= len(commands.requests):
+                break
         if commands.requests:
+            self.requests_applied += len(commands.requests)
             replies: Sequence[Any] = self.machine.apply(commands.requests)
             if len(replies) != len(commands.requests):
                 raise ValueError(

@@ -28,6 +28,10 @@ logger = logging.getLogger("pyraft.host.steps")
 
 _LONG: Final = 60
 """Election timeouts without a step; then the log says what the goal waits for."""
+_CATCH_UP: Final = 4
+"""Election timeouts within which an heir has to get what was committed, before leadership is transferred to it."""
+_LAST_BACK_OFF: Final = 32
+"""Election timeouts between two transfers, at most."""
 _ADD = ConfChangeType.ConfChangeAddNode
 _ADD_LEARNER = ConfChangeType.ConfChangeAddLearnerNode
 _REMOVE = ConfChangeType.ConfChangeRemoveNode
@@ -74,6 +78,42 @@ def next_step(members: Members, leader: int, caught_up: frozenset[int]) -> Step 
     return (*joining, *leaving)
 
 
+class _Transfers:
+    """The attempts of a leader to leave. No proposal is taken during one, so it begins only with an heir that keeps up,
+    lasts as long as that heir needs, and is followed by a back-off.
+    """
+
+    def __init__(self, margin: int, timeout: int) -> None:
+        self._margin = margin
+        self._timeout = timeout
+        self._clock = 0
+        self._committed: int | None = None
+        """The index that an heir has to reach, since `_marked_at`."""
+        self._marked_at = 0
+        self._heir = 0
+        self._ends_at = self._next_at = 0
+        self._back_off = timeout
+
+    def heir(self, heirs: frozenset[int], status: Status, ticks: int) -> int | None:
+        """Return the voter to which leadership is to be transferred now, if any."""
+        self._clock += ticks
+        clock = self._clock
+        if clock < self._next_at:
+            return self._heir if clock < self._ends_at and self._heir in heirs else None
+        if self._committed is None or clock - self._marked_at > _CATCH_UP * self._timeout:
+            self._committed, self._marked_at = status.commit, clock
+        near = [
+            id for id, one in status.progress.items() if id in heirs and one.match + self._margin >= self._committed
+        ]
+        heir = best_voter(near, status.progress)
+        if heir is not None:
+            self._heir, self._committed = heir, None
+            self._ends_at = clock + 3 * (clock - self._marked_at)  # for the rest of the log, its term, and the votes
+            self._next_at = self._ends_at + self._timeout + self._back_off
+            self._back_off = min(2 * self._back_off, _LAST_BACK_OFF * self._timeout)
+        return heir
+
+
 class Steps:
     """The leader's part in membership changes: to be asked at each tick."""
 
@@ -91,6 +131,7 @@ class Steps:
         self._committed_before: int | None = None
         self._goal = 0
         self._waited = 0
+        self._transfers: _Transfers | None = None
         self._name = name
         self._version = 0
         self._stood = 0
@@ -113,7 +154,7 @@ class Steps:
             return None
         if self._goal != members.goal_number:
             self._goal, self._waited = members.goal_number, 0
-            self._committed_before = None
+            self._committed_before = self._transfers = None
             self._proposed = 0
         committed_before, self._committed_before = self._committed_before, status.commit
         caught_up = frozenset(
@@ -131,7 +172,8 @@ class Steps:
                 return f"{list_ids(step.learners)} did not catch up within {goal.patience} ticks; {end}"
             return None
         if isinstance(step, Transfer):
-            return best_voter(step.heirs, status.progress)
+            self._transfers = self._transfers or _Transfers(self._margin, self._retry_ticks)
+            return self._transfers.heir(step.heirs, status, ticks)
         self._since += ticks
         if not step or (self._proposed == members.version and self._since < self._retry_ticks):
             return None

@@ -1,7 +1,7 @@
 """Routing: what comes from other nodes, to the group that it is for.
 
 messages, offers of snapshots      checked: is the group here, is it the same one, is the sender still a member?
-notes                              digests, missed removals, `replica.announcements` and `pyraft.host.runtime.rest`
+notes                              digests, missed removals, dropped proposals, `replica.announcements`, `runtime.rest`
 reports                            what was lost, and what became of snapshots
 """
 
@@ -25,6 +25,8 @@ from raftpb import Message
 
 _DIGEST_NOTE: Final = 1
 _REMOVAL_NOTE: Final = 2
+_DROP_NOTE: Final = 20
+"""A forwarded proposal was dropped. Nodes that do not know this note ignore it, and ask again after their back-off."""
 _GROUP: Final = struct.Struct(">Q")
 _DIGEST: Final = struct.Struct(">QQ16s")
 
@@ -113,7 +115,8 @@ class Routing:
             return
         self._complaints.note_message(group, sender)
         try:
-            here.step(message)
+            if not here.step(message) and message.from_ != self._node:
+                self._send_note(message.from_, _DROP_NOTE, _GROUP.pack(group))
         except StepError:
             raise
         except Exception as error:
@@ -155,6 +158,9 @@ class Routing:
             group = self._groups.get(_GROUP.unpack(data)[0])
             if group is not None and sender in group.members.ids:
                 group.note_removal()
+        elif kind == _DROP_NOTE and len(data) == _GROUP.size:
+            if (group := self._groups.get(_GROUP.unpack(data)[0])) is not None:
+                group.note_loss(group.leader)
         elif kind == ANNOUNCE:
             self._announcements.take_note(sender, data)
         elif not self._host.reason:  # a host that has failed answers nobody
@@ -164,6 +170,7 @@ class Routing:
         """Take note that node `peer` does not serve a group."""
         if group in self._groups:
             self._complaints.note_refusal(group, peer, text)
+            self._groups[group].note_loss(peer)
 
     def note_unreachable(self, group: int, peer: int) -> None:
         """Take note that messages to `peer` were lost."""

@@ -1,0 +1,120 @@
+"""Admission: how many requests may wait on this node, so that those which it takes are answered in time.
+
+A request that times out after it was sent costs as much as one that is answered. So new requests are refused, before
+they are sent, while one of these holds:
+
+    applying is behind     at its measured rate, the log that is here already needs most of a request's time
+    answers come late      requests time out although answers keep coming: a link, a disk or the leader is saturated
+
+A group without a quorum is not overloaded: it answers nothing, and only `GroupOptions.max_requests` limits it.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from typing import Final, NamedTuple
+
+from pyraft import NodeLike
+from pyraft.host.replica.outbox import Outbox
+from pyraft.host.replica.state import ReplicaState
+
+logger = logging.getLogger("pyraft.host.admission")
+
+_LEAST_TICKS: Final = 5
+_MOST_TICKS: Final = 20
+"""The rate of applying is measured over so many ticks, in all of which it was behind."""
+_SHARE: Final = 0.6
+"""The part of a request's time that it may spend behind others."""
+_REMEMBERED: Final = 6
+"""A timeout limits new requests for at most so many times a request's time. Refusals are logged again after as
+long without one."""
+
+_BEHIND: Final = "this node is overloaded: its state machine applies requests more slowly than they come"
+_LATE: Final = "the group is overloaded: it answers requests more slowly than they come"
+
+
+class _Applied(NamedTuple):
+    """How far the state was at a tick."""
+
+    clock: int
+    entries: int
+    requests: int
+
+
+class Admission:
+    """Sets the `room` of an outbox at each tick."""
+
+    def __init__(self, name: str, node: NodeLike, state: ReplicaState, outbox: Outbox, patience: int) -> None:
+        """`patience`: the ticks after which a request fails."""
+        self._name = name
+        self._node = node
+        self._state = state
+        self._outbox = outbox
+        self._patience = patience
+        self._quiet_until = 0
+        self._clock = 0
+        self._committed = 0
+        """The commit index at the last tick at which something had been applied."""
+        self._index = state.index
+        self._applied: list[_Applied] = []
+        self._answers: deque[tuple[int, int]] | None = None
+        """The clock, and the answers by then, for half of a request's time; None while no request waits."""
+        self._answered_at = self._answering_since = 0
+        self._timeouts = 0
+        self._late_until = 0
+
+    def on_ticks(self, ticks: int) -> None:
+        """Time passed: decide anew."""
+        self._clock += ticks
+        outbox = self._outbox
+        if self._state.index == self._index and not len(outbox) and not outbox.overload:
+            self._answers = None
+            self._applied.clear()
+            return
+        rooms = ((self._room_by_applying(), _BEHIND), (self._room_by_answers(), _LATE))
+        room, reason = min(((room, reason) for room, reason in rooms if room is not None), default=(0, ""))
+        if outbox.has_refused and outbox.overload:
+            if self._clock >= self._quiet_until:
+                logger.warning("group %s: new requests are refused, because %s", self._name, outbox.overload)
+            self._quiet_until = self._clock + _REMEMBERED * self._patience
+        outbox.limit(room, reason)
+
+    def _room_by_applying(self) -> int | None:
+        """Return how many requests may wait if applying has been more than a tick behind for a while."""
+        state, samples = self._state, self._applied
+        status = self._node.basic_status()
+        is_behind = state.index < self._committed
+        has_moved, self._index, self._committed = state.index != self._index, state.index, status.commit
+        if not is_behind:
+            samples.clear()
+            return None
+        if has_moved:  # it stands still while the state is saved or replaced, which says nothing about its rate
+            samples.append(_Applied(self._clock, state.index, state.requests_applied))
+            del samples[:-_MOST_TICKS]
+        if len(samples) < _LEAST_TICKS:
+            return None
+        ticks, entries, requests = (last - first for first, last in zip(samples[0], samples[-1], strict=True))
+        ahead = (status.last_index - state.index) * ticks / entries
+        return len(self._outbox) + int((_SHARE * self._patience - ahead) * max(requests, 1) / ticks)
+
+    def _room_by_answers(self) -> int | None:
+        """Return how many requests were answered in half of a request's time, if others have timed out meanwhile."""
+        outbox, clock, half = self._outbox, self._clock, self._patience // 2
+        if self._answers is None:
+            self._answers = deque([(clock, outbox.answers)])
+            self._answering_since = clock
+        answers = self._answers
+        if outbox.answers != answers[-1][1]:
+            self._answered_at = clock
+            answers.append((clock, outbox.answers))
+        while len(answers) > 1 and answers[1][0] <= clock - half:
+            answers.popleft()
+        if clock - self._answered_at > half:
+            self._answering_since, self._late_until = clock, 0
+        has_timed_out, self._timeouts = outbox.timeouts != self._timeouts, outbox.timeouts
+        if has_timed_out and clock - self._answering_since > half:
+            self._late_until = clock + _REMEMBERED * self._patience
+        elif outbox.longest_wait < half // 2:
+            self._late_until = 0
+        return outbox.answers - answers[0][1] if clock < self._late_until else None

@@ -1,0 +1,98 @@
+"""Retries: when a member sends a forwarded request or a read to its leader again.
+
+    a new leader                            at once (the driver sees to that)
+    a reported loss                         at the next tick; later and later while losses go on
+    a later request was answered first      at the next tick
+    silence                                 after a back-off that doubles
+
+Connections keep their order and report what they lose, so silence nearly always means that something is slow, and a
+copy would make it slower. docs/slowness.md has the whole policy.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from pyraft import NodeLike
+from pyraft.host.replica.outbox import Outbox
+from pyraft.host.replica.reads import Reads
+
+_FIRST_TIMEOUTS: Final = 3
+_LAST_TIMEOUTS: Final = 60
+"""Election timeouts of silence before requests are sent again: the first time, and at most."""
+_LOSS_TIMEOUTS: Final = 2
+"""The longest time between a reported loss and the next attempt."""
+_LEAST_BYTES_PER_SECOND: Final = 64 << 10
+"""Large requests get the time that they need over such a link, besides."""
+
+
+class Retries:
+    """The back-off of one group on this node."""
+
+    def __init__(self, node: NodeLike, outbox: Outbox, reads: Reads, timeout: int, tick_seconds: float) -> None:
+        """`timeout`: the election timeout in ticks."""
+        self._node = node
+        self._outbox = outbox
+        self._reads = reads
+        self._timeout = timeout
+        self._bytes_a_tick = _LEAST_BYTES_PER_SECOND * tick_seconds
+        self._answers = 0
+        self._silence = 0
+        """Ticks for which requests have waited since the last answer, or the last attempt."""
+        self._back_off = _FIRST_TIMEOUTS * timeout
+        self._has_retried = False
+        """There was an attempt after silence, and no answer since."""
+        self._mark = 0
+        """The end of the log when the back-off ended. The requests may be in there: they wait until it is applied."""
+        self._is_lost = False
+        self._since_loss = 0
+        """Ticks since the last attempt after a loss."""
+        self._loss_back_off = 0
+
+    def note_leader(self) -> None:
+        """Send everything again: what was on its way to another leader may be lost."""
+        self._back_off, self._has_retried, self._loss_back_off = _FIRST_TIMEOUTS * self._timeout, False, 0
+        self._send_again()
+        self._reads.ask_again()
+
+    def note_loss(self) -> None:
+        """Take note that something on its way to the leader, or back, was dropped."""
+        self._is_lost = self._is_lost or bool(len(self._outbox) or len(self._reads))
+
+    def on_ticks(self, ticks: int, applied: int) -> None:
+        """Time passed on a node that does not lead, and has applied the log up to `applied`."""
+        outbox = self._outbox
+        self._since_loss += ticks
+        if self._is_lost and self._since_loss >= self._loss_back_off:
+            self._retry_lost()
+        elif outbox.answers != self._answers:
+            if not self._has_retried and self._silence < _FIRST_TIMEOUTS * self._timeout:
+                self._back_off = _FIRST_TIMEOUTS * self._timeout
+            self._answers, self._silence, self._mark, self._has_retried = outbox.answers, 0, 0, False
+            outbox.send_overtaken_again()
+        elif outbox.awaits_answer:
+            self._silence += ticks
+            if self._silence >= self._back_off + int(outbox.size / self._bytes_a_tick):
+                self._retry_silent(applied)
+        else:
+            self._silence = self._mark = 0
+
+    def _retry_lost(self) -> None:
+        longest = _LOSS_TIMEOUTS * self._timeout
+        is_new = self._since_loss > 2 * longest
+        self._loss_back_off = 1 if is_new else min(2 * self._loss_back_off + 1, longest)
+        self._since_loss = 0
+        self._send_again()
+        self._reads.ask_again()
+
+    def _retry_silent(self, applied: int) -> None:
+        self._mark = self._mark or self._node.basic_status().last_index
+        if applied >= self._mark:
+            self._back_off = min(2 * self._back_off, _LAST_TIMEOUTS * self._timeout)
+            self._has_retried = True
+            self._send_again()
+
+    def _send_again(self) -> None:
+        self._is_lost = False
+        self._silence = self._mark = 0
+        self._outbox.send_all_again()
