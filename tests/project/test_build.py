@@ -28,6 +28,7 @@ NOT_COMPILED = {
     "node_like": "a protocol that applications may implement",
     "storage": "a protocol that applications implement",
     "trace_logger": "only state traces need it",
+    "processes": "applications derive from it",
     "state_trace": "only state traces need it",
     "command": "only commands need it",
     "pem_files": "only TLS needs it",
