@@ -1,7 +1,7 @@
 """Builds: everything that is compiled before it is measured, kept below `.build` under a hash of its sources.
 
-Four kinds: the core as a wheel compiles it, the same with the drivers in its group, the Go harness for two releases of
-the reference, the Rust harness. A toolchain that is missing, or a build that fails, is a reason to leave out an engine.
+The core as a wheel compiles it, the same with the drivers in its group, and the programs in Go and Rust that it is
+compared with. A toolchain that is missing, or a build that fails, is a reason to leave out an engine.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import subprocess
 import sys
 import sysconfig
 from collections.abc import Iterable, Sequence
+from functools import cache
 from pathlib import Path
 from threading import Lock
 from typing import Final
@@ -86,6 +87,17 @@ def etcd_raft(release: str) -> Path:
     if not target.is_file():
         _run(name, [go, "build", *options, "-o", str(target), "."], GO_PEER)
         _drop_old(f"{name}-*.exe")
+    return target
+
+
+@cache
+def go_peer(name: str) -> Path:
+    """The program of the Go module `peers/name`."""
+    go = shutil.which("go")
+    if go is None:
+        raise NotBuiltError("there is no `go` on the path")
+    target = CACHE / f"{name}.exe"
+    _run(name, [go, "build", "-o", str(target), "."], HERE / "peers" / name)  # go knows by itself what is up to date
     return target
 
 

@@ -186,7 +186,7 @@ def _measure_system(
             results[load][system.name].failures.append(str(error))
 
 
-def _measure_again(cluster: Cluster, load: Load, effort: Effort, result: Result) -> None:
+def _measure_again(cluster: Cluster[System], load: Load, effort: Effort, result: Result) -> None:
     """Measure a load, a second time if the first does not count."""
     for _ in range(_ATTEMPTS):
         try:
@@ -198,7 +198,9 @@ def _measure_again(cluster: Cluster, load: Load, effort: Effort, result: Result)
     result.failures.append(failure)
 
 
-def measure_load(cluster: Cluster, load: Load, effort: Effort, during: Callable[[], None] = lambda: None) -> Sample:
+def measure_load(
+    cluster: Cluster[System], load: Load, effort: Effort, during: Callable[[], None] = lambda: None
+) -> Sample:
     """Put a load on the leader of a cluster. `during` is called once all clients are ready.
 
     Raises ClusterError or OSError if it does not count.

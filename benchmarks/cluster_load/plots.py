@@ -14,7 +14,7 @@ from matplotlib.ticker import FuncFormatter, NullFormatter
 from benchmarks.cluster_load.measure import Results, Sample
 from benchmarks.plots import plain_numbers
 
-_COLOURS: Final = {"I": "#e08a1e", "P": "#9b9b9b", "etcd": "#2a9d5c", "pysync": "#b5462f"}
+_COLOURS: Final = {"I": "#e08a1e", "P": "#9b9b9b", "S": "#2a9d5c", "pysync": "#b5462f"}
 _PANELS: Final[dict[str, Callable[[Sample], float]]] = {
     "{} a second": lambda sample: sample.a_second,
     "p99 of {}, ms": lambda sample: sample.p99,

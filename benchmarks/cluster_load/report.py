@@ -15,12 +15,12 @@ from rich.table import Table
 from benchmarks.cluster_load.measure import Effort, Load, Result, Sample
 from benchmarks.cluster_load.profile import Profile, package_shares, shares
 from benchmarks.cluster_load.systems.base import System
-from benchmarks.cluster_load.targets import PEER, Run, frames_a_request, syncs_a_request, verdicts
+from benchmarks.cluster_load.targets import OURS, Run, frames_a_request, syncs_a_request, verdicts
 from benchmarks.results import machine, verdict_cells, where
 from benchmarks.table import markdown
 
 COLUMNS: Final = (
-    *("load", "system", "a second", f"/{PEER}", "p50 ms", "p99 ms", "leader µs", "follower µs", "client µs"),
+    *("load", "system", "a second", f"/{OURS}", "p50 ms", "p99 ms", "leader µs", "follower µs", "client µs"),
     *("syncs", "frames", "MB", "spread"),
 )
 NAME: Final = "cluster_load"
@@ -34,12 +34,12 @@ def lines(run: Run) -> list[list[str]]:
     """Return the cells of the table: a line for each load and system."""
     made = []
     for load, results in run.results.items():
-        peer = results.get(PEER, Result()).a_second
-        made += [_line(load, name, result, peer) for name, result in results.items()]
+        ours = results.get(OURS, Result()).a_second
+        made += [_line(load, name, result, ours) for name, result in results.items()]
     return made
 
 
-def _line(load: Load, name: str, result: Result, peer: float | None) -> list[str]:
+def _line(load: Load, name: str, result: Result, ours: float | None) -> list[str]:
     rate = result.a_second
     if rate is None:
         return [load.label, name, "failed", *[""] * (len(COLUMNS) - 3)]
@@ -51,7 +51,7 @@ def _line(load: Load, name: str, result: Result, peer: float | None) -> list[str
         load.label,
         name,
         _number(rate),
-        f"{rate / peer:.2f}" if peer and name != PEER else "",
+        f"{rate / ours:.2f}" if ours and name != OURS else "",
         _number(result.median(lambda sample: sample.p50)),
         _number(result.median(lambda sample: sample.p99)),
         *(cpu(role) for role in ("leader", "follower", "client")),

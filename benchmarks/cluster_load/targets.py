@@ -10,14 +10,6 @@ from benchmarks.cluster_load.measure import Load, Result, Results, Sample
 from benchmarks.targets import TargetResult
 
 OURS: Final = "I"
-PEER: Final = "etcd"
-
-STREAM: Final = "S"
-STREAM_WRITES: Final = 4.0
-"""The least number of writes a second by the stream with 1,024 clients, over the most that etcd does with any."""
-
-WRITES: Final = {1: 0.7, 16: 0.9, 64: 1.1, 256: 1.3}
-"""By the number of clients, the least share of etcd's writes a second."""
 
 
 @dataclass
@@ -33,10 +25,6 @@ class Run:
 def verdicts(run: Run) -> list[TargetResult]:
     """Return every promise that the run says anything about."""
     made: list[TargetResult] = []
-    for clients, least in WRITES.items():
-        made += _against_peer(run.results, Load("put", clients), least)
-    made += _against_peer(run.results, Load("get", 64), 1.0)
-    made += _stream_against_peer(run.results)
     frames = _ours(run.results, Load("put", 64)).median(frames_a_request)
     if frames is not None:
         made.append(TargetResult("frames a write of all nodes, put 64", frames, 0.5))
@@ -70,21 +58,3 @@ def _sum(sample: Sample, *names: str) -> float | None:
 
 def _ours(results: Results, load: Load) -> Result:
     return results.get(load, {}).get(OURS, Result())
-
-
-def _against_peer(results: Results, load: Load, least: float) -> list[TargetResult]:
-    ours, peer = _ours(results, load).a_second, results.get(load, {}).get(PEER, Result()).a_second
-    if ours is None or not peer:
-        return []
-    word = "writes" if load.kind == "put" else "linearizable reads"
-    return [TargetResult(f"{word} a second over etcd's, {load.label}", ours / peer, least, least=True)]
-
-
-def _stream_against_peer(results: Results) -> list[TargetResult]:
-    load = Load("put", 1024)
-    ours = results.get(load, {}).get(STREAM, Result()).a_second
-    peer = [result[PEER].a_second or 0.0 for load, result in results.items() if load.kind == "put" and PEER in result]
-    if ours is None or not any(peer):
-        return []
-    name = f"writes a second by the stream over etcd's best, {load.label}"
-    return [TargetResult(name, ours / max(peer), STREAM_WRITES, least=True)]

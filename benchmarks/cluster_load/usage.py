@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from benchmarks.cluster_load.systems.base import Cluster
+from benchmarks.cluster_load.systems.base import Cluster, System
 from pyraft.processes import Process
 
 
@@ -26,7 +26,7 @@ class Usage:
         return Usage(self.cpu_seconds - before.cpu_seconds, self.resident_bytes, grown)
 
 
-def usage(cluster: Cluster) -> dict[int, Usage]:
+def usage(cluster: Cluster[System]) -> dict[int, Usage]:
     """Look at every node. Raises OSError if one does not answer."""
     figures = {id: cluster.system.figures(place) for id, place in cluster.places.items()}
     return {id: Usage(*of_process(cluster.process(id)), figures[id]) for id in cluster.nodes}

@@ -371,13 +371,13 @@ def sample(a_second: float, **figures: float) -> Sample:
     return Sample(a_second, 1.0, 2.0, 1.5, cpu, figures, ticks, 2**25, 0, 0.1, {1000: 5})
 
 
-def made_run(ours: float = 1400.0, stream: float = 4200.0) -> Run:
-    """Everything that a whole run has; etcd does 1,000 requests a second."""
+def made_run() -> Run:
+    """Everything that a whole run has; PySyncObj does 1,000 requests a second."""
     results: Results = {
         load: {
-            "I": Result([sample(ours, log_syncs=0.1, sent_frames=0.3, sent_notes=0.1)]),
-            "S": Result([sample(stream)]),
-            "etcd": Result([sample(1000.0, log_syncs=0.2), sample(1000.0, log_syncs=0.2)]),
+            "I": Result([sample(1400.0, log_syncs=0.1, sent_frames=0.3, sent_notes=0.1)]),
+            "S": Result([sample(4200.0)]),
+            "pysync": Result([sample(1000.0, log_syncs=0.2), sample(1000.0, log_syncs=0.2)]),
         }
         for load in command.LOADS
     }
@@ -387,22 +387,18 @@ def made_run(ours: float = 1400.0, stream: float = 4200.0) -> Run:
 class TestTargets:
     def test_are_kept_by_a_run_that_is_fast_enough(self) -> None:
         judged = verdicts(made_run())
-        assert len(judged) == 12
+        assert len(judged) == 6
         assert all(one.is_kept for one in judged)
 
     @pytest.mark.parametrize(
         ("change", "missed"),
         [
-            (lambda run: made_run(1000.0), ["put 64", "put 256"]),
-            (lambda run: made_run(stream=3900.0), ["by the stream over etcd's best"]),
             (lambda run: replace(run, syncs_on_critical_path=2.0), ["critical path"]),
             (lambda run: replace(run, idle=replace(run.idle, led=900)), ["has a leader"]),
             (lambda run: replace(run, idle=replace(run.idle, cores=0.5)), ["cores a host"]),
             (lambda run: replace(run, idle=replace(run.idle, frames_a_second=60.0)), ["frames a second"]),
         ],
         ids=[
-            "slower writes",
-            "a slow stream",
             "two syncs",
             "groups without a leader",
             "busy when idle",
@@ -433,21 +429,21 @@ class TestTheCommand:
         written = json.loads((results / "cluster_load.json").read_text())
         assert {load["label"] for load in written["loads"]} == {load.label for load in command.LOADS}
         assert all(target["is_kept"] for target in written["targets"])
-        assert "| put 64 | I | 1,400 | 1.40 | 1.00 | 2.00 | 100 | 50.0 | 30.0 | 0.10 | 0.40 | 32.0 |  |" in (
+        assert "| put 64 | I | 1,400 |  | 1.00 | 2.00 | 100 | 50.0 | 30.0 | 0.10 | 0.40 | 32.0 |  |" in (
             (results / "cluster_load.md").read_text()
         )
         assert (results / "cluster_load.svg").read_text().startswith("<?xml")
         assert "MISSED" not in capsys.readouterr().out
 
     @pytest.mark.parametrize(
-        "arguments", [["--quick"], ["--rounds", "1"], ["--systems", "I,etcd"], ["--only", "loads"]], ids=" ".join
+        "arguments", [["--quick"], ["--rounds", "1"], ["--systems", "I,pysync"], ["--only", "loads"]], ids=" ".join
     )
     def test_publishes_no_part_of_one(self, results: Path, arguments: list[str]) -> None:
         assert command.main(arguments) == 0
         assert not results.exists()
 
     def test_fails_if_a_target_is_missed(self, results: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr(command, "measure_all", lambda *_: made_run(500.0))
+        monkeypatch.setattr(command, "measure_all", lambda *_: replace(made_run(), syncs_on_critical_path=2.0))
         assert command.main(["--quick"]) == 1
         assert command.main(["--quick", "--look"]) == 0
 
@@ -455,10 +451,10 @@ class TestTheCommand:
         self, results: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
     ) -> None:
         run = made_run()
-        run.results[Load("put", 1)]["etcd"] = Result([], ["no leader"])
+        run.results[Load("put", 1)]["pysync"] = Result([], ["no leader"])
         monkeypatch.setattr(command, "measure_all", lambda *_: run)
         assert command.main(["--look"]) == 1
-        assert "put 1: etcd: no leader" in capsys.readouterr().out
+        assert "put 1: pysync: no leader" in capsys.readouterr().out
         assert not results.exists()
 
     @pytest.mark.long

@@ -7,7 +7,6 @@ from typing import Final
 
 from benchmarks import builds
 from benchmarks.cluster_load.systems.base import Requests, System
-from benchmarks.cluster_load.systems.etcd import Etcd
 from benchmarks.cluster_load.systems.pysyncobj import PySyncObj
 from benchmarks.cluster_load.systems.raftexample import Raftexample, Stream
 
@@ -23,7 +22,6 @@ SYSTEMS: Final[dict[str, System]] = {
         Raftexample("I", "raftexample, the core compiled, on uvloop", compiled=True, find=_as_installed),
         Raftexample("P", "raftexample, all interpreted", compiled=False, find=lambda: (builds.ROOT,)),
         Stream("S", "raftexample as I, by its stream", compiled=True, find=_as_installed),
-        Etcd(),
         PySyncObj(),
     )
 }

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, NamedTuple, Protocol
+from typing import Final, Generic, NamedTuple, Protocol, TypeVar
 
 from benchmarks.cluster_load.wire import Address, split_message
 from pyraft.processes import LOOPBACK, Child, NodeDiedError, Supervisor
@@ -103,22 +103,12 @@ class Command:
     environment: Mapping[str, str] = field(default_factory=dict)
 
 
-class System(Protocol):
-    """A store that is replicated on three nodes."""
-
-    @property
-    def name(self) -> str:
-        """The name in tables."""
-        ...
+class Nodes(Protocol):
+    """How the three nodes of a cluster are started."""
 
     @property
     def title(self) -> str:
         """A description for people."""
-        ...
-
-    @property
-    def requests(self) -> Requests:
-        """Its requests and answers."""
         ...
 
     def build(self) -> None:
@@ -133,15 +123,32 @@ class System(Protocol):
         """Ask a node for the id of the leader; 0 if it knows none. Raises OSError if it does not answer yet."""
         ...
 
+
+class System(Nodes, Protocol):
+    """A store that is replicated on three nodes."""
+
+    @property
+    def name(self) -> str:
+        """The name in tables."""
+        ...
+
+    @property
+    def requests(self) -> Requests:
+        """Its requests and answers."""
+        ...
+
     def figures(self, place: Place) -> Mapping[str, float]:
         """Ask a node for what it has done since it began, by the names of `Host.figures`, as far as it knows."""
         ...
 
 
-class Cluster(Supervisor[Child]):
+S_co = TypeVar("S_co", bound=Nodes, covariant=True)
+
+
+class Cluster(Supervisor[Child], Generic[S_co]):
     """Three nodes that run. Use it in a `with` block: no process outlives it."""
 
-    def __init__(self, system: System, directory: Path, options: tuple[str, ...] = ()) -> None:
+    def __init__(self, system: S_co, directory: Path, options: tuple[str, ...] = ()) -> None:
         """Start `system`; `options` are appended to each node's command line. Raises ClusterError."""
         super().__init__({id: Child() for id in range(1, NODES + 1)})
         self.system = system

@@ -1,0 +1,104 @@
+// Package load is the closed loop that all Go peers are measured with, and the port by which the benchmark asks a node
+// to run it. benchmarks/versus/library_node.py does the same for this library.
+package load
+
+import (
+	"encoding/json"
+	"flag"
+	"fmt"
+	"log"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// Job is one measurement: Clients callers, each with one request at a time.
+type Job struct {
+	Kind       string  `json:"kind"`
+	Clients    int     `json:"clients"`
+	ValueBytes int     `json:"value_bytes"`
+	WarmUp     float64 `json:"warm_up_seconds"`
+	Seconds    float64 `json:"seconds"`
+}
+
+// Result has the requests a second after the warm-up, and the number of all that were answered.
+type Result struct {
+	Rate     float64 `json:"a_second"`
+	Requests int64   `json:"requests"`
+	Error    string  `json:"error,omitempty"`
+}
+
+// Run repeats request for each client until the job's time is over. The first error ends it.
+func Run(job Job, request func(client int) error) Result {
+	var answered atomic.Int64
+	var over atomic.Bool
+	var failure atomic.Value
+	var clients sync.WaitGroup
+	for client := range job.Clients {
+		clients.Add(1)
+		go func() {
+			defer clients.Done()
+			for !over.Load() {
+				if err := request(client); err != nil {
+					failure.CompareAndSwap(nil, err.Error())
+					over.Store(true)
+					return
+				}
+				answered.Add(1)
+			}
+		}()
+	}
+	sleep(job.WarmUp)
+	before, start := answered.Load(), time.Now()
+	sleep(job.Seconds)
+	rate := float64(answered.Load()-before) / time.Since(start).Seconds()
+	over.Store(true)
+	clients.Wait()
+	text, _ := failure.Load().(string)
+	return Result{rate, answered.Load(), text}
+}
+
+func sleep(seconds float64) { time.Sleep(time.Duration(seconds * float64(time.Second))) }
+
+// Place is what a node is told on its command line. Node i has the address Peers[i-1].
+type Place struct {
+	ID        int
+	Peers     []string
+	Control   string
+	Directory string
+}
+
+// Flags reads the command line.
+func Flags() Place {
+	id := flag.Int("id", 0, "this node, from 1")
+	peers := flag.String("peers", "", "the addresses of all nodes, by id, with commas")
+	control := flag.String("control", "", "where to listen for the benchmark")
+	directory := flag.String("data-dir", "", "where to keep the log")
+	flag.Parse()
+	return Place{*id, strings.Split(*peers, ","), *control, *directory}
+}
+
+// Serve answers GET /leader and POST /load for ever. applied counts the requests that this node has applied.
+func Serve(place Place, leader func() int, propose func([]byte) error, applied *atomic.Int64) {
+	http.HandleFunc("/leader", func(w http.ResponseWriter, _ *http.Request) { json.NewEncoder(w).Encode(leader()) })
+	http.HandleFunc("/load", func(w http.ResponseWriter, r *http.Request) {
+		var job Job
+		Check(json.NewDecoder(r.Body).Decode(&job))
+		value, before := make([]byte, job.ValueBytes), applied.Load()
+		result := Run(job, func(int) error { return propose(value) })
+		if count := applied.Load() - before; result.Error == "" && count != result.Requests {
+			result.Error = fmt.Sprintf("%d requests were answered, and %d applied", result.Requests, count)
+		}
+		json.NewEncoder(w).Encode(result)
+	})
+	Check(http.ListenAndServe(place.Control, nil))
+}
+
+// Check ends the process if there is an error.
+func Check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}

@@ -1,0 +1,1 @@
+"""Three durable nodes beside etcd, dragonboat and hashicorp/raft: `python -m benchmarks.versus --help`."""

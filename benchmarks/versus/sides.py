@@ -1,0 +1,101 @@
+"""The sides of the comparison: how the nodes of each are started, and how a load is put on its leader."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from collections.abc import Callable, Mapping
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Any, Final, cast
+
+from benchmarks import builds
+from benchmarks.cluster_load.systems.base import ClusterError, Command, Nodes, Place
+from benchmarks.cluster_load.systems.raftexample import Raftexample
+from benchmarks.cluster_load.wire import ask
+from benchmarks.versus.etcd import Etcd
+
+_PATIENCE_SECONDS: Final = 90.0
+
+
+@dataclass(frozen=True)
+class Job:
+    """So many clients, each with one request at a time; `benchmarks/peers/load` reads it."""
+
+    kind: str
+    clients: int
+    value_bytes: int
+    warm_up_seconds: float
+    seconds: float
+
+
+Answer = Mapping[str, Any]
+"""`a_second` and `requests`, or `error`."""
+
+
+@dataclass(frozen=True)
+class Side:
+    """A system, and what puts a job on one of its nodes."""
+
+    nodes: Nodes
+    load: Callable[[Place, Job], Answer]
+
+
+class Library:
+    """Nodes of a library that count requests, and propose them within the leader's process. See Nodes."""
+
+    def __init__(self, title: str, program: Callable[[], Command]) -> None:
+        self.title = title
+        self._program = program
+
+    def build(self) -> None:
+        """See Nodes."""
+        self._program()
+
+    def command(self, place: Place) -> Command:
+        """See Nodes."""
+        program = self._program()
+        peers = ",".join(f"{host}:{port}" for host, port in place.peers.values())
+        options = ("--id", str(place.id), "--peers", peers, "--control", f"{place.client[0]}:{place.client[1]}")
+        return Command((*program.arguments, *options, "--data-dir", str(place.directory / "data")), program.environment)
+
+    def leader(self, place: Place) -> int:
+        """See Nodes."""
+        return cast(int, ask(place.client, "/leader"))
+
+
+def _within(place: Place, job: Job) -> Answer:
+    return cast(Answer, ask(place.client, "/load", asdict(job), seconds=job.seconds + _PATIENCE_SECONDS))
+
+
+def _by_go_client(protocol: str) -> Callable[[Place, Job], Answer]:
+    def load(place: Place, job: Job) -> Answer:
+        address = f"{place.client[0]}:{place.client[1]}"
+        command = [str(builds.go_peer("etcd")), protocol, address, json.dumps(asdict(job))]
+        try:
+            done = subprocess.run(command, capture_output=True, timeout=job.seconds + _PATIENCE_SECONDS, check=True)
+        except subprocess.SubprocessError as error:
+            raise ClusterError(f"the client has failed: {getattr(error, 'stderr', error)!r:.500}") from None
+        return cast(Answer, json.loads(done.stdout))
+
+    return load
+
+
+def _go_library(name: str, title: str) -> Side:
+    return Side(Library(title, lambda: Command((str(builds.go_peer(name)),))), _within)
+
+
+def sides(store: Raftexample) -> dict[str, Side]:
+    """Return all sides by name; ours run the build of `store`."""
+
+    def library_node() -> Command:
+        store.build()
+        return store.python(str(Path(__file__).with_name("library_node.py")))
+
+    return {
+        "raftexample": Side(store, _by_go_client("http")),
+        "etcd": Side(Etcd(), _by_go_client("grpc")),
+        "host": Side(Library("pyraft.host, built as raftexample", library_node), _within),
+        "dragonboat": _go_library("dragonboat", "dragonboat 3.3.8, without sessions and snapshots"),
+        "hashicorp": _go_library("hashicorp", "hashicorp/raft 1.7.2 on BoltDB"),
+    }
