@@ -139,6 +139,7 @@ def test_clients_of_the_stream_check_their_answers() -> None:
         options = GroupOptions()
         driver = SimpleNamespace(id=1)
         closed = ""
+        versions = None
 
         def begin_request(self, done: Any, data: bytes, client: ClientNumber | None) -> Pending[Any]:
             done.set_result(store.Reply(store.Outcome.DONE, 2).encode(data))
