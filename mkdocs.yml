@@ -75,6 +75,7 @@ nav:
       - pyraft: api/pyraft.md
       - pyraft.aio: api/aio.md
       - pyraft.host: api/host.md
+      - pyraft.admin: api/admin.md
       - Tools for commands and tests: api/tools.md
       - raftpb: api/raftpb.md
       - rafttest: api/rafttest.md

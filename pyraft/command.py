@@ -27,14 +27,15 @@ EXTRAS: Final = {
 _POSIX_MODULES: Final = ("fcntl", "resource")
 
 
-def what_is_missing(error: ModuleNotFoundError) -> str:
+def what_is_missing(error: ModuleNotFoundError, extra: str = "") -> str:
     """Return the end of a sentence, "needs ...", for an import that failed for want of an extra or of POSIX.
 
-    Raises `error` if it has another cause.
+    `extra`: the one to name, where several have the module. Raises `error` if it has another cause.
     """
     module = (error.name or "").partition(".")[0]
     if module in EXTRAS:
-        return f"needs the extra `{EXTRAS[module]}` ({module} is missing): pip install 'pyraft-core[{EXTRAS[module]}]'"
+        extra = extra or EXTRAS[module]
+        return f"needs the extra `{extra}` ({module} is missing): pip install 'pyraft-core[{extra}]'"
     if module in _POSIX_MODULES:
         return "needs a POSIX system, such as Linux or macOS; on Windows, use WSL"
     raise error

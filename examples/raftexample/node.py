@@ -135,7 +135,7 @@ class Node:
         self.group = await self.host.open_group(GROUP, self.store, options=group_options, listener=events)
         self._is_founder = not options.join and self.store.is_new
         traffic = Traffic()
-        self.operation = Operation(credentials, self.host, self.group, self.store, traffic, events)
+        self.operation = Operation(credentials, self.host, self.group, self.store, traffic)
         self.api = HttpApi(
             self.host,
             self.group,

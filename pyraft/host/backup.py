@@ -15,12 +15,12 @@ from __future__ import annotations
 
 import asyncio
 import tempfile
-from collections.abc import AsyncGenerator, Mapping
+from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import aclosing, closing
 from dataclasses import dataclass, replace
 from hashlib import blake2b
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, TypeVar
 
 from pyraft.host.group import Group
 from pyraft.host.identity import cluster_id, founding_number, group_number, normalize_address
@@ -36,6 +36,10 @@ from pyraft.host.snapshots.manifest import Manifest
 from pyraft.host.snapshots.store import SnapshotStore, snapshots_in
 from pyraft.user_input import StrPath, as_path
 from raftpb import ConfState, HardState, Snapshot, SnapshotMetadata
+
+__all__ = ["ArchiveError", "Backup", "restore", "save", "save_archive", "verify"]
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,16 +59,28 @@ async def save(group: Group, path: StrPath, *, max_age: float = 0.0) -> None:
     """Write `group.backup(max_age=max_age)` to a file. The file gets its name when it is complete and synced, so a
     failure leaves an earlier backup of that name as it was. Raises as `Group.backup`.
     """
-    path = as_path(path)
+    await _save(group.backup(max_age=max_age), as_path(path), lambda _: None)
+
+
+async def save_archive(pieces: AsyncGenerator[bytes, None], path: StrPath) -> Backup:
+    """As `save`, for an archive that comes from elsewhere. It is verified before it gets its name; return what is in
+    it. Raises ArchiveError, OSError.
+    """
+    return await _save(pieces, as_path(path), verify)
+
+
+async def _save(pieces: AsyncGenerator[bytes, None], path: Path, check: Callable[[Path], T]) -> T:
     descriptor, unfinished = tempfile.mkstemp(prefix=f"{path.name}.", suffix=".part", dir=path.parent)
     try:
         with open(descriptor, "wb") as file:
-            await _write(group.backup(max_age=max_age), file)
+            await _write(pieces, file)
+        checked = await asyncio.to_thread(check, Path(unfinished))
         await asyncio.to_thread(sync_directory, Path(unfinished))  # which does the same for a file
         Path(unfinished).replace(path)
     finally:
         Path(unfinished).unlink(missing_ok=True)
     await asyncio.to_thread(sync_directory, path.parent)
+    return checked
 
 
 async def _write(pieces: AsyncGenerator[bytes, None], file: BinaryIO) -> None:

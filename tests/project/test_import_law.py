@@ -49,7 +49,7 @@ LAYERS: Final[tuple[frozenset[str], ...]] = tuple(
     )
 )
 
-OUTER: Final = ("pyraft.aio", "pyraft.host", "pyraft.blocks")
+OUTER: Final = ("pyraft.aio", "pyraft.host", "pyraft.blocks", "pyraft.admin")
 """Packages above the core, from the lowest up. Each may import those before it, by their public names."""
 
 BESIDE: Final = ("pyraft.command", "pyraft.user_input", "pyraft.pem_files", "pyraft.processes")
@@ -58,7 +58,11 @@ BESIDE: Final = ("pyraft.command", "pyraft.user_input", "pyraft.pem_files", "pyr
 RUN: Final = ("pyraft.__main__", "pyraft.examples")
 """Only commands start these."""
 
+OPEN_MODULES: Final = ("pyraft.host.backup", "pyraft.host.support")
+"""Public modules within these packages, which those above may import too."""
+
 EXTRAS: Final = {
+    "pyraft.admin": {"aiohttp", "msgspec", "prometheus_client"},
     "pyraft.blocks.keyspace": {"sortedcontainers"},
     "pyraft.blocks.leases": {"sortedcontainers"},
     "pyraft.host.log.rocksdb": {"rocksdict"},
@@ -193,7 +197,7 @@ def test_what_is_beside_the_core_needs_only_the_standard_library(module: str) ->
 
 
 def public_names(package: str) -> frozenset[str]:
-    return frozenset(importlib.import_module(package).__all__)
+    return frozenset(importlib.import_module(package).__all__) | {"__version__"}
 
 
 @pytest.mark.parametrize("module", ABOVE)
@@ -203,7 +207,8 @@ def test_what_stands_above_the_core_sees_of_it_what_users_see(module: str) -> No
     """
     own = outer_package(module)
     assert own is not None
-    open_packages = ("pyraft", *BESIDE, *OUTER[: OUTER.index(own)])
+    open_packages = ("pyraft", *BESIDE, *OUTER[: OUTER.index(own)], *OPEN_MODULES)
+    extras = EXTRAS.get(module, set()) | EXTRAS.get(own, set())
     wrong = []
     for package, name in imported_names(HOUSE[module]):
         if outer_package(package) == own or package.split(".")[0] == "raftpb":
@@ -211,7 +216,7 @@ def test_what_stands_above_the_core_sees_of_it_what_users_see(module: str) -> No
         if package in open_packages:
             if name not in public_names(package):
                 wrong.append(f"{package}.{name}")
-        elif package.split(".")[0] not in sys.stdlib_module_names | EXTRAS.get(module, set()) | {"mypy_extensions"}:
+        elif package.split(".")[0] not in sys.stdlib_module_names | extras | {"mypy_extensions"}:
             wrong.append(package)
     assert wrong == []
 

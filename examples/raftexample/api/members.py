@@ -9,6 +9,7 @@ from typing import Final
 
 from aiohttp import web
 
+from pyraft.admin import describe_members
 from pyraft.host import ChangeRefusedError, Group, Host, normalize_address
 
 from .answers import answer_json
@@ -63,18 +64,7 @@ class MembersApi:
 
     def all(self) -> list[dict[str, object]]:
         """Return the members, as answers have them."""
-        members = self._group.members
-        goal = members.goal
-        return [
-            {
-                "id": id,
-                "url": url_of(self._host.addresses_of(id).address or members.addresses.get(id, "")),
-                "client_url": self._host.addresses_of(id).client_address,
-                "role": "voter" if id in members.voters else "learner",
-                "becomes_voter": id not in members.voters and goal is not None and id in goal.voters,
-            }
-            for id in sorted(members.ids)
-        ]
+        return describe_members(self._host, self._group)
 
     async def _change(self, asked: Asked, change: Change, *, wait: bool = True) -> web.Response:
         """Change the members, and answer once that is done, or in the log if the client does not want to wait."""

@@ -1,50 +1,5 @@
-"""Dashboard: `/-/dashboard`, one page that has all it needs in it, and asks this node for the rest.
+"""Dashboard: `/-/dashboard`, the page of `pyraft.admin`."""
 
-The page may run its own script, by its hash, and speak to the node that it came from; nothing else is allowed to it.
-"""
+from pyraft.admin import Dashboard
 
-from __future__ import annotations
-
-import base64
-import hashlib
-from pathlib import Path
-from typing import Final
-
-from aiohttp import web
-
-from ..api.asked import Asked
-
-_FOLDER: Final = Path(__file__).parent / "page"
-
-
-class Dashboard:
-    """The page, put together once."""
-
-    def __init__(self) -> None:
-        style, script = ((_FOLDER / name).read_text(encoding="utf-8") for name in ("style.css", "script.js"))
-        page = (_FOLDER / "page.html").read_text(encoding="utf-8")
-        self._page = page.replace("/* style.css */", style).replace("/* script.js */", script)
-        policy = (
-            "default-src 'none'",
-            f"script-src {_hash(script)}",
-            f"style-src {_hash(style)}",
-            "connect-src 'self'",
-            "img-src data:",
-            "base-uri 'none'",
-            "form-action 'none'",
-            "frame-ancestors 'none'",
-        )
-        self._headers = {
-            "Content-Security-Policy": "; ".join(policy),
-            "X-Content-Type-Options": "nosniff",
-            "Referrer-Policy": "no-referrer",
-            "Cache-Control": "no-cache",
-        }
-
-    async def serve(self, _: Asked) -> web.Response:
-        """Answer with the page."""
-        return web.Response(text=self._page, content_type="text/html", headers=self._headers)
-
-
-def _hash(text: str) -> str:
-    return f"'sha256-{base64.b64encode(hashlib.sha256(text.encode()).digest()).decode()}'"
+__all__ = ["Dashboard"]

@@ -3,35 +3,33 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 
+from pyraft.admin import Dashboard, Health, Metrics, Overview
 from pyraft.host import Group, Host
 
 from ..api.http_api import Handler
 from ..security.credentials import Credentials
 from ..store import Store
-from .dashboard import Dashboard
-from .events import Events
-from .health import Health
-from .metrics import Metrics, Sources
-from .overview import Overview
+from . import health
+from .metrics import PREFIX, NodeCollector, Sources
+from .overview import describe_store
 from .traffic import Traffic
 
 
 class Operation:
     """Health, metrics and dashboard of one node."""
 
-    def __init__(
-        self, credentials: Credentials, host: Host, group: Group, store: Store, traffic: Traffic, events: Events
-    ) -> None:
-        self.health = Health(group)
-        self._overview = Overview(host, group, store, traffic, credentials.others)
-        self.sources = Sources(host, group, store, traffic, events, credentials.ends)
-        self.metrics = Metrics(self.sources)
+    def __init__(self, credentials: Credentials, host: Host, group: Group, store: Store, traffic: Traffic) -> None:
+        self.health = Health(host, group, max_age=health.MAX_AGE_SECONDS)
+        self._overview = overview = Overview(host, credentials.others, partial(describe_store, store, traffic))
+        self.sources = Sources(store, traffic, credentials.ends)
+        self.metrics = Metrics(host, group, prefix=PREFIX, collectors=[NodeCollector(self.sources)])
         self.handlers: Mapping[str, Mapping[str, Handler]] = {
             "health": {"GET": self.health.alive},
             "ready": {"GET": self.health.ready},
-            "metrics": {"GET": self.metrics.serve},
-            "overview": {"GET": self._overview.serve},
+            "metrics": {"GET": lambda asked: self.metrics.serve(asked.request)},
+            "overview": {"GET": lambda asked: overview.serve(asked.request, group, of_all=asked.flag("all", False))},
             "dashboard": {"GET": Dashboard().serve},
         }
 

@@ -2,18 +2,11 @@
 
 from __future__ import annotations
 
-from enum import IntEnum
 from typing import Final
 
+from pyraft.admin import Role
 
-class Role(IntEnum):
-    """The roles. Nobody: may ask whether the node is there, and load the page of the dashboard."""
-
-    NOBODY = 0
-    READ = 1
-    WRITE = 2
-    ADMIN = 3
-
+__all__ = ["ROLES", "Role", "needed_role"]
 
 ROLES: Final = {role.name.lower(): role for role in Role if role}
 """By name, as in the file of tokens."""

@@ -2,19 +2,23 @@
 /* Asks the node that this page came from for all members, once a second, and draws what has changed.
 
    /-/overview?all=true -> samples (rates, durations) -> figures, table, plots
+   A node that does not time its requests has no `traffic`; the page then shows how fast the log grows.
    Text goes into the page as text only: names and errors come from elsewhere. */
 
 const SECONDS = 120;
 const UNDER_WAY = 10; /* entries: a follower is always a few behind while there are writes */
 const $ = (id) => document.getElementById(id);
 const number = new Intl.NumberFormat("en");
+const GROUP = new URLSearchParams(location.search).get("group");
 const state = { overview: null, samples: [], events: [], before: null, token: sessionStorage.getItem("token") || "", urls: [] };
 
 /* -- asking */
 
 async function ask(method, path, body) {
   const headers = state.token ? { Authorization: `Bearer ${state.token}` } : {};
-  const response = await fetch(path, { method, headers, body: body && JSON.stringify(body), cache: "no-store",
+  const url = new URL(path, location.origin), group = state.overview ? state.overview.group : GROUP;
+  if (typeof group === "string") url.searchParams.set("group", group);
+  const response = await fetch(url, { method, headers, body: body && JSON.stringify(body), cache: "no-store",
     signal: AbortSignal.timeout(8000) });
   const text = await response.text();
   if (response.ok) return text ? JSON.parse(text) : null;
@@ -22,6 +26,9 @@ async function ask(method, path, body) {
   try { said = JSON.parse(text); } catch { /* no JSON: the status has to do */ }
   throw Object.assign(new Error(said.error), { status: response.status, code: said.code });
 }
+
+/* A change names the version of the members that the question about it was based on. */
+const change = (version, wish) => ask("PATCH", "/-/members", { ...wish, version });
 
 async function look() {
   try {
@@ -36,6 +43,7 @@ async function look() {
       $("token-open").hidden = false;
       if (!document.querySelector("dialog[open]") && !state.declined) open("token");
     } else {
+      if (error.code === "no_group") $("choose").hidden = false;
       markAsOld(error.status ? error.message : "This node does not answer. What is below is old");
     }
   }
@@ -52,7 +60,7 @@ function markAsOld(reason) {
   $("others").dataset.urls = urls.join();
   $("others").replaceChildren("Other nodes: ", ...urls.map((url) => {
     const link = document.createElement("a");
-    link.href = `${url}/-/dashboard`;
+    link.href = `${url}/-/dashboard${location.search}`;
     link.textContent = url.replace(/^https?:\/\//, "");
     return link;
   }));
@@ -75,7 +83,7 @@ function note(overview) {
     let counts = null, limits = [];
     for (const { id, node } of overview.members) {
       const old = before.members.find((one) => one.id === id)?.node;
-      if (!node || !old) continue;
+      if (!node?.traffic || !old?.traffic) continue;
       limits = node.traffic.limits;
       const grown = node.traffic[kind].map((count, place) => count - old.traffic[kind][place]);
       if (grown.some((one) => one < 0)) continue; /* it has begun again */
@@ -85,6 +93,10 @@ function note(overview) {
     sample[kind] = total / seconds;
     sample[`${kind}Half`] = total ? within(counts, limits, total * 0.5) : null;
     sample[`${kind}Most`] = total ? within(counts, limits, total * 0.99) : null;
+  }
+  if (isPlain(overview)) {
+    const [now, then] = [overview, before].map((one) => newestOf(one)?.commit);
+    Object.assign(sample, { writes: Math.max(0, now - then || 0) / seconds, reads: null });
   }
   const leads = leaderOf(overview)?.id, led = leaderOf(before)?.id;
   if (leads !== led) state.events.push({ at: overview.at, text: leads ? `node ${leads} leads` : "no leader" });
@@ -131,15 +143,39 @@ function leaderOf(overview) {
   return leaders.sort((one, other) => other.node.term - one.node.term)[0] || null;
 }
 
-function draw(overview) {
+const isPlain = ({ members }) => !members.some((one) => one.node?.traffic);
+
+/* What the leader says of itself, or else this node. */
+function newestOf(overview) {
   const leader = leaderOf(overview);
-  const newest = leader ? leader.node : overview.members.find((one) => one.id === overview.by)?.node;
+  return leader && !leader.node.is_hearsay ? leader.node : overview.members.find((one) => one.id === overview.by)?.node;
+}
+
+function drawGroups({ group, groups }) {
+  $("choose").hidden = $("groups-card").hidden = !groups || groups.names.length < 2;
+  if (!groups) return;
+  say("members-title", `Members of group ${group}`);
+  say("groups", number.format(groups.count));
+  say("groups-led", `leads ${number.format(groups.led)}; ${number.format(groups.without_leader)} without a leader`);
+  if (state.names === groups.names.join()) return;
+  state.names = groups.names.join();
+  $("group-names").replaceChildren(...groups.names.map((name) => new Option(name, name)));
+}
+
+function draw(overview) {
+  const leader = leaderOf(overview), newest = newestOf(overview), plain = isPlain(overview);
+  document.body.toggleAttribute("data-plain", plain);
+  say("writes-title", plain ? "Entries" : "Writes");
+  say("rate-title", plain ? "Entries committed a second" : "Requests a second");
+  drawGroups(overview);
   document.title = `${overview.cluster}: ${leader ? `node ${leader.id} leads` : "no leader"}`;
   say("cluster", overview.cluster);
   say("by", `seen by node ${overview.by}`);
   if (overview.members.some((one) => one.id === overview.by)) {
     markAsNew();
     drawHealth(overview, leader);
+  } else if (!overview.members.length) {
+    markAsOld("This node waits to be added at a member");
   } else {
     markAsOld("This node was removed from the cluster. What is below may be old");
   }
@@ -148,13 +184,16 @@ function draw(overview) {
     say("term", `term ${number.format(newest.term)}`);
     say("commit", number.format(newest.commit));
     say("snapshot", newest.snapshot_index ? `last snapshot at ${number.format(newest.snapshot_index)}` : "no snapshot yet");
+  }
+  if (newest?.keys !== undefined) {
+    $("store-card").hidden = false;
     sayFigure("keys", number.format(newest.keys), newest.keys === 1 ? "key" : "keys");
     say("size", `${size(newest.bytes)} of ${size(newest.limit_bytes)}`);
   }
   const sample = state.samples[state.samples.length - 1];
   for (const kind of sample ? ["writes", "reads"] : []) {
     sayFigure(kind, rate(sample[kind]), "a second");
-    say(`${kind}-time`, sample[`${kind}Half`] === null ? "none now" : `half within ${duration(sample[`${kind}Half`])}`);
+    if (!plain) say(`${kind}-time`, sample[`${kind}Half`] === null ? "none now" : `half within ${duration(sample[`${kind}Half`])}`);
   }
   $("add-open").hidden = !leader; /* nothing can be changed now */
   drawMembers(overview, leader);
@@ -193,7 +232,7 @@ function drawMembers({ members }, leader) {
   for (const row of [...$("members").children]) {
     if (!members.some((one) => String(one.id) === row.dataset.id)) row.remove();
   }
-  const isMixed = new Set(members.filter((one) => one.node).map((one) => one.node.version)).size > 1;
+  const isMixed = new Set(members.map((one) => one.node?.version).filter(Boolean)).size > 1;
   for (const member of members) {
     const { id, node } = member;
     const row = rowOf(member);
@@ -206,12 +245,13 @@ function drawMembers({ members }, leader) {
     row.className = [!node && "silent", leads && "leads", member.role === "learner" && "learns", lag > 1000 && "late"]
       .filter(Boolean).join(" ");
     const place = (member.client_url || member.url).replace(/^https?:\/\//, "");
-    put(".url", isMixed && node ? `${place}, version ${node.version}` : place);
+    put(".url", isMixed && node?.version ? `${place}, version ${node.version}` : place);
     const role = member.role === "learner" ? (member.becomes_voter ? "Learner, to be a voter" : "Learner")
       : (node?.role || "").replace("PreCandidate", "Candidate");
-    put(".role", node ? role : "No answer");
-    put(".term", node ? number.format(node.term) : "–");
-    put(".applied", node ? number.format(node.applied) : "–");
+    const answers = node && !node.is_hearsay;
+    put(".role", node ? role + (answers ? "" : ", connected") : "No answer");
+    put(".term", answers ? number.format(node.term) : "–");
+    put(".applied", answers ? number.format(node.applied) : "–");
     put(".lag", lag === null ? "unknown" : lag <= UNDER_WAY ? "up to date" : `${number.format(lag)} behind`);
     const share = lag === null ? 0 : Math.max(4, 100 - 20 * Math.log10(Math.max(1, lag / UNDER_WAY)));
     row.querySelector(".here").setAttribute("width", share);
@@ -294,7 +334,7 @@ function drawPlot(svg, plot) {
   if (!sample) return;
   if (svg.cursor !== undefined) make(svg, "line", { class: "cursor", x1: x(sample.at), x2: x(sample.at), y1: TOP, y2: BOTTOM });
   const when = svg.cursor === undefined ? "Now" : `${Math.round(now - sample.at)} s ago`;
-  const parts = svg.id === "rate" ? ["writes", "reads"].map((kind) => `${rate(sample[kind])} ${kind}`)
+  const parts = sample.reads === null ? [`${rate(sample.writes)} entries`] : svg.id === "rate" ? ["writes", "reads"].map((kind) => `${rate(sample[kind])} ${kind}`)
     : ["writes", "reads"].map((kind) => sample[`${kind}Half`] === null ? `no ${kind}`
       : `${kind} within ${duration(sample[`${kind}Half`])} (99 %: ${duration(sample[`${kind}Most`])})`);
   say(`${svg.id}-said`, `${when}: ${parts.join("; ")}`);
@@ -358,6 +398,7 @@ async function act(work, done) {
 function offer(what, id) {
   const member = state.overview.members.find((one) => one.id === id);
   const voters = state.overview.members.filter((one) => one.role === "voter").length;
+  const { version } = state.overview;
   const becomesLearner = member.role === "voter";
   const offers = {
     lead: ["Make leader", `Let node ${id} lead?`, "Requests wait for a moment while leadership moves.",
@@ -367,9 +408,9 @@ function offer(what, id) {
       : ["Make voter", `Give node ${id} a vote?`, "It votes as soon as it has caught up."],
     remove: ["Remove", `Remove node ${id} for ever?`,
       "Its id is used up: to come back, it joins with an empty directory and under another id.",
-      () => ask("DELETE", `/-/members/${id}`), `Node ${id} is removed.`],
+      () => change(version, { remove: [id] }), `Node ${id} is removed.`],
   };
-  offers.vote.push(() => ask("POST", "/-/members", { id, url: member.url, learner: becomesLearner }),
+  offers.vote.push(() => change(version, { [becomesLearner ? "learners" : "add"]: { [id]: member.url } }),
     `Node ${id} is a ${becomesLearner ? "learner" : "voter"}.`);
   const [verb, title, text, work, done] = offers[what];
   say("confirm-title", title);
@@ -390,8 +431,12 @@ function onSubmit(id, work) {
 
 onSubmit("confirm", () => state.confirmed());
 onSubmit("add", () => {
-  const member = { id: Number($("add-id").value), url: $("add-url").value, learner: $("add-learner").checked };
-  act(() => ask("POST", "/-/members", member), `Node ${member.id} is a member.`);
+  const id = $("add-id").value, wish = { [$("add-learner").checked ? "learners" : "add"]: { [id]: $("add-url").value } };
+  act(() => change(state.overview.version, wish), `Node ${id} is a member.`);
+});
+$("choose").addEventListener("submit", (event) => {
+  event.preventDefault();
+  location.search = new URLSearchParams({ group: $("group").value });
 });
 onSubmit("token", () => {
   state.token = $("token-text").value.trim();

@@ -1,0 +1,94 @@
+"""pyraft.admin: operate a running host. Needs the extra `admin`.
+
+    server = await serve_admin(host, "127.0.0.1:9121")
+
+    async with AdminClient("127.0.0.1:9121") as admin:      # or: pyraft status --admin 127.0.0.1:9121
+        await admin.change(add={4: "10.0.0.4:9021"}, remove=[3])
+
+It uses only the public names of the host.
+
+    server, guard, operations, directory    the port: who may ask, what is done, where the other nodes' ports are
+    state, status                           what one node says of itself; what follows from all of them
+    client, channel                         AdminClient, and its requests
+    commands, running, report               the command line: its arguments, what each command does, what it prints
+    health, metrics, overview, dashboard    also for applications with an HTTP server of their own,
+    access, tokens, secret_files            as these are
+
+The names below are loaded on first use, so that `pyraft --help` works without the extra.
+"""
+
+from __future__ import annotations
+
+import importlib
+from typing import TYPE_CHECKING, Final
+
+from pyraft.command import what_is_missing
+
+if TYPE_CHECKING:
+    from pyraft.admin.access import Access, AccessRefusedError
+    from pyraft.admin.client import AdminClient
+    from pyraft.admin.dashboard import Dashboard
+    from pyraft.admin.errors import AdminError, RefusedError, UnavailableError, UnknownOutcomeError
+    from pyraft.admin.health import Health
+    from pyraft.admin.metrics import Metrics, metric_families
+    from pyraft.admin.overview import Overview, describe_members
+    from pyraft.admin.secret_files import check_secret, read_secret, write_secret
+    from pyraft.admin.server import AdminServer, serve_admin
+    from pyraft.admin.state import Changed
+    from pyraft.admin.status import ClusterStatus, GroupSummary, NodeSummary, Replica
+    from pyraft.admin.tokens import Caller, Role, Tokens
+
+__all__ = [
+    "Access",
+    "AccessRefusedError",
+    "AdminClient",
+    "AdminError",
+    "AdminServer",
+    "Caller",
+    "Changed",
+    "ClusterStatus",
+    "Dashboard",
+    "GroupSummary",
+    "Health",
+    "Metrics",
+    "NodeSummary",
+    "Overview",
+    "RefusedError",
+    "Replica",
+    "Role",
+    "Tokens",
+    "UnavailableError",
+    "UnknownOutcomeError",
+    "check_secret",
+    "describe_members",
+    "metric_families",
+    "read_secret",
+    "serve_admin",
+    "write_secret",
+]
+
+_MODULES: Final = {
+    "access": ("Access", "AccessRefusedError"),
+    "client": ("AdminClient",),
+    "dashboard": ("Dashboard",),
+    "errors": ("AdminError", "RefusedError", "UnavailableError", "UnknownOutcomeError"),
+    "health": ("Health",),
+    "metrics": ("Metrics", "metric_families"),
+    "overview": ("Overview", "describe_members"),
+    "secret_files": ("check_secret", "read_secret", "write_secret"),
+    "server": ("AdminServer", "serve_admin"),
+    "state": ("Changed",),
+    "status": ("ClusterStatus", "GroupSummary", "NodeSummary", "Replica"),
+    "tokens": ("Caller", "Role", "Tokens"),
+}
+
+if not TYPE_CHECKING:
+
+    def __getattr__(name: str) -> object:
+        module = next((module for module, names in _MODULES.items() if name in names), None)
+        if module is None:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        try:
+            return getattr(importlib.import_module(f"{__name__}.{module}"), name)
+        except ModuleNotFoundError as error:
+            raise ModuleNotFoundError(f"{__name__} {what_is_missing(error, 'admin')}", name=error.name) from None

@@ -1,0 +1,108 @@
+"""Access: lets a request pass, or refuses it, before anything is done for it.
+
+With tokens, the role of the request's token decides. Without them the port is open to all programs that reach it, which
+are those of this machine; but a web page in a browser here is not one of them. So a request that a page of another
+site has caused is refused, and one that was sent to a name which is not this node's: the name of another site can be
+made to point here.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Mapping
+from functools import lru_cache
+from http import HTTPStatus
+from typing import Final
+from urllib.parse import urlsplit
+
+from pyraft.admin.tokens import Caller, Role, Tokens
+
+
+class AccessRefusedError(Exception):
+    """The request is not to be answered. `status`: the one of HTTP."""
+
+    def __init__(self, status: HTTPStatus, reason: str) -> None:
+        super().__init__(reason)
+        self.status = status
+
+
+ANYBODY: Final = Caller("a client", Role.ADMIN)
+_NOBODY: Final = Caller("nobody", Role.NOBODY)
+
+
+class Access:
+    """The guard of an HTTP port. `tokens` None: whoever reaches the port may do everything."""
+
+    def __init__(
+        self, tokens: Tokens | None, client_url: str, *, is_public: bool, option: str = "--client-url"
+    ) -> None:
+        """Take requests under any name if `is_public`: the port is open to a network on purpose. `option`: the setting
+        that `client_url` comes from, for messages; empty if there is none.
+        """
+        self._option = option
+        self._tokens = tokens
+        self._names = {"localhost", (urlsplit(client_url).hostname or "localhost").lower()}
+        self._site = urlsplit(client_url).netloc.lower()
+        self._checks_names = tokens is None and not is_public
+
+    def check(self, headers: Mapping[str, str], needed: Role) -> Caller:
+        """Return who has sent a request with `headers`. Raises AccessRefusedError unless that one has the role
+        `needed`.
+        """
+        if self._tokens is None:
+            check_origin(headers, self._site, self._option)
+            if self._checks_names:
+                self._check_name(headers)
+            return ANYBODY
+        if needed is Role.NOBODY:
+            return _NOBODY
+        scheme, _, token = headers.get("Authorization", "").partition(" ")
+        if scheme.lower() != "bearer":
+            raise AccessRefusedError(HTTPStatus.UNAUTHORIZED, "a token is needed (Authorization: Bearer TOKEN)")
+        caller = self._tokens.caller(token.strip())
+        if caller is None:
+            raise AccessRefusedError(HTTPStatus.UNAUTHORIZED, "the token is not known here")
+        if caller.role < needed:
+            reason = f"{caller.name} has the role {caller.role.name.lower()}; this needs {needed.name.lower()}"
+            raise AccessRefusedError(HTTPStatus.FORBIDDEN, reason)
+        return caller
+
+    def _check_name(self, headers: Mapping[str, str]) -> None:
+        """Refuse a browser that was led here by the name of another site: it says that name, which has a dot."""
+        name = _site(headers.get("Host", ""))
+        if name and name not in self._names:
+            way_out = f"give it that name by {self._option}" if self._option else "give the port a token"
+            reason = f"this node is not {name[:80]!a}: ask it by its address, or {way_out}"
+            raise AccessRefusedError(HTTPStatus.MISDIRECTED_REQUEST, reason)
+
+
+def check_origin(headers: Mapping[str, str], own: str = "", option: str = "") -> None:
+    """Refuse pages of other sites: a browser says where a page is from that changes something.
+
+    A proxy may replace `Host`. Then `own`, the site of the URL for clients, counts, or the browser's `Sec-Fetch-Site`,
+    which no page can set.
+    """
+    origin = headers.get("Origin")
+    if origin is None or headers.get("Sec-Fetch-Site") == "same-origin":
+        return
+    try:
+        site = urlsplit(origin).netloc.lower()
+    except ValueError:
+        site = ""
+    if not site or site not in (own, headers.get("Host", "").lower()):
+        way_out = f"; behind a proxy, give the node its URL by {option}" if option else ""
+        raise AccessRefusedError(HTTPStatus.FORBIDDEN, f"a page of another site has asked for this{way_out}")
+
+
+@lru_cache(maxsize=256)
+def _site(host: str) -> str:
+    """Return the name in a Host header if it is one that others could have; empty for addresses and local names."""
+    try:
+        name = (urlsplit(f"//{host}").hostname or "").lower()
+    except ValueError:
+        return host
+    try:
+        ipaddress.ip_address(name)
+    except ValueError:
+        return name if "." in name else ""
+    return ""

@@ -1,0 +1,30 @@
+"""Answers in JSON. Errors are `{"error": "for people", "code": "for programs"}`."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from http import HTTPStatus
+from typing import Final
+
+import msgspec
+from aiohttp import web
+
+HEADERS: Final = {"X-Content-Type-Options": "nosniff", "Cache-Control": "no-store"}
+
+
+class ProblemError(Exception):
+    """A request that is answered with an error."""
+
+    def __init__(self, status: int, code: str, reason: str) -> None:
+        super().__init__(reason)
+        self.status = status
+        self.code = code
+
+
+def answer_json(answer: Mapping[str, object] | msgspec.Struct, status: int = HTTPStatus.OK) -> web.Response:
+    """Return a response in JSON."""
+    body = msgspec.json.encode(answer) if isinstance(answer, msgspec.Struct) else json.dumps(answer).encode()
+    return web.Response(
+        body=body + b"\n", status=status, content_type="application/json", charset="utf-8", headers=HEADERS
+    )

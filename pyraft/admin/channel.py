@@ -1,0 +1,142 @@
+"""Channel: requests to admin ports. Each failure becomes an error that says whether anything may have happened."""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from typing import Any, Final, TypeVar
+
+import aiohttp
+import msgspec
+
+from pyraft.admin.addresses import certificate_names, names_a_node
+from pyraft.admin.errors import AdminError, RefusedError, UnavailableError, UnknownOutcomeError
+from pyraft.pem_files import client_context, load_certificate, renewing_context
+from pyraft.user_input import StrPath
+
+T = TypeVar("T")
+
+_CONNECT_SECONDS: Final = 5.0
+_ELSEWHERE: Final = ("not_served", "removed", "no_group")
+"""Nothing has happened, and another node may serve the request."""
+
+
+class _Problem(msgspec.Struct):
+    error: str
+    code: str
+
+
+class NodeConnector(aiohttp.TCPConnector):
+    """Connects to admin ports. With an `authority`, a port's certificate must be for the host that was asked for, or be
+    a node's: any other one of the authority, such as a client's, must not get an administrator's token.
+    """
+
+    def __init__(self, context: ssl.SSLContext, node_name: str) -> None:
+        super().__init__(ssl=context, limit=0)
+        self._checks_names = not context.check_hostname
+        self._node_name = node_name
+
+    async def connect(self, req: aiohttp.ClientRequest, *more: Any, **named: Any) -> aiohttp.connector.Connection:
+        """See TCPConnector."""
+        connection = await super().connect(req, *more, **named)
+        if req.is_ssl() and self._checks_names:
+            transport = connection.transport
+            names = certificate_names(transport.get_extra_info("peercert") if transport else None)
+            host = req.url.raw_host or ""
+            if not names & {host, f"*.{host.partition('.')[2]}"} and not names_a_node(names, self._node_name):
+                connection.close()
+                said = ", ".join(sorted(names))[:200] or "no name"
+                raise RefusedError(f"expected a certificate for {host} or for a node, got one for {said}", "tls")
+        return connection
+
+
+def make_context(authority: StrPath | None, pair: tuple[StrPath, StrPath] | None = None) -> ssl.SSLContext:
+    """Return the context for a NodeConnector. `pair`: the certificate to show, and its key. Raises OSError."""
+    return renewing_context(partial(_context, authority, pair), *filter(None, (authority, *(pair or ()))))
+
+
+def no_context() -> ssl.SSLContext:
+    """Return a context that trusts nobody, for ports without TLS: to load the system's authorities takes long."""
+    return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+
+
+def _context(authority: StrPath | None, pair: tuple[StrPath, StrPath] | None) -> ssl.SSLContext:
+    context = client_context(authority)
+    context.check_hostname = authority is None
+    if pair is not None:
+        load_certificate(context, *pair)
+    return context
+
+
+class Channel:
+    """The connections of one client."""
+
+    def __init__(self, token: str | None, context: ssl.SSLContext, node_name: str) -> None:
+        self._headers = {"Authorization": f"Bearer {token}"} if token else {}
+        self._make_connector = partial(NodeConnector, context, node_name)
+        self._session: aiohttp.ClientSession | None = None
+
+    async def close(self) -> None:
+        """Close all connections."""
+        session, self._session = self._session, None
+        if session is not None:
+            await session.close()
+
+    async def ask(
+        self, url: str, request: str, answer: type[T], seconds: float, query: Mapping[str, object], body: object = None
+    ) -> T:
+        """Send `request`, a method and a path, and return the answer as the type `answer`. Raises AdminError."""
+        changes = not request.startswith("GET ")
+        async with self.open(url, request, seconds, query, body, changes=changes) as response:
+            return msgspec.json.decode(await response.read(), type=answer)
+
+    @asynccontextmanager
+    async def open(
+        self, url: str, request: str, seconds: float, query: Mapping[str, object], body: object, *, changes: bool
+    ) -> AsyncIterator[aiohttp.ClientResponse]:
+        """Yield a successful response. The node may be silent for `seconds` at a time. Raises AdminError."""
+        if self._session is None:
+            self._session = aiohttp.ClientSession(connector=self._make_connector(), headers=self._headers)
+        method, path = request.split()
+        lost = UnknownOutcomeError if changes else UnavailableError
+        try:
+            async with self._session.request(
+                method,
+                url + path,
+                params={
+                    name: str(value).lower() if type(value) is bool else str(value) for name, value in query.items()
+                },
+                data=None if body is None else msgspec.json.encode(body),
+                allow_redirects=False,
+                timeout=aiohttp.ClientTimeout(sock_connect=min(seconds, _CONNECT_SECONDS), sock_read=seconds),
+            ) as response:
+                if response.status != 200:
+                    raise _error_of(url, response.status, await response.read(), lost)
+                yield response
+        except aiohttp.ClientConnectorCertificateError as error:
+            cause = getattr(error.certificate_error, "verify_message", error.certificate_error)
+            raise RefusedError(f"the certificate of {url} is not trusted: {cause}", "tls") from None
+        except aiohttp.ClientSSLError as error:
+            raise UnavailableError(f"no TLS with {url}; is it at http://? ({error.strerror})", "tls") from None
+        except aiohttp.ClientConnectorError as error:
+            cause = "nothing listens there" if isinstance(error.os_error, ConnectionRefusedError) else error.strerror
+            raise UnavailableError(f"cannot connect to {url}: {cause or 'it has hung up'}", "unreachable") from None
+        except aiohttp.ConnectionTimeoutError:
+            raise UnavailableError(f"cannot connect to {url}: no answer", "unreachable") from None
+        except TimeoutError:
+            raise lost(f"{url} has not answered within {seconds:g} s", "timeout") from None
+        except (aiohttp.ClientResponseError, msgspec.DecodeError):
+            raise lost(f"{url} does not answer as an admin port does", "protocol") from None
+        except aiohttp.ClientError:
+            raise lost(f"{url} has hung up", "disconnected") from None
+
+
+def _error_of(url: str, status: int, body: bytes, lost: type[AdminError]) -> AdminError:
+    problem = _Problem(f"{url} does not answer as an admin port does (HTTP status {status})", "protocol")
+    with suppress(msgspec.DecodeError, UnicodeError):
+        problem = msgspec.json.decode(body, type=_Problem)
+    if problem.code in _ELSEWHERE:
+        return UnavailableError(problem.error, problem.code)
+    return (lost if status >= 500 else RefusedError)(problem.error, problem.code)

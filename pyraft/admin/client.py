@@ -1,0 +1,309 @@
+"""AdminClient: operates a cluster through the admin port of any of its nodes.
+
+    the given addresses ─> their states ─> the admin ports that they know ─> their states ─> ClusterStatus
+
+Each call begins so, and then asks a node that has the group; if nothing has happened there, it asks the next.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Mapping, Sequence
+from types import TracebackType
+from typing import Any, Final, TypeVar
+
+from pyraft.admin.addresses import is_loopback, is_wildcard, join, split
+from pyraft.admin.channel import Channel, make_context, no_context
+from pyraft.admin.errors import AdminError, RefusedError, UnavailableError
+from pyraft.admin.state import Change, Changed, NodeState
+from pyraft.admin.status import ClusterStatus, GroupSummary, name_groups, summarize
+from pyraft.host.backup import ArchiveError, Backup, save_archive
+from pyraft.user_input import StrPath, as_path, quoted, typed_list, typed_text
+
+T = TypeVar("T")
+
+_GIVEN_SECONDS: Final = 5.0
+_LEARNED_SECONDS: Final = 2.0
+"""A node has so long to show that it is alive: one whose address was given, and one that another has named."""
+_GRACE_SECONDS: Final = 10.0
+"""A node that is told to wait for some seconds has this much more to say why it has failed."""
+_VERSION_ATTEMPTS: Final = 5
+
+
+class AdminClient:
+    """A client of admin ports. Use it with `async with`, or `close` it.
+
+    Calls raise RefusedError, UnavailableError or UnknownOutcomeError. Their `group` is a name, or may be left out if
+    there is only one. For many groups pass the items of `status().groups`, which saves asking for each.
+    """
+
+    def __init__(
+        self,
+        addresses: str | Sequence[str],
+        *,
+        token: str | None = None,
+        authority: StrPath | None = None,
+        certificate: StrPath | None = None,
+        key: StrPath | None = None,
+        node_name: str = "node-{id}",
+        seconds: float = 60.0,
+    ) -> None:
+        """`addresses`: of one or more admin ports, as host:port or URL. `authority`: has signed their certificates,
+        which are for their hosts or are nodes' (`TlsFiles.node_name`). `certificate` and `key`: an administrator's.
+        With any of these files, host:port means https. `seconds`: how long a node waits for an operation.
+
+        Raises ValueError; OSError if a file cannot be used.
+        """
+        if not 0 < seconds <= 365 * 86400:
+            raise ValueError(f"seconds is {seconds}; expected more than 0, up to a year")
+        if key is not None and certificate is None:
+            raise ValueError("a key is given without its certificate")
+        if token is not None and not (token := typed_text(token)).isprintable():
+            raise ValueError("expected a token of one line")
+        authority = None if authority is None else as_path(authority, "authority")
+        pair = None if certificate is None else (as_path(certificate, "certificate"), as_path(key or certificate))
+        texts = typed_list(addresses) if isinstance(addresses, str) else addresses
+        self._urls = list(dict.fromkeys(_url(text, bool(authority or pair)) for text in texts))
+        if not self._urls:
+            raise ValueError("expected the address of an admin port, got none")
+        uses_tls = any(url.startswith("https:") for url in self._urls)
+        self._channel = Channel(token, make_context(authority, pair) if uses_tls else no_context(), node_name)
+        self._seconds = seconds
+
+    async def __aenter__(self) -> AdminClient:
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Close all connections."""
+        await self._channel.close()
+
+    # -- looking
+
+    async def status(self, group: str | None = None) -> ClusterStatus:
+        """Return nodes, groups (or only `group`) and problems. One node that answers is enough."""
+        given = await asyncio.gather(*(self._state(url, group, _GIVEN_SECONDS) for url in self._urls))
+        states = _one_cluster(dict(zip(self._urls, given, strict=True)))
+        asked = [state.id for state in states.values()]
+        tried = dict(zip(self._urls, given, strict=True))
+        failures: dict[int, AdminError] = {}
+        while others := self._others(states, failures):
+            new = [url for url in others.values() if url not in tried]
+            found = await asyncio.gather(*(self._state(url, group, _LEARNED_SECONDS) for url in new))
+            tried |= zip(new, found, strict=True)
+            for id, url in others.items():
+                state = tried[url]
+                if isinstance(state, AdminError):
+                    failures[id] = state
+                elif state.id == id and _is_same_cluster(state, next(iter(states.values()))):
+                    states[url] = state
+                else:
+                    failures[id] = UnavailableError(f"another node answers at {url}")
+        status = summarize(states, asked, failures)
+        if group is not None and not status.groups:
+            raise RefusedError(f"no node that answers has a group {quoted(group)}", "no_group")
+        return status
+
+    async def _state(self, url: str, group: str | None, patience: float) -> NodeState | AdminError:
+        """Ask a node, which may need long for thousands of groups, but not to show that it is alive."""
+        try:
+            try:
+                await self._channel.ask(url, "GET /-/health", Any, min(patience, self._seconds), {})
+            except AdminError as error:
+                if error.code != "protocol":  # a host that has failed says so in its status
+                    raise
+            query = {} if group is None else {"group": group}
+            return await self._channel.ask(url, "GET /-/status", NodeState, self._seconds, query)
+        except AdminError as error:
+            return error
+
+    def _others(self, states: Mapping[str, NodeState], failures: Collection[int]) -> dict[int, str]:
+        """Return the admin ports that nodes have named and that are still to be asked, by id.
+
+        Credentials that were meant for https go to no other port, and a distant node names no port of this machine.
+        """
+        done = {state.id for state in states.values()}.union(failures)
+        others = {}
+        for url, state in states.items():
+            for id, peer in state.peers.items():
+                if id not in done and peer.connected and _may_follow(url, peer.admin):
+                    others[id] = peer.admin
+        return others
+
+    # -- changing
+
+    async def change(
+        self,
+        *,
+        add: Mapping[int, str] | None = None,
+        learners: Mapping[int, str] | None = None,
+        remove: Collection[int] = (),
+        group: str | GroupSummary | None = None,
+        version: int | None = None,
+        force: bool = False,
+        wait: bool = True,
+    ) -> Changed:
+        """Change the members, as `Group.change` does. A change that is done already succeeds, and does nothing.
+
+        `version`: refuse if the members have changed since. Without it the present version is read and sent along, so
+        that a request which is delayed cannot undo a later change.
+        """
+        found = await self._find(group)
+        query = {"group": found.name, "seconds": self._seconds}
+
+        async def ask(url: str) -> Changed:
+            attempts = _VERSION_ATTEMPTS if version is None else 1
+            while True:
+                now = (
+                    version if version is not None else (await self._ask(url, "GET /-/members", Changed, query)).version
+                )
+                body = Change(now, dict(add or {}), dict(learners or {}), list(remove))
+                try:
+                    return await self._ask(
+                        url, "PATCH /-/members", Changed, query | {"force": force, "wait": wait}, body
+                    )
+                except RefusedError as error:
+                    attempts -= 1
+                    if error.code != "version_changed" or not attempts:
+                        raise
+
+        try:
+            return await _at_any(found, ask, last=remove)
+        except UnavailableError as error:
+            if error.code == "removed" and remove and set(remove) <= set(found.removed) and not add and not learners:
+                return Changed(False, found.is_changing, found.voters, found.learners, found.version)
+            raise
+
+    async def transfer(self, to: int = 0, *, group: str | GroupSummary | None = None) -> int:
+        """Let the voter `to` lead; 0: another one than now. Return the new leader."""
+        found = await self._find(group)
+        query = {"group": found.name, "seconds": self._seconds, "to": to}
+        followers = [one.node for one in found.replicas if one.node != found.leader]
+        answer = await _at_any(found, lambda url: self._ask(url, "POST /-/transfer", dict[str, Any], query), followers)
+        return int(answer["leader"])
+
+    async def snapshot(self, *, group: str | GroupSummary | None = None, node: int = 0) -> tuple[int, int]:
+        """Write a snapshot on `node`; 0: on the first that has the group. Return that node and the snapshot's index."""
+        found = await self._find(group)
+        able = [one for one in found.replicas if one.admin and node in (0, one.node)]
+        if not able:
+            if node not in (*found.voters, *found.learners):
+                raise RefusedError(f"node {node} is no member", "no_node")
+            raise UnavailableError(f"the admin port of node {node} is not known or does not answer", "unreachable")
+        query = {"group": found.name, "seconds": self._seconds}
+        return able[0].node, int((await self._ask(able[0].admin, "POST /-/snapshot", dict[str, Any], query))["index"])
+
+    async def backup(self, path: StrPath, *, group: str | GroupSummary | None = None, stale: bool = False) -> Backup:
+        """Write a backup to a file here, with all writes that were acknowledged before the call. The file gets its name
+        when it is complete and checked. `stale`: take what one node has, also without a quorum. Also raises OSError.
+        """
+        path = as_path(path)
+        if path.exists() and not path.is_file():
+            raise RefusedError(f"{path} is no regular file; name the file that is to be written", "file")
+        if not path.parent.is_dir():
+            raise RefusedError(f"{path.parent}: there is no such directory", "file")
+        found = await self._find(group)
+        query = {"group": found.name, "seconds": self._seconds, "stale": stale}
+
+        async def pieces(url: str) -> AsyncGenerator[bytes, None]:
+            seconds = self._seconds + _GRACE_SECONDS
+            async with self._channel.open(url, "POST /-/backup", seconds, query, None, changes=False) as response:
+                async for piece in response.content.iter_any():
+                    yield piece
+
+        async def ask(url: str) -> Backup:
+            try:
+                return await save_archive(pieces(url), path)
+            except ArchiveError as error:
+                raise UnavailableError(f"the backup from {url} cannot be used: {error}", "damaged") from None
+
+        most = max(one.applied or 0 for one in found.replicas)
+        return await _at_any(found, ask, last=[one.node for one in found.replicas if stale and one.applied != most])
+
+    async def upgrade(self, to: int | None = None, *, group: str | GroupSummary | None = None) -> int:
+        """Put version `to` of the state machine into force, by default the newest that a member knows; return the
+        version in force. It is refused until all members support it. Afterwards none can run an older program.
+        """
+        found = await self._find(group)
+        query = {"group": found.name, "seconds": self._seconds, "to": to or 0}
+        answer = await _at_any(found, lambda url: self._ask(url, "POST /-/upgrade", dict[str, Any], query))
+        return int(answer["version"])
+
+    async def _ask(
+        self, url: str, request: str, answer: type[T], query: Mapping[str, object], body: object = None
+    ) -> T:
+        return await self._channel.ask(url, request, answer, self._seconds + _GRACE_SECONDS, query, body)
+
+    async def _find(self, group: str | GroupSummary | None) -> GroupSummary:
+        if isinstance(group, GroupSummary):
+            return group
+        return only_group((await self.status(group or None)).groups, "name one")
+
+
+def only_group(groups: list[GroupSummary], way_out: str) -> GroupSummary:
+    """Return the only one of `groups`. Raises RefusedError, UnavailableError."""
+    if not groups:
+        raise UnavailableError("no node that answers has an open group", "no_group")
+    if len(groups) > 1:
+        raise RefusedError(f"there are {name_groups([group.name for group in groups])}: {way_out}", "several_groups")
+    return groups[0]
+
+
+async def _at_any(group: GroupSummary, ask: Callable[[str], Awaitable[T]], last: Collection[int] = ()) -> T:
+    """Ask the nodes that have `group` until one serves; `last` and those that are no members come last."""
+    able = [one for one in group.replicas if one.admin]
+    able.sort(key=lambda one: (one.node in last, one.role in ("joining", "removed")))
+    errors = []
+    for one in able:
+        try:
+            return await ask(one.admin)
+        except UnavailableError as error:
+            errors.append(error)
+            if not group.has_quorum and error.code == "not_served":
+                break  # the others would take as long to say the same
+    raise next((error for error in errors if error.code == "not_served"), errors[0])
+
+
+def _url(address: str, uses_tls: bool) -> str:
+    scheme, host, port = split(address)
+    if scheme == "http" and uses_tls:
+        raise ValueError(f"{address} is not at https, but certificates are given")
+    if is_wildcard(host):  # as a node's own setting has it
+        host = "::1" if ":" in host else "127.0.0.1"
+    return f"{scheme or ('https' if uses_tls else 'http')}://{join(host, port)}"
+
+
+def _may_follow(source: str, named: str) -> bool:
+    try:
+        scheme, host, _ = split(named)
+    except ValueError:
+        return False
+    source_scheme, source_host, _ = split(source)
+    return scheme in ("https", source_scheme) and (is_loopback(source_host) or not is_loopback(host))
+
+
+def _is_same_cluster(one: NodeState, other: NodeState) -> bool:
+    """A node that waits to be added has no cluster id yet."""
+    return one.cluster == other.cluster and len({one.cluster_id, other.cluster_id} - {""}) <= 1
+
+
+def _one_cluster(answers: Mapping[str, NodeState | AdminError]) -> dict[str, NodeState]:
+    """Return the states among `answers`, each node once. Raises AdminError if there is none, or they do not fit."""
+    states: dict[str, NodeState] = {}
+    for url, state in answers.items():
+        if isinstance(state, AdminError):
+            continue
+        for other_url, other in states.items():
+            if not _is_same_cluster(state, other):
+                raise RefusedError(f"{other_url} and {url} are nodes of different clusters", "two_clusters")
+        if all(other.id != state.id for other in states.values()):
+            states[url] = state
+    if states:
+        return states
+    errors = [error for error in answers.values() if isinstance(error, AdminError)]
+    first = next((error for error in errors if isinstance(error, RefusedError)), errors[0])
+    raise type(first)("; ".join(dict.fromkeys(map(str, errors))), first.code)

@@ -1,0 +1,113 @@
+"""The subcommands of `pyraft` for running nodes: their arguments. This module loads without the extra."""
+
+from __future__ import annotations
+
+import argparse
+import importlib
+import sys
+from argparse import Namespace
+from collections.abc import Callable
+from typing import Any, Final
+
+from pyraft.command import what_is_missing
+from pyraft.host import normalize_address
+from pyraft.user_input import argument, quoted, typed_list, typed_members, typed_path, typed_text
+
+_EXIT_CODES: Final = (
+    "Exit codes: 0 done; 1 refused; 2 wrong usage; 3 no node or no quorum answers, and nothing was changed; "
+    "4 the outcome is unknown: run the same command again."
+)
+
+
+def add_commands(commands: Any) -> None:
+    """Add the commands to the subparsers of `pyraft`."""
+    path, id = argument(typed_path), argument(_number, "the id of a node", 1)
+
+    def command(name: str, text: str, *, has_groups: bool = True) -> Callable[..., argparse.Action]:
+        one = commands.add_parser(name, help=text, description=f"{text[0].upper()}{text[1:]}.", epilog=_EXIT_CODES)
+        one.set_defaults(run=_run, parser=one, groups=None, all=False)
+        one.add_argument("--json", action="store_true", help="print one JSON object, also for an error")
+        _add_connection(one.add_argument_group("connection").add_argument)
+        if has_groups:
+            which = one.add_mutually_exclusive_group()
+            which.add_argument("--group", dest="groups", action="append", metavar="NAME", help="may be repeated")
+            which.add_argument("--all", action="store_true", help="every group")
+        add: Callable[..., argparse.Action] = one.add_argument
+        return add
+
+    add = command("status", "show the nodes, groups and problems of a running cluster, also without a quorum")
+    add("--check", action="store_true", help="exit with 1 if there is a problem")
+    add = command("add", "add members to a running group, or change their roles")
+    add("nodes", nargs="+", type=argument(_nodes), metavar="ID=HOST:PORT", help="for a member the id is enough")
+    add("--learner", action="store_true", help="as learners, which get the log but have no vote")
+    add("--replace", type=id, action="append", default=[], metavar="ID", help="remove this member in the same change")
+    _add_change(add)
+    add = command("remove", "remove members from a running group for ever")
+    add("ids", nargs="+", type=argument(_ids), metavar="ID")
+    _add_change(add)
+    add = command("transfer", "let another voter lead")
+    add("to", nargs="?", type=id, default=0, metavar="ID", help="default: the one with the longest log")
+    add = command("snapshot", "write a snapshot on a running node, and compact its log")
+    add("--node", type=id, default=0, metavar="ID", help="default: the node at --admin")
+    add = command("backup", "write a backup of a running group to a file here")
+    add("file", type=path, help="with --all or several groups: a directory, which gets a file for each")
+    add("--stale", action="store_true", help="take what one node has: needs no quorum, may lack acknowledged writes")
+    add = command("upgrade", "put a new version of the state machine into force, once all members run it")
+    add("to", nargs="?", type=argument(_number, "a version", 1), metavar="VERSION", help="default: the newest")
+
+
+def _add_connection(add: Callable[..., argparse.Action]) -> None:
+    path = argument(typed_path)
+    add("--admin", action="append", metavar="HOST:PORT", help="the admin port of any node, or several ($PYRAFT_ADMIN)")
+    add("--token-file", type=path, metavar="FILE", help="has the token ($PYRAFT_ADMIN_TOKEN_FILE, $PYRAFT_ADMIN_TOKEN)")
+    add("--ca-file", type=path, metavar="FILE", help="the authority of the nodes' certificates ($PYRAFT_ADMIN_CA)")
+    add("--cert-file", type=path, metavar="FILE", help="an administrator's certificate ($PYRAFT_ADMIN_CERT)")
+    add("--key-file", type=path, metavar="FILE", help="its key ($PYRAFT_ADMIN_KEY)")
+    add("--node-name", default="node-{id}", metavar="NAME", help="the name in nodes' certificates (default: node-{id})")
+    add("--timeout", type=argument(_seconds), default=60.0, metavar="SECONDS", help="for each group (default: 60)")
+
+
+def _add_change(add: Callable[..., argparse.Action]) -> None:
+    version = argument(_number, "a version of the members", 0)
+    add("--if-version", type=version, metavar="N", help="refuse unless the members have this version (see status)")
+    add("--no-wait", action="store_true", help="return as soon as the change is in the log")
+    add("--force", action="store_true", help="also if the voters that are left cannot be reached")
+
+
+def _run(options: Namespace) -> int:
+    try:
+        running = importlib.import_module("pyraft.admin.running")
+    except ModuleNotFoundError as error:
+        print(f"pyraft: {options.command} {what_is_missing(error, 'admin')}", file=sys.stderr)
+        return 2
+    code: int = running.run(options)
+    return code
+
+
+def _number(text: str, what: str, least: int) -> int:
+    digits = typed_text(text)
+    if not digits.isdecimal() or len(digits) > 20 or not least <= int(digits) < 2**63:
+        raise ValueError(f"expected {what}, a number from {least} to 2^63 - 1, got {quoted(text)}")
+    return int(digits)
+
+
+def _ids(text: str) -> list[int]:
+    return [_number(item, "the id of a node", 1) for item in typed_list(text) or [text]]
+
+
+def _nodes(text: str) -> list[tuple[int, str]]:
+    """Read ID=HOST:PORT or ID, with commas between several."""
+    nodes = []
+    for item in typed_list(text) or [text]:
+        ((id, address),) = [(item, "")] if item.isdecimal() else typed_members(item).items()
+        nodes.append((_number(str(id), "the id of a node", 1), address and normalize_address(address)))
+    return nodes
+
+
+def _seconds(text: str) -> float:
+    try:
+        if 0 < (seconds := float(typed_text(text).removesuffix("s"))) <= 365 * 86400:
+            return seconds
+    except ValueError:
+        pass
+    raise ValueError(f"expected seconds, more than 0 and up to a year, got {quoted(text)}")

@@ -1,0 +1,69 @@
+"""Directory: where the admin ports of the other nodes are.
+
+Each node announces its URL in its groups, as the name of a feature. So one address is enough for an operator, and no
+node needs a list. A port on loopback is announced only in a cluster that is on loopback too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Iterable
+from contextlib import suppress
+from typing import Final
+from weakref import WeakSet
+
+from pyraft.admin.addresses import is_loopback, is_wildcard, join, split
+from pyraft.host import Group, Host, NotServedError
+
+logger = logging.getLogger("pyraft.admin")
+
+_PREFIX: Final = "admin port "
+_SECONDS: Final = 1.0
+_GROUPS_A_TURN: Final = 100
+
+
+async def in_turns(groups: Iterable[Group]) -> AsyncIterator[Group]:
+    """Yield `groups`, and let the event loop run in between: thousands of them must not delay the heartbeats."""
+    for count, group in enumerate(list(groups), 1):
+        yield group
+        if count % _GROUPS_A_TURN == 0:
+            await asyncio.sleep(0)
+
+
+def admin_urls(group: Group) -> dict[int, str]:
+    """Return the URLs that the members of `group` have announced, by id."""
+    found = {}
+    for id, levels in group.announcements().items():
+        for name in (name for name in levels if name.startswith(_PREFIX)):
+            with suppress(ValueError):
+                scheme, host, port = split(name.removeprefix(_PREFIX))
+                found[id] = f"{scheme or 'http'}://{join(host, port)}"
+    return found
+
+
+async def announce(host: Host, url: str) -> None:
+    """Announce `url` in all groups, also in those that are opened later, until this is cancelled."""
+    scheme, name, port = split(url)
+    own = split(host.address)[1]
+    if is_loopback(name) and not is_loopback(own):
+        return
+    feature = f"{_PREFIX}{scheme}://{join(own if is_wildcard(name) else name, port)}"
+    done: WeakSet[Group] = WeakSet()
+    try:
+        while True:
+            async for group in in_turns(group for group in host.groups.values() if group not in done):
+                done.add(group)
+                _announce(group, feature, 1)
+            await asyncio.sleep(_SECONDS)
+    except ValueError as error:
+        logger.warning("other nodes do not learn of this admin port, so name it in --admin too: %s", error)
+    finally:
+        for group in done:
+            with suppress(ValueError):
+                _announce(group, feature, 0)
+
+
+def _announce(group: Group, feature: str, level: int) -> None:
+    with suppress(NotServedError):  # it has been closed
+        group.announce(feature, level)

@@ -1,0 +1,23 @@
+"""Errors of AdminClient. They say whether anything may have happened."""
+
+from __future__ import annotations
+
+
+class AdminError(Exception):
+    """The base class. `code`: the cause, for programs."""
+
+    def __init__(self, reason: str, code: str = "") -> None:
+        super().__init__(reason)
+        self.code = code
+
+
+class RefusedError(AdminError):
+    """The request is not allowed or not possible, and was not carried out. Another attempt would be refused too."""
+
+
+class UnavailableError(AdminError):
+    """No node or no quorum answers, and nothing was changed. Try again later."""
+
+
+class UnknownOutcomeError(AdminError):
+    """It may have happened, or may yet. Repeat the call: what is done already is not done again."""

@@ -1,0 +1,74 @@
+"""Guard: who may ask what at the admin port.
+
+no credentials are set up   whoever reaches the port, which is on loopback; no web page of another origin
+a token                     its role decides
+a certificate               it must have an administrator's name, and no node's
+"""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Collection
+from functools import partial
+from http import HTTPStatus
+
+from aiohttp import web
+
+from pyraft.admin.access import Access, AccessRefusedError, check_origin
+from pyraft.admin.addresses import certificate_names, names_a_node
+from pyraft.admin.tokens import Caller, Role, Tokens
+from pyraft.host import TlsFiles
+from pyraft.pem_files import Reloading, renewing_context
+from pyraft.user_input import StrPath, as_path
+
+
+class Guard:
+    """The credentials of one port. Raises ValueError, TypeError, OSError if they cannot be used."""
+
+    def __init__(
+        self, token: str | None, tokens: StrPath | None, tls: TlsFiles | None, administrators: Collection[str]
+    ) -> None:
+        if token is not None and tokens is not None:
+            raise ValueError("token and tokens are both given; put the token into the file of tokens")
+        if tls is not None and not isinstance(tls, TlsFiles):
+            raise TypeError(f"expected tls as TlsFiles, got {type(tls).__name__}")
+        self._tokens: Reloading[Tokens] | None = None
+        if token is not None:
+            self._tokens = Reloading(partial(Tokens.of_administrator, token))
+        elif tokens is not None:
+            path = as_path(tokens, "tokens")
+            self._tokens = Reloading(partial(Tokens.read, path), path)
+        names = [administrators] if isinstance(administrators, str) else administrators
+        self._administrators = {name.lower() for name in names}
+        self._node_name = tls.node_name if tls is not None else ""
+        self.context: ssl.SSLContext | None = None
+        if tls is not None:
+            self.context = renewing_context(partial(_context, tls), tls.certificate, tls.key, tls.authority)
+        self.has_credentials = self._tokens is not None or tls is not None
+
+    def check(self, request: web.Request, needed: Role, url: str) -> Caller:
+        """Return who has sent `request` to the port at `url`. Raises AccessRefusedError."""
+        if self.context is None or (self._tokens is not None and "Authorization" in request.headers):
+            tokens = self._tokens.current() if self._tokens else None
+            return Access(tokens, url, is_public=False, option="").check(request.headers, needed)
+        if needed is Role.NOBODY:
+            return Caller("nobody", Role.NOBODY)
+        check_origin(request.headers)  # a browser shows its certificate whichever page has asked
+        certificate = request.get_extra_info("peercert")
+        if not certificate:
+            wanted = "a token or an administrator's certificate" if self._tokens else "an administrator's certificate"
+            raise AccessRefusedError(HTTPStatus.UNAUTHORIZED, f"{wanted} is needed")
+        names = certificate_names(certificate)
+        if names_a_node(names, self._node_name):
+            raise AccessRefusedError(HTTPStatus.FORBIDDEN, "the certificate of a node is no administrator's")
+        if not names & self._administrators:
+            said = ", ".join(sorted(names))[:200] or "no name"
+            reason = f"the certificate is for {said}: it needs an administrator's name among its subjectAltNames"
+            raise AccessRefusedError(HTTPStatus.FORBIDDEN, reason)
+        return Caller(min(names & self._administrators), Role.ADMIN)
+
+
+def _context(tls: TlsFiles) -> ssl.SSLContext:
+    context = tls.context(is_server=True)
+    context.verify_mode = ssl.CERT_OPTIONAL  # health checks have no certificate, nor have those with a token
+    return context

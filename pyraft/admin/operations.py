@@ -1,0 +1,172 @@
+"""Operations: what the admin port does for each request. docs/admin.md lists them."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Mapping
+from contextlib import aclosing
+from http import HTTPStatus
+from typing import Annotated, Final
+
+import msgspec
+from aiohttp import web
+
+from pyraft.admin.answers import HEADERS, ProblemError, answer_json
+from pyraft.admin.state import Change, Changed, describe
+from pyraft.host import ChangeRefusedError, Group, Host, Members, NotServedError, normalize_address
+from pyraft.user_input import quoted
+
+_TRANSFER_SECONDS: Final = 10.0
+"""A leader gives a transfer up after one election timeout; to wait much longer is of no use."""
+
+_Number = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
+
+
+class Query(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The parameters in a URL. `group`: may be left out on a node that has only one."""
+
+    group: str | None = None
+    seconds: Annotated[float, msgspec.Meta(gt=0, le=366 * 86400)] = 5.0
+    to: _Number = 0
+    wait: bool = True
+    force: bool = False
+    stale: bool = False
+    all: bool = False
+
+
+class Operations:
+    """The handlers. Each raises ProblemError, or what the host raises."""
+
+    def __init__(self, host: Host) -> None:
+        self._host = host
+
+    def group(self, query: Query) -> Group:
+        """Return the group that a request is for."""
+        groups = self._host.groups
+        if query.group is None and len(groups) > 1:
+            reason = f"this node has {len(groups)} groups: name one in the parameter `group`"
+            raise ProblemError(HTTPStatus.BAD_REQUEST, "bad_request", reason)
+        group = next(iter(groups.values()), None) if query.group is None else groups.get(query.group)
+        if group is None:
+            name = "" if query.group is None else f" {quoted(query.group)}"
+            raise ProblemError(HTTPStatus.NOT_FOUND, "no_group", f"node {self._host.node} has no open group{name}")
+        return group
+
+    async def status(self, _: web.Request, query: Query) -> web.Response:
+        """Answer with what this node knows, also without a quorum."""
+        return answer_json(await describe(self._host, () if query.group is None else [query.group]))
+
+    async def members(self, _: web.Request, query: Query) -> web.Response:
+        """Answer with the members, as a quorum has confirmed them."""
+        group = self.group(query)
+        await _read(group, query)
+        return _members(group.members, changed=False)
+
+    async def change(self, request: web.Request, query: Query) -> web.Response:
+        """Change the members, unless that is done already: then any version will do."""
+        group = self.group(query)
+        change = msgspec.json.decode(await request.read(), type=Change)
+        await _read(group, query)
+        members = group.members
+        self._check_addresses(members, {**change.add, **change.learners})
+        goal = members.goal
+        is_wanted = goal is not None and _holds(change, goal.voters, goal.learners)
+        if goal is None or is_wanted:
+            known = members.ids | members.removed
+            is_done = _holds(change, members.voters, members.learners) and known.issuperset(change.remove)
+            if (is_done and not members.is_joint) or (is_wanted and not query.wait):
+                return _members(members, changed=False)
+        try:
+            members = await group.change(
+                add=change.add,
+                learners=change.learners,
+                remove=change.remove,
+                version=None if is_wanted else change.version,  # the steps towards a goal raise the version too
+                force=query.force,
+                wait=query.wait,
+                seconds=query.seconds,
+            )
+        except ChangeRefusedError as error:
+            if str(error).startswith("expected version "):
+                raise ProblemError(HTTPStatus.CONFLICT, "version_changed", str(error)) from None
+            raise
+        return _members(members, changed=True)
+
+    def _check_addresses(self, members: Members, addresses: Mapping[int, str]) -> None:
+        """Raise ChangeRefusedError if a member is said to be where it is not: that would change nothing."""
+        for id, address in addresses.items():
+            now = self._host.addresses_of(id).address
+            if id in members.ids and address and now and _normal(address) not in (now, members.addresses.get(id)):
+                raise ChangeRefusedError(
+                    f"node {id} is a member already, at {now}. If it has moved, it tells the others itself; if that "
+                    "address was a mistake, remove it, and add the node under a new id"
+                )
+
+    async def transfer(self, _: web.Request, query: Query) -> web.Response:
+        """Let the voter `to` lead, or else another one than now."""
+        group, node = self.group(query), self._host.node
+        await _read(group, query)
+        to, before, voters = query.to, group.leader, group.members.voters
+        if to in voters and to not in self._host.reachable():
+            raise ChangeRefusedError(f"node {to} cannot be reached from node {node}")
+        if not to and before != node:  # only the leader knows whose log is longest; this one has just caught up
+            others = (voters & self._host.reachable()) - {before}
+            to = node if node in others else min(others, default=0)
+        leader = await group.transfer(to, seconds=min(query.seconds, _TRANSFER_SECONDS))
+        return answer_json({"leader": leader})
+
+    async def snapshot(self, _: web.Request, query: Query) -> web.Response:
+        """Write a snapshot on this node."""
+        return answer_json({"index": await self.group(query).snapshot(seconds=query.seconds)})
+
+    async def upgrade(self, _: web.Request, query: Query) -> web.Response:
+        """Put version `to` into force, or else the newest that any member knows: this node may be the one that lags."""
+        group = self.group(query)
+        await _read(group, query)
+        versions = group.version_status()
+        newest = max(versions.newest, *versions.members.values(), 0) if versions else None
+        if versions and 0 < query.to < versions.current:
+            raise ChangeRefusedError(f"version {versions.current} is in force, and a group cannot go back")
+        return answer_json({"version": await group.upgrade(query.to or newest)})
+
+    async def backup(self, request: web.Request, query: Query) -> web.StreamResponse:
+        """Answer with an archive. If it cannot be finished, the connection is cut."""
+        group = self.group(query)
+        if not query.stale:
+            await _read(group, query, "; a stale backup (--stale) needs no quorum, but may lack acknowledged writes")
+        async with aclosing(group.backup(max_age=math.inf)) as pieces:
+            first = await anext(pieces)
+            response = web.StreamResponse(headers={**HEADERS, "Content-Type": "application/octet-stream"})
+            await response.prepare(request)
+            await response.write(first)
+            async for piece in pieces:
+                await response.write(piece)
+        return response
+
+
+async def _read(group: Group, query: Query, way_out: str = "") -> None:
+    """Wait until the state here is up to date. Raises NotServedError, RemovedError."""
+    try:
+        async with asyncio.timeout(query.seconds):
+            await group.read()
+    except (TimeoutError, NotServedError) as error:
+        reason = str(error) or ("no quorum answers" if group.leader else "no leader is known")
+        raise NotServedError(reason + way_out, may_still_happen=False) from None
+
+
+def _holds(change: Change, voters: frozenset[int], learners: frozenset[int]) -> bool:
+    is_in = change.add.keys() <= voters and change.learners.keys() <= learners
+    return is_in and (voters | learners).isdisjoint(change.remove)
+
+
+def _members(members: Members, *, changed: bool) -> web.Response:
+    voters, learners = sorted(members.voters), sorted(members.learners)
+    return answer_json(Changed(changed, members.goal is not None, voters, learners, members.version))
+
+
+def _normal(address: str) -> str:
+    try:
+        return normalize_address(address)
+    except ValueError as error:
+        raise ChangeRefusedError(str(error)) from None

@@ -1,0 +1,197 @@
+"""Overview: `/-/overview`, what the dashboard shows of this node; with `all=true`, of every member of a group.
+
+    browser ─> this node ─> each member's /-/overview, with the browser's own token
+
+One node is enough to see all: an operator may reach it alone, through a tunnel. Dashboards share what was asked lately.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import ssl
+import time
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+import aiohttp
+from aiohttp import web
+
+from pyraft import __version__
+from pyraft.admin.answers import answer_json
+from pyraft.admin.channel import NodeConnector, make_context, no_context
+from pyraft.admin.directory import admin_urls
+from pyraft.admin.state import lags_of, role_of
+from pyraft.host import Group, Host, NotServedError, TlsFiles
+from pyraft.host.support import outlive
+
+_ANSWER_SECONDS: Final = 0.8
+_SHARED_SECONDS: Final = 0.5
+_GROUPS_LISTED: Final = 200
+
+
+class Overview:
+    """The view of one node, and of the others by way of it, each at its `HostOptions.client_address`.
+
+    `trusted`: judges their certificates. `more`: returns further fields about this node.
+    """
+
+    _node_name = ""
+
+    def __init__(self, host: Host, trusted: ssl.SSLContext, more: Callable[[], Mapping[str, object]] = dict) -> None:
+        self._host = host
+        self._trusted = trusted
+        self._more = more
+        self._session: aiohttp.ClientSession | None = None
+        self._answers: dict[str, tuple[float, asyncio.Task[Mapping[str, object]]]] = {}
+        """By group: when the members were asked, and their answer."""
+        self._is_closed = False
+
+    async def close(self) -> None:
+        """Ask nobody any more."""
+        self._is_closed = True
+        for _, answer in list(self._answers.values()):
+            answer.cancel()
+            await asyncio.wait({answer})
+        if self._session is not None:
+            await self._session.close()
+
+    async def serve(self, request: web.Request, group: Group, *, of_all: bool) -> web.Response:
+        """Answer with this node's view of itself, or with that of every member. Raises NotServedError."""
+        if not of_all:
+            return answer_json(self._own(group))
+        if self._is_closed:
+            raise NotServedError("this node is shutting down", may_still_happen=False)
+        now = time.monotonic()
+        self._answers = {
+            name: (at, task)
+            for name, (at, task) in self._answers.items()
+            if now - at <= _SHARED_SECONDS or not task.done()
+        }
+        if group.name not in self._answers:
+            token = request.headers.get("Authorization")
+            self._answers[group.name] = now, asyncio.create_task(self._ask_all(group, token, is_secret=request.secure))
+        return answer_json(await outlive(self._answers[group.name][1]))
+
+    def _own(self, group: Group) -> Mapping[str, object]:
+        status = group.status()
+        core, lags = status.core, lags_of(status)
+        followers = {
+            id: {
+                "lag": lags.get(id),  # None: it has not answered yet
+                "is_active": one.recent_active,
+                "state": str(one.state).removeprefix("State"),
+            }
+            for id, one in core.progress.items()
+            if id != core.id
+        }
+        return {
+            "id": core.id,
+            "version": __version__,
+            "role": role_of(status),
+            "leader": status.leader,
+            "term": status.term,
+            "commit": core.commit,
+            "last_index": core.last_index,
+            "applied": status.applied,
+            "snapshot_index": status.snapshot_index,
+            "why_waiting": status.why_waiting,
+            "diverged": sorted(status.differing),
+            "followers": followers,
+            **self._more(),
+        }
+
+    def _members(self, group: Group) -> list[dict[str, Any]]:
+        return describe_members(self._host, group)
+
+    async def _ask_all(self, group: Group, token: str | None, *, is_secret: bool) -> Mapping[str, Any]:
+        """Ask every member; a token that has come here by https goes to none that is at http."""
+        members, version = self._members(group), group.members.version
+        headers = {"Authorization": token} if token else {}
+        scheme = "https://" if token and is_secret else "http"
+        others = [member for member in members if member["id"] != self._host.node]
+        said = await asyncio.gather(*(self._ask(member, headers, scheme, group.name) for member in others))
+        nodes = {member["id"]: node for member, node in zip(others, said, strict=True)}
+        nodes[self._host.node] = self._own(group)
+        return {
+            "cluster": self._host.options.cluster,
+            "by": self._host.node,
+            "at": time.monotonic(),
+            "version": version,
+            "members": [member | {"node": nodes[member["id"]]} for member in members],
+        }
+
+    async def _ask(
+        self, member: Mapping[str, object], headers: Mapping[str, str], scheme: str, group: str = ""
+    ) -> Mapping[str, Any] | None:
+        """Return what a member says of itself; None if it does not answer, or its URL does not begin with `scheme`."""
+        if not str(member["client_url"]).lower().startswith(scheme):
+            return None
+        if self._session is None:
+            connector = NodeConnector(self._trusted, self._node_name)
+            self._session = aiohttp.ClientSession(
+                connector=connector, timeout=aiohttp.ClientTimeout(total=_ANSWER_SECONDS)
+            )
+        url = f"{member['client_url']}/-/overview"
+        try:
+            async with self._session.get(
+                url, params={"group": group}, headers=headers, allow_redirects=False
+            ) as answer:
+                said = json.loads(await answer.read()) if answer.status == 200 else None
+        except Exception:  # whatever another node says, of itself or of its address, must not end this one
+            return None
+        return said if isinstance(said, dict) and said.get("id") == member["id"] else None
+
+
+class AdminOverview(Overview):
+    """The overview at an admin port: of any group, by way of the other admin ports.
+
+    A member whose port cannot be asked, because it is on another machine's loopback or wants a certificate, is shown as
+    this node sees it.
+    """
+
+    def __init__(self, host: Host, tls: TlsFiles | None) -> None:
+        super().__init__(host, make_context(tls.authority) if tls else no_context())
+        self._node_name = tls.node_name if tls else ""
+
+    def _members(self, group: Group) -> list[dict[str, Any]]:
+        urls = admin_urls(group)
+        return [member | {"client_url": urls.get(member["id"], "")} for member in super()._members(group)]
+
+    async def _ask_all(self, group: Group, token: str | None, *, is_secret: bool) -> Mapping[str, Any]:
+        found = await super()._ask_all(group, token, is_secret=is_secret)
+        reachable = self._host.reachable()
+        for member in found["members"]:
+            if member["node"] is None and member["id"] in reachable:
+                role = "Leader" if member["id"] == group.leader else "Follower"
+                seen = {"id": member["id"], "role": role, "leader": group.leader, "term": group.term}
+                member["node"] = seen | {"is_hearsay": True, "diverged": [], "followers": {}}
+        groups = self._host.groups
+        leaders = [one.leader for one in groups.values() if not one.is_removed]
+        return {
+            **found,
+            "group": group.name,
+            "groups": {
+                "names": sorted(groups)[:_GROUPS_LISTED],
+                "count": len(leaders),
+                "led": leaders.count(self._host.node),
+                "without_leader": leaders.count(0),
+            },
+        }
+
+
+def describe_members(host: Host, group: Group) -> list[dict[str, Any]]:
+    """Return the members of `group` as the dashboard takes them: `id`, `url`, `client_url`, `role`, `becomes_voter`."""
+    members = group.members
+    goal = members.goal
+    addresses = {id: host.addresses_of(id).address or members.addresses.get(id, "") for id in sorted(members.ids)}
+    return [
+        {
+            "id": id,
+            "url": f"http://{address}" if address else "",
+            "client_url": host.addresses_of(id).client_address,
+            "role": "voter" if id in members.voters else "learner",
+            "becomes_voter": id not in members.voters and goal is not None and id in goal.voters,
+        }
+        for id, address in addresses.items()
+    ]

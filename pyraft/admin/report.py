@@ -1,0 +1,155 @@
+"""What the commands for running nodes print: results on standard output, all else on standard error."""
+
+from __future__ import annotations
+
+import json
+import sys
+import time
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+import msgspec
+
+from pyraft.admin.status import ClusterStatus, GroupSummary, NodeSummary, name_groups
+from pyraft.user_input import printable
+
+_MOST_LINES: Final = 20
+"""More groups than that are summed up."""
+_PROGRESS_SECONDS: Final = 2.0
+
+
+@dataclass
+class Result:
+    """What became of one group. `outcome`: done, unchanged, refused, unavailable or unknown."""
+
+    group: str
+    outcome: str
+    text: str
+    fields: Mapping[str, object] = field(default_factory=dict)
+    code: str = ""
+
+    @property
+    def has_failed(self) -> bool:
+        """True unless the group is as it was asked for."""
+        return self.outcome not in ("done", "unchanged")
+
+
+class Progress:
+    """Says now and then how many groups are finished."""
+
+    def __init__(self, total: int) -> None:
+        self._total = total
+        self._done = 0
+        self._said_at = time.monotonic()
+
+    def step(self) -> None:
+        """Count one."""
+        self._done += 1
+        if self._done < self._total and time.monotonic() - self._said_at >= _PROGRESS_SECONDS:
+            self._said_at = time.monotonic()
+            complain(f"{self._done} of {self._total} groups")
+
+
+def complain(text: str) -> None:
+    """Print a line on standard error."""
+    print(printable(f"pyraft: {text}"), file=sys.stderr, flush=True)
+
+
+def print_json(value: Mapping[str, object]) -> None:
+    """Print one object on one line."""
+    print(json.dumps(value), flush=True)
+
+
+def print_results(outcome: str, results: list[Result], *, is_json: bool) -> None:
+    """Print what became of each group."""
+    failures: defaultdict[str, list[str]] = defaultdict(list)
+    for one in results:
+        if one.has_failed:
+            failures[one.text].append(one.group)
+    for text, names in failures.items():
+        complain(f"{name_groups(names)}: {text}")
+    if is_json:
+        print_json({"outcome": outcome, "results": [_as_json(one) for one in results]})
+    elif len(results) > _MOST_LINES:
+        counts = Counter(one.outcome for one in results)
+        _say([f"{len(results)} groups: " + ", ".join(f"{count} {outcome}" for outcome, count in counts.items())])
+    else:
+        _say(f"group {one.group}: {one.text}" for one in results if not one.has_failed)
+
+
+def _as_json(result: Result) -> Mapping[str, object]:
+    error = {"error": result.text, "code": result.code} if result.has_failed else {}
+    return {"group": result.group, "outcome": result.outcome, **result.fields, **error}
+
+
+def print_status(status: ClusterStatus, *, is_json: bool, lists_all: bool) -> None:
+    """Print nodes, groups and problems. Of many groups only some that need attention are listed, unless `lists_all`."""
+    if is_json:
+        print_json(msgspec.to_builtins(status))
+        return
+    groups = status.groups
+    lines = [f"cluster {status.cluster}", ""]
+    if len(groups) == 1:
+        lines += _one_group(status.nodes, groups[0])
+    else:
+        rows = [(one.id, one.address, _state(one), one.groups, one.leads, one.release) for one in status.nodes]
+        lines += _table(("NODE", "ADDRESS", "STATE", "GROUPS", "LEADS", "RELEASE"), rows)
+        if len(groups) > _MOST_LINES and not lists_all:
+            groups = [one for one in groups if one.down or not one.leader or one.is_changing][:_MOST_LINES]
+        lines += ["", *_groups(groups)] if groups else []
+        if len(groups) < len(status.groups):
+            lines += ["", f"{len(status.groups)} groups; --all lists them, and --group NAME shows one"]
+    problems = [f"problem: {problem}" for problem in status.problems]
+    _say([*lines, "", *(problems or ["no problems"])])
+
+
+def _one_group(nodes: list[NodeSummary], group: GroupSummary) -> list[str]:
+    replicas = {one.node: one for one in group.replicas}
+    known = group.code.members if group.code else {}
+    head = ["NODE", "ADDRESS", "STATE", "ROLE", "APPLIED", "LAG", "RELEASE", "SUPPORTS" if group.code else ""]
+    rows = []
+    for node in nodes:
+        one = replicas.get(node.id)
+        seen = (one.role, one.applied, one.lag) if one else (None, None, None)
+        supports = (known.get(node.id) or None) if group.code else " "
+        rows.append((node.id, node.address, _state(node), *seen, node.release, supports))
+    leader = f"node {group.leader} leads" if group.leader else "no leader"
+    about = f"group {group.name}: {leader}, term {group.term}, commit {group.commit}, members' version {group.version}"
+    return [*_table(head, rows), "", about + (f", version {group.code.current} in force" if group.code else "")]
+
+
+def _groups(groups: list[GroupSummary]) -> list[str]:
+    rows = [
+        (
+            one.name,
+            one.leader or None,
+            one.term,
+            one.commit,
+            *map(_ids, (one.voters, one.learners, one.down)),
+            one.version,
+        )
+        for one in groups
+    ]
+    return _table(("GROUP", "LEADER", "TERM", "COMMIT", "VOTERS", "LEARNERS", "DOWN", "VERSION"), rows)
+
+
+def _state(node: NodeSummary) -> str:
+    return "draining" if node.is_draining else node.state
+
+
+def _ids(ids: list[int]) -> str:
+    return ",".join(map(str, ids))
+
+
+def _table(head: Sequence[str], rows: Iterable[Sequence[object]]) -> list[str]:
+    cells = [list(head), *([printable("-" if cell in (None, "") else str(cell)) for cell in row] for row in rows)]
+    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
+    return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in cells]
+
+
+def _say(lines: Iterable[str]) -> None:
+    for line in lines:
+        print(printable(line))
+    sys.stdout.flush()

@@ -1,0 +1,227 @@
+"""What each command for running nodes does, and the code that it exits with."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+from argparse import Namespace
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from dataclasses import asdict
+from hashlib import blake2b
+from pathlib import Path
+from typing import Final
+from urllib.parse import quote
+
+import msgspec
+
+from pyraft.admin.client import AdminClient, only_group
+from pyraft.admin.errors import AdminError, RefusedError, UnavailableError, UnknownOutcomeError
+from pyraft.admin.report import Progress, Result, complain, print_json, print_results, print_status
+from pyraft.admin.secret_files import read_secret
+from pyraft.admin.status import ClusterStatus, GroupSummary
+from pyraft.user_input import quoted, typed_list, typed_path, typed_text
+
+_EXIT_CODES: Final = {"unknown": 4, "unavailable": 3, "refused": 1}
+"""By outcome. Of several groups, the first of these that one has decides."""
+
+_AT_ONCE: Final = {"backup": 2, "snapshot": 4}
+_MOST_AT_ONCE: Final = 32
+"""Groups that are worked on at a time."""
+
+_HINTS: Final = {
+    "unauthorized": "see --token-file, --cert-file and $PYRAFT_ADMIN_TOKEN",
+    "tls": "see --ca-file",
+    "disconnected": "is it the admin port, does it need TLS (--ca-file), and does it trust the certificate?",
+}
+
+
+def run(options: Namespace) -> int:
+    """Carry out the command in `options`; return the exit code."""
+    try:
+        return asyncio.run(_run(_client(options), options))
+    except BrokenPipeError:  # whoever read this, such as `head`, has enough
+        with suppress(OSError):
+            sys.stdout.close()
+        return 141
+    except (AdminError, ValueError, OSError) as error:
+        result = _failed("", error)
+        if result.code in _HINTS:
+            result.text += f"; {_HINTS[result.code]}"
+        complain(result.text)
+        if options.json:
+            print_json({"outcome": result.outcome, "error": result.text, "code": result.code, "results": []})
+        return _EXIT_CODES[result.outcome]
+
+
+def _client(options: Namespace) -> AdminClient:
+    """Return the client that the options and the environment describe."""
+
+    def variable(name: str) -> str:
+        return typed_text(os.environ.get(f"PYRAFT_ADMIN{name}", ""))
+
+    def path(given: Path | None, name: str) -> Path | None:
+        return given or (typed_path(variable(name)) if variable(name) else None)
+
+    addresses = typed_list(",".join(options.admin or [variable("") or variable("_LISTEN")]))
+    if not addresses:
+        options.parser.error("name the admin port of a node with --admin HOST:PORT, or in $PYRAFT_ADMIN")
+    token_file = path(options.token_file, "_TOKEN_FILE")
+    return AdminClient(
+        addresses,
+        token=read_secret(token_file) if token_file else variable("_TOKEN") or None,
+        authority=path(options.ca_file, "_CA"),
+        certificate=path(options.cert_file, "_CERT"),
+        key=path(options.key_file, "_KEY"),
+        node_name=options.node_name,
+        seconds=options.timeout,
+    )
+
+
+async def _run(client: AdminClient, options: Namespace) -> int:
+    names = list(dict.fromkeys(options.groups or ()))
+    async with client:
+        status = await client.status(names[0] if len(names) == 1 else None)
+        groups = _named(status, names) if names else status.groups
+        if options.command == "status":
+            status = msgspec.structs.replace(status, groups=groups)
+            print_status(status, is_json=options.json, lists_all=options.all or bool(names))
+            return 1 if options.check and status.problems else 0
+        if options.all and groups:
+            groups = _concerned(status, options)
+        elif not names:
+            groups = [only_group(groups, "name some with --group NAME, or all with --all")]
+        results = await _for_each(client, groups, options)
+    outcome = next((one for one in _EXIT_CODES if any(result.outcome == one for result in results)), "done")
+    print_results(outcome, results, is_json=options.json)
+    return _EXIT_CODES.get(outcome, 0)
+
+
+def _named(status: ClusterStatus, names: list[str]) -> list[GroupSummary]:
+    groups = {group.name: group for group in status.groups}
+    for name in names:
+        if name not in groups:
+            raise RefusedError(f"no node that answers has a group {quoted(name)}", "no_group")
+    return [groups[name] for name in names]
+
+
+def _concerned(status: ClusterStatus, options: Namespace) -> list[GroupSummary]:
+    """Return the groups that --all means: those which the command can be about."""
+    if unasked := [str(node.id) for node in status.nodes if not node.admin and node.state != "down"]:
+        complain(f"the admin ports of nodes {', '.join(unasked)} were not reached; groups only they have are left out")
+    groups = [group for group in status.groups if group.voters]
+    if options.command == "upgrade":
+        groups = [group for group in groups if group.code is not None]
+    elif options.command == "transfer" and options.to:
+        groups = [group for group in groups if options.to in group.voters]
+    elif options.command == "snapshot" and options.node:
+        groups = [group for group in groups if options.node in (*group.voters, *group.learners)]
+    elif options.command in ("add", "remove") and (leaving := _leaving(options)):
+        groups = [group for group in groups if leaving & {*group.voters, *group.learners, *group.removed}]
+    if not groups:
+        raise RefusedError(f"this applies to none of the {len(status.groups)} groups", "no_group")
+    return groups
+
+
+async def _for_each(client: AdminClient, groups: list[GroupSummary], options: Namespace) -> list[Result]:
+    work = _COMMANDS[options.command]
+    waiting, results, progress = iter(groups), {}, Progress(len(groups))
+
+    async def worker() -> None:
+        for group in waiting:
+            try:
+                results[group.name] = await work(client, group, options)
+            except (AdminError, OSError) as error:
+                results[group.name] = _failed(group.name, error)
+            progress.step()
+
+    await asyncio.gather(*(worker() for _ in range(_AT_ONCE.get(options.command, _MOST_AT_ONCE))))
+    return [results[group.name] for group in groups]
+
+
+def _failed(group: str, error: Exception) -> Result:
+    if isinstance(error, UnknownOutcomeError):
+        return Result(group, "unknown", f"the outcome is unknown: {error}; run the command again", code=error.code)
+    if isinstance(error, UnavailableError):
+        return Result(group, "unavailable", str(error), code=error.code)
+    if isinstance(error, OSError) and error.filename:
+        return Result(group, "refused", f"{error.filename}: {error.strerror}", code="file")
+    return Result(group, "refused", str(error), code=getattr(error, "code", "bad_input"))
+
+
+def _leaving(options: Namespace) -> set[int]:
+    return set(options.replace) if options.command == "add" else {id for ids in options.ids for id in ids}
+
+
+async def _change(client: AdminClient, group: GroupSummary, options: Namespace) -> Result:
+    pairs = {pair for nodes in getattr(options, "nodes", ()) for pair in nodes}
+    coming, leaving = dict(pairs), _leaving(options)
+    if len(coming) < len(pairs):
+        raise RefusedError("a node is named twice, with different addresses", "bad_input")
+    if options.all:
+        leaving &= {*group.voters, *group.learners, *group.removed}
+    as_learners = getattr(options, "learner", False)
+    done = await client.change(
+        add=None if as_learners else coming,
+        learners=coming if as_learners else None,
+        remove=sorted(leaving),
+        group=group,
+        version=options.if_version,
+        force=options.force,
+        wait=not options.no_wait,
+    )
+    members = f"voters {_list(done.voters)}" + (f", learners {_list(done.learners)}" if done.learners else "")
+    how = "a change goes on; so far " if done.is_changing else "" if done.changed else "nothing to do: "
+    text = f"{how}{members} (version {done.version})"
+    return Result(group.name, "done" if done.changed else "unchanged", text, msgspec.structs.asdict(done))
+
+
+async def _transfer(client: AdminClient, group: GroupSummary, options: Namespace) -> Result:
+    leader = await client.transfer(options.to, group=group)
+    outcome = "unchanged" if leader == group.leader else "done"
+    return Result(group.name, outcome, f"node {leader} leads", {"leader": leader})
+
+
+async def _snapshot(client: AdminClient, group: GroupSummary, options: Namespace) -> Result:
+    node, index = await client.snapshot(group=group, node=options.node)
+    return Result(group.name, "done", f"node {node} has a snapshot at index {index}", {"node": node, "index": index})
+
+
+async def _backup(client: AdminClient, group: GroupSummary, options: Namespace) -> Result:
+    path: Path = options.file
+    if options.all or len(set(options.groups or ())) > 1:
+        path.mkdir(mode=0o700, exist_ok=True)
+        path /= _file_name(group.name)
+    backup = await client.backup(path, group=group, stale=options.stale)
+    text = f"{path} has the state at index {backup.index}, {backup.size} bytes"
+    return Result(group.name, "done", text, asdict(backup) | {"file": str(path)})
+
+
+def _file_name(group: str) -> str:
+    """Return a name that no other group gets, also where letter case does not count."""
+    name = quote(group, safe="")
+    if name != name.lower() or len(name) > 100 or not name[:1].isalnum():
+        name = f"{name[:100].lstrip('.-')}~{blake2b(group.encode(), digest_size=6).hexdigest()}"
+    return f"{name}.backup"
+
+
+async def _upgrade(client: AdminClient, group: GroupSummary, options: Namespace) -> Result:
+    version = await client.upgrade(options.to, group=group)
+    is_new = group.code is None or group.code.current != version
+    text = f"version {version} is in force" + ("" if is_new else " already")
+    return Result(group.name, "done" if is_new else "unchanged", text, {"version": version})
+
+
+def _list(ids: list[int]) -> str:
+    return ", ".join(map(str, ids))
+
+
+_COMMANDS: Final[Mapping[str, Callable[[AdminClient, GroupSummary, Namespace], Awaitable[Result]]]] = {
+    "add": _change,
+    "remove": _change,
+    "transfer": _transfer,
+    "snapshot": _snapshot,
+    "backup": _backup,
+    "upgrade": _upgrade,
+}

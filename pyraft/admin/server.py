@@ -1,0 +1,249 @@
+"""AdminServer: the admin port of a host. Nothing that happens here stops the host."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from http import HTTPStatus
+from types import TracebackType
+from typing import Final
+
+import msgspec
+from aiohttp import web
+from prometheus_client.registry import Collector
+
+from pyraft.admin.access import AccessRefusedError
+from pyraft.admin.addresses import is_loopback, join, split
+from pyraft.admin.answers import ProblemError, answer_json
+from pyraft.admin.dashboard import Dashboard
+from pyraft.admin.directory import announce
+from pyraft.admin.guard import Guard
+from pyraft.admin.health import Health
+from pyraft.admin.metrics import Metrics
+from pyraft.admin.operations import Operations, Query
+from pyraft.admin.overview import AdminOverview
+from pyraft.admin.tokens import Role
+from pyraft.host import ChangeRefusedError, Host, NotServedError, RemovedError, TlsFiles
+from pyraft.host.support import outlive
+from pyraft.user_input import StrPath, escape_record
+
+logger = logging.getLogger("pyraft.admin")
+logger.addFilter(escape_record)
+
+_MOST_CONNECTIONS: Final = 128
+"""Beyond that, the oldest idle one is closed: the node needs its file descriptors."""
+_HANDSHAKE_SECONDS: Final = 5.0
+_CLOSE_SECONDS: Final = 1.0
+_BODY_BYTES: Final = 1 << 16
+
+_Handler = Callable[[web.Request, Query], Awaitable[web.StreamResponse]]
+
+
+async def serve_admin(
+    host: Host,
+    address: str,
+    *,
+    token: str | None = None,
+    tokens: StrPath | None = None,
+    tls: TlsFiles | None = None,
+    administrators: Collection[str] = ("admin",),
+    collectors: Iterable[Collector] = (),
+) -> AdminServer:
+    """Open a port for operators of `host` at `address` (host:port; port 0: any free port): the commands of `pyraft`,
+    metrics, health and the dashboard, for all groups, also those that are opened later. Close it before the host.
+
+    Beyond loopback it needs credentials; once there are any, they are demanded on loopback too. `token`: an
+    administrator's. `tokens`: a file with a line `NAME ROLE TOKEN` for each; the role `read` may look, `admin` may
+    change and take backups. `tls`: serve https, and take certificates of `tls.authority` that have one of the DNS names
+    in `administrators`, and no node's name. Files that change are read again. `collectors`: more metrics.
+
+    Raises ValueError for an address or credentials that cannot be used; OSError if the port cannot be bound, or a file
+    cannot be read.
+    """
+    if not isinstance(host, Host):
+        raise TypeError(f"expected a Host, got {type(host).__name__}; with a BlockingHost: call(serve_admin(its.host))")
+    scheme, name, port = split(address)
+    if scheme and (scheme == "https") != (tls is not None):
+        raise ValueError(f"the address begins with {scheme}://, but tls is {'given' if tls else 'not given'}")
+    guard = Guard(token, tokens, tls, administrators)
+    listening = await _listen(name, port, guard)
+    try:
+        server = AdminServer(host, join(name, listening.getsockname()[1]), guard, tls, collectors)
+        await server._start(listening)
+    except BaseException:
+        listening.close()
+        raise
+    return server
+
+
+async def _listen(name: str, port: int, guard: Guard) -> socket.socket:
+    try:
+        places = await asyncio.get_running_loop().getaddrinfo(name, port, type=socket.SOCK_STREAM)
+        family, _, _, _, place = min(places, key=lambda place: place[0] != socket.AF_INET)
+        is_local = is_loopback(str(place[0]))
+        if not is_local and not guard.has_credentials:
+            raise ValueError(
+                f"whoever reaches {join(name, port)} could remove members and read all data: give the admin port a "
+                f"token or TLS, or open it at 127.0.0.1:{port}"
+            )
+        if not is_local and guard.context is None:
+            logger.warning("the admin port %s has no TLS: tokens and backups travel unencrypted", join(name, port))
+        return socket.create_server(place, family=family)
+    except OSError as error:
+        raise OSError(error.errno, f"cannot open the admin port at {join(name, port)}: {error.strerror}") from error
+
+
+class AdminServer:
+    """An open admin port; `serve_admin` returns it. `address`: host:port, with the port that was bound."""
+
+    def __init__(
+        self, host: Host, address: str, guard: Guard, tls: TlsFiles | None, collectors: Iterable[Collector]
+    ) -> None:
+        """Use `serve_admin`."""
+        self.address = address
+        self.url = f"{'https' if tls else 'http'}://{address}"
+        self._host = host
+        self._guard = guard
+        self._operations = operations = Operations(host)
+        self._overview = AdminOverview(host, tls)
+        self._busy: set[object] = set()
+        self._closing: asyncio.Task[None] | None = None
+        health, metrics, page = Health(host), Metrics(host, collectors=collectors), Dashboard()
+        self._open: dict[str, tuple[Role, Callable[[web.Request], Awaitable[web.Response]]]] = {
+            "/": (Role.NOBODY, page.serve),
+            "/-/dashboard": (Role.NOBODY, page.serve),
+            "/-/health": (Role.NOBODY, health.alive),
+            "/-/ready": (Role.NOBODY, health.ready),
+            "/-/metrics": (Role.READ, metrics.serve),
+            "/metrics": (Role.READ, metrics.serve),
+        }
+        """Paths for browsers and monitors, which may send any parameters."""
+        self._handlers: dict[tuple[str, str], _Handler] = {
+            ("GET", "/-/status"): operations.status,
+            ("GET", "/-/overview"): self._show_overview,
+            ("GET", "/-/members"): operations.members,
+            ("PATCH", "/-/members"): operations.change,
+            ("POST", "/-/transfer"): operations.transfer,
+            ("POST", "/-/snapshot"): operations.snapshot,
+            ("POST", "/-/backup"): operations.backup,
+            ("POST", "/-/upgrade"): operations.upgrade,
+        }
+        """GET needs the role `read`, all else `admin`."""
+
+    async def _start(self, listening: socket.socket) -> None:
+        application = web.Application(client_max_size=_BODY_BYTES)
+        application.router.add_route("*", "/{path:(?s:.*)}", self._handle)
+        self._runner = web.AppRunner(
+            application,
+            access_log=None,
+            auto_decompress=False,
+            shutdown_timeout=_CLOSE_SECONDS,
+            logger=_HttpLog(logger),
+        )
+        await self._runner.setup()
+        context = self._guard.context
+        self._port = await asyncio.get_running_loop().create_server(
+            self._connect, sock=listening, ssl=context, ssl_handshake_timeout=_HANDSHAKE_SECONDS if context else None
+        )
+        self._announcing = asyncio.create_task(announce(self._host, self.url), name="announcing the admin port")
+        logger.info("node %d has its admin port at %s", self._host.node, self.url)
+
+    def _connect(self) -> web.RequestHandler:
+        server = self._runner.server
+        assert server is not None
+        connections = [one for one in server.connections if one.transport is not None]
+        if len(connections) >= _MOST_CONNECTIONS:
+            next((one for one in connections if one not in self._busy), connections[-1]).force_close()
+        return server()
+
+    async def close(self) -> None:
+        """Close the port. Requests under way have a moment to finish; a change that is in the log goes on."""
+        if self._closing is None:
+            self._closing = asyncio.create_task(self._close())
+        await outlive(self._closing)
+
+    async def _close(self) -> None:
+        self._port.close()
+        self._announcing.cancel()
+        await asyncio.wait([self._announcing])
+        await self._overview.close()
+        await self._runner.cleanup()
+
+    async def __aenter__(self) -> AdminServer:
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self.close()
+
+    async def _handle(self, request: web.Request) -> web.StreamResponse:
+        self._busy.add(request.protocol)
+        try:
+            return await self._dispatch(request)
+        except Exception as error:
+            problem = _problem_of(error)
+            if request.writer.output_size:  # a part of the answer has left: it must not pass for all of it
+                logger.warning("the answer to %s %s was cut off: %s", request.method, request.path_qs, error)
+                request.protocol.force_close()
+            response = answer_json({"error": str(problem), "code": problem.code}, problem.status)
+            if problem.status == HTTPStatus.UNAUTHORIZED:
+                response.headers["WWW-Authenticate"] = "Bearer"
+            return response
+        finally:
+            self._busy.discard(request.protocol)
+
+    async def _dispatch(self, request: web.Request) -> web.StreamResponse:
+        method, path = "GET" if request.method == "HEAD" else request.method, request.path
+        if method == "GET" and path in self._open:
+            role, serve = self._open[path]
+            self._guard.check(request, role, self.url)
+            return await serve(request)
+        caller = self._guard.check(request, Role.READ if method == "GET" else Role.ADMIN, self.url)
+        handler = self._handlers.get((method, path))
+        if handler is None:
+            there_is = ", ".join([*(f"GET {path}" for path in self._open), *map(" ".join, self._handlers)])
+            raise ProblemError(HTTPStatus.NOT_FOUND, "not_found", f"expected one of {there_is}")
+        if len(request.query) != len(set(request.query)):
+            raise ProblemError(HTTPStatus.BAD_REQUEST, "bad_request", "a parameter is given twice")
+        query = msgspec.convert(dict(request.query), Query, strict=False)
+        if method != "GET":
+            body = (await request.read())[:500].decode(errors="replace")
+            logger.info("%s at %s asks: %s %s %s", caller.name, request.remote, method, request.path_qs, body)
+        return await handler(request, query)
+
+    async def _show_overview(self, request: web.Request, query: Query) -> web.Response:
+        first = min(self._host.groups, default=None)
+        group = self._operations.group(Query(first) if query.group is None else query)
+        return await self._overview.serve(request, group, of_all=query.all)
+
+
+class _HttpLog(logging.LoggerAdapter[logging.Logger]):
+    """For aiohttp, which logs a traceback for each stranger who speaks no HTTP."""
+
+    def exception(self, msg: object, *args: object, **more: object) -> None:
+        self.logger.debug("%s: %r", str(msg) % args, more.get("exc_info"))
+
+
+def _problem_of(error: Exception) -> ProblemError:
+    match error:
+        case ProblemError():
+            return error
+        case AccessRefusedError():
+            return ProblemError(error.status, error.status.name.lower(), str(error))
+        case msgspec.DecodeError() | UnicodeError() | web.RequestPayloadError():
+            return ProblemError(HTTPStatus.BAD_REQUEST, "bad_request", f"the request cannot be read: {error}")
+        case web.HTTPRequestEntityTooLarge():
+            return ProblemError(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "too_large", "the body is too large")
+        case ChangeRefusedError():
+            return ProblemError(HTTPStatus.CONFLICT, "change_refused", str(error))
+        case RemovedError():
+            return ProblemError(HTTPStatus.GONE, "removed", str(error))
+        case NotServedError():
+            code = "unknown_outcome" if error.may_still_happen else "not_served"
+            return ProblemError(HTTPStatus.SERVICE_UNAVAILABLE, code, error.reason)
+    if not isinstance(error, ConnectionError):  # the caller has gone
+        logger.error("a request at the admin port has failed", exc_info=error)
+    return ProblemError(HTTPStatus.INTERNAL_SERVER_ERROR, "failed", f"{type(error).__name__}: {error}")

@@ -1,0 +1,149 @@
+"""What a node says of itself and of a change, as it travels in JSON. Readers ignore fields that they do not know."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+import msgspec
+
+from pyraft import __version__
+from pyraft.admin.directory import admin_urls, in_turns
+from pyraft.host import Group, GroupStatus, Host
+
+
+class Change(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The body of a membership change: arguments of `Group.change`."""
+
+    version: int
+    add: dict[int, str] = {}
+    learners: dict[int, str] = {}
+    remove: list[int] = []
+
+
+class Changed(msgspec.Struct, frozen=True):
+    """The members after a change. `changed`: False if nothing was left to do. `is_changing`: it still goes on."""
+
+    changed: bool
+    is_changing: bool
+    voters: list[int]
+    learners: list[int]
+    version: int
+
+
+class CodeVersions(msgspec.Struct, frozen=True):
+    """The version of a state machine that is in force, and the newest that each member supports (0: not known)."""
+
+    current: int
+    members: dict[int, int]
+
+
+class GroupState(msgspec.Struct, frozen=True):
+    """A group as one node sees it."""
+
+    name: str
+    role: str
+    leader: int
+    term: int
+    commit: int
+    applied: int
+    snapshot_index: int
+    voters: list[int]
+    learners: list[int]
+    removed: list[int]
+    version: int
+    is_changing: bool
+    is_removed: bool
+    failure: str
+    why_waiting: str
+    differing: list[int]
+    lags: dict[int, int]
+    """On the leader: the entries that each follower which has answered has not confirmed."""
+    code: CodeVersions | None = None
+
+
+class PeerState(msgspec.Struct, frozen=True):
+    """Another node as one node sees it. `admin`: the URL of its admin port, if it is known."""
+
+    address: str
+    admin: str
+    connected: bool
+    problem: str
+
+
+class NodeState(msgspec.Struct, frozen=True):
+    """The answer to `GET /-/status`."""
+
+    cluster: str
+    id: int
+    address: str
+    release: str
+    peers: dict[int, PeerState]
+    groups: list[GroupState]
+    cluster_id: str = ""
+    is_draining: bool = False
+    failure: str = ""
+
+
+async def describe(host: Host, names: Collection[str]) -> NodeState:
+    """Return the state of a node with the groups `names`, or with all. Asks no other node."""
+    groups = []
+    urls: dict[int, str] = {}
+    async for group in in_turns(host.groups.values()):
+        urls |= admin_urls(group)
+        if not names or group.name in names:
+            groups.append(_describe_group(group))
+    peers = {
+        id: PeerState(peer.address, urls.get(id, ""), peer.connected, "" if peer.connected else peer.problem or "")
+        for id, peer in host.peers().items()
+    }
+    failure = repr(host.failure.result()) if host.failure.done() else ""
+    return NodeState(
+        cluster=host.options.cluster,
+        cluster_id=host.cluster_id,
+        id=host.node,
+        address=host.address,
+        release=__version__,
+        failure=failure,
+        peers=peers,
+        groups=groups,
+    )
+
+
+def _describe_group(group: Group) -> GroupState:
+    status = group.status()
+    members, versions = status.members, group.version_status()
+    return GroupState(
+        name=status.name,
+        role=role_of(status).lower().removeprefix("pre"),
+        leader=status.leader,
+        term=status.term,
+        commit=int(status.core.commit),
+        applied=status.applied,
+        snapshot_index=status.snapshot_index,
+        voters=sorted(members.voters),
+        learners=sorted(members.learners),
+        removed=sorted(members.removed),
+        version=members.version,
+        is_changing=members.goal is not None,
+        is_removed=status.is_removed,
+        failure=group.closed,
+        why_waiting=status.why_waiting,
+        differing=sorted(status.differing),
+        lags=lags_of(status),
+        code=CodeVersions(versions.current, versions.members) if versions else None,
+    )
+
+
+def role_of(status: GroupStatus) -> str:
+    """Return Leader, Follower, Candidate, PreCandidate or Removed."""
+    return "Removed" if status.is_removed else str(status.core.soft_state.role).removeprefix("State")
+
+
+def lags_of(status: GroupStatus) -> dict[int, int]:
+    """Return the entries that each follower has not confirmed. Only the leader knows, of those that have answered."""
+    core = status.core
+    return {
+        int(id): max(0, int(core.last_index - one.match))
+        for id, one in core.progress.items()
+        if id != core.id and one.match
+    }

@@ -1,0 +1,194 @@
+"""ClusterStatus: what follows from the states of all nodes that have answered. It needs no quorum."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Final, Literal
+
+import msgspec
+
+from pyraft.admin.errors import AdminError
+from pyraft.admin.state import CodeVersions, GroupState, NodeState
+
+_BEHIND_ENTRIES: Final = 10_000
+"""A member that lacks more entries is a problem. Under load a follower is always some behind."""
+_NAMED: Final = 3
+
+
+class NodeSummary(msgspec.Struct, frozen=True):
+    """One node."""
+
+    id: int
+    address: str
+    state: Literal["up", "silent", "down"]
+    """Up: it has answered, or one that has is connected to it. Silent: it is connected, but its admin port hangs."""
+    admin: str
+    """The URL at which it has answered; empty if it has not."""
+    problem: str
+    """The reason why it has not answered."""
+    release: str
+    is_draining: bool
+    groups: int
+    leads: int
+
+
+class Replica(msgspec.Struct, frozen=True):
+    """A group on one node. `applied` is None if the node has not answered; `lag`, in entries, if that is not known."""
+
+    node: int
+    role: str
+    admin: str
+    applied: int | None
+    lag: int | None
+
+
+class GroupSummary(msgspec.Struct, frozen=True):
+    """One group. `version`: that of its members (`Members.version`). `code`: that of its state machine."""
+
+    name: str
+    leader: int
+    term: int
+    commit: int
+    voters: list[int]
+    learners: list[int]
+    removed: list[int]
+    version: int
+    is_changing: bool
+    down: list[int]
+    has_quorum: bool
+    code: CodeVersions | None
+    replicas: list[Replica]
+    """Its members, and other nodes that have it open. Those that have answered come first, the one asked in front."""
+
+
+class ClusterStatus(msgspec.Struct, frozen=True):
+    """Nodes and groups. `asked`: the nodes at the addresses that were given. `problems`: for people; empty if none."""
+
+    cluster: str
+    asked: list[int]
+    nodes: list[NodeSummary]
+    groups: list[GroupSummary]
+    problems: list[str]
+
+
+def summarize(states: Mapping[str, NodeState], asked: list[int], failures: Mapping[int, AdminError]) -> ClusterStatus:
+    """Combine the states, by the URL of each. `failures`: why other nodes have not answered."""
+    urls = {state.id: url for url, state in states.items()}
+    views: defaultdict[str, dict[int, GroupState]] = defaultdict(dict)
+    for state in states.values():
+        for group in state.groups:
+            views[group.name][state.id] = group
+    up = urls.keys() | {id for state in states.values() for id, peer in state.peers.items() if peer.connected}
+    up -= {id for id, error in failures.items() if error.code == "timeout"}
+    groups = [_group(views[name], urls, up) for name in sorted(views)]
+    nodes = list(_nodes(states, groups, up, failures))
+    problems = [*_node_problems(states.values(), nodes), *_group_problems(groups, views)]
+    return ClusterStatus(next(iter(states.values())).cluster, asked, nodes, groups, problems)
+
+
+def _group(views: Mapping[int, GroupState], urls: Mapping[int, str], up: set[int]) -> GroupSummary:
+    newest = max(views.values(), key=lambda view: (view.version, view.applied))
+    latest = max(views.values(), key=lambda view: (view.term, view.role == "leader", view.leader))
+    members = [*newest.voters, *newest.learners]
+    has_quorum = 2 * len(up.intersection(newest.voters)) > len(newest.voters)
+    leader = latest.leader if latest.leader in up and has_quorum else 0
+    commit = max(view.commit for view in views.values())
+    replicas = []
+    for id in dict.fromkeys([*views, *members]):
+        view = views.get(id)
+        role = "leader" if id == leader else "learner" if id in newest.learners else "voter"
+        if id not in members:
+            role = "joining" if view is not None and not view.voters else "removed"
+        lag = 0 if id == leader else latest.lags.get(id, commit - view.commit if view else None)
+        replicas.append(Replica(id, role, urls[id] if view else "", view.applied if view else None, lag))
+    return GroupSummary(
+        name=newest.name,
+        leader=leader,
+        term=latest.term,
+        commit=commit,
+        voters=newest.voters,
+        learners=newest.learners,
+        removed=newest.removed,
+        version=newest.version,
+        is_changing=newest.is_changing,
+        down=sorted(set(members) - up),
+        has_quorum=has_quorum,
+        code=newest.code,
+        replicas=replicas,
+    )
+
+
+def _nodes(
+    states: Mapping[str, NodeState], groups: list[GroupSummary], up: set[int], failures: Mapping[int, AdminError]
+) -> Iterator[NodeSummary]:
+    counts = Counter(id for group in groups for id in (*group.voters, *group.learners))
+    leads = Counter(group.leader for group in groups)
+    answered = {state.id: (url, state) for url, state in states.items()}
+    for id in sorted(answered.keys() | counts.keys()):
+        if id in answered:
+            url, own = answered[id]
+            yield NodeSummary(id, own.address, "up", url, "", own.release, own.is_draining, counts[id], leads[id])
+            continue
+        peers = [state.peers[id] for state in states.values() if id in state.peers]
+        address = next((peer.address for peer in peers if peer.address), "")
+        if id in failures:
+            problem = str(failures[id])
+        elif id in up:
+            problem = "no admin port of it is known"
+        else:
+            problem = next((peer.problem for peer in peers if peer.problem), "not connected")
+        state: Literal["up", "silent", "down"] = "up" if id in up else "silent" if id in failures else "down"
+        yield NodeSummary(id, address, state, "", problem, "", False, counts[id], leads[id])
+
+
+def _node_problems(states: Iterable[NodeState], nodes: list[NodeSummary]) -> Iterator[str]:
+    yield from (f"node {node.id} is {node.state}: {node.problem}" for node in nodes if node.state != "up")
+    members = {node.id for node in nodes if node.state == "up" and node.groups}
+    for state in states:
+        if state.failure:
+            yield f"node {state.id} has failed: {state.failure}"
+        for id, peer in state.peers.items():
+            if not peer.connected and {id, state.id} <= members:
+                yield f"node {state.id} cannot reach node {id}: {peer.problem or 'not connected'}"
+
+
+def _group_problems(groups: list[GroupSummary], views: Mapping[str, Mapping[int, GroupState]]) -> Iterator[str]:
+    """Yield each problem once, with the groups that have it."""
+    found: defaultdict[str, list[str]] = defaultdict(list)
+    for group in groups:
+        for problem in _problems_of(group, views[group.name]):
+            found[problem].append(group.name)
+    for problem, names in found.items():
+        yield f"{name_groups(names)}: {problem}"
+
+
+def _problems_of(group: GroupSummary, views: Mapping[int, GroupState]) -> Iterator[str]:
+    if not group.voters:
+        yield "no member has answered; a node that joins waits for `pyraft add` at a member"
+    elif not group.has_quorum:
+        there = len(set(group.voters) - set(group.down))
+        yield f"no quorum, with {there} of {len(group.voters)} voters up; start the others, or see `pyraft recover`"
+    elif not group.leader:
+        yield "no leader"
+    if group.is_changing:
+        yield "a membership change is under way"
+    for one in group.replicas:
+        if one.role in ("joining", "removed") or one.node in group.down:
+            continue
+        view = views.get(one.node)
+        if (one.lag or 0) > _BEHIND_ENTRIES:
+            yield f"node {one.node} is more than {_BEHIND_ENTRIES} entries behind"
+        if view is not None and view.failure:
+            yield f"stopped on node {one.node}: {view.failure}"
+        elif view is not None and group.leader and not view.leader:
+            yield f"node {one.node} knows no leader"
+        if view is not None and view.differing:
+            yield f"the state on node {one.node} differs from that on {', '.join(map(str, view.differing))}"
+
+
+def name_groups(names: list[str]) -> str:
+    """Return some of `names`, for a message."""
+    if len(names) == 1:
+        return f"group {names[0]}"
+    return f"{len(names)} groups ({', '.join(names[:_NAMED])}{', ...' if len(names) > _NAMED else ''})"

@@ -1,0 +1,225 @@
+"""The admin port: who may do what, metrics and health."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import re
+import ssl
+from pathlib import Path
+
+import pytest
+import trustme
+from admin_cluster import http, operated, pyraft
+from certificates import files
+from prometheus_client.parser import text_string_to_metric_families
+from real_hosts import run
+
+from pyraft.admin import AdminClient, RefusedError, UnavailableError, health, metrics, serve_admin, write_secret
+from pyraft.host import TlsFiles
+from pyraft.processes import free_ports
+
+TOKEN = "0123456789abcdef"
+PAGE = Path(__file__).parents[2] / "docs" / "admin.md"
+
+
+def test_beyond_loopback_it_needs_credentials(tmp_path):
+    async def scenario():
+        async with operated(tmp_path, size=1, serve=False) as nodes:
+            host = nodes.hosts[1]
+            with pytest.raises(ValueError, match="a token or TLS"):
+                await serve_admin(host, "0.0.0.0:0")
+            for token in ("", "short", "two words that are long"):
+                with pytest.raises(ValueError, match="16 characters"):
+                    await serve_admin(host, "127.0.0.1:0", token=token)
+            with pytest.raises(ValueError, match="HOST:PORT"):
+                await serve_admin(host, ":0")
+            with pytest.raises(OSError, match="cannot open the admin port"):
+                await serve_admin(host, host.address)
+
+    run(scenario())
+
+
+def test_a_page_of_another_origin_changes_nothing(tmp_path):
+    async def scenario():
+        async with operated(tmp_path, "main", size=1) as nodes:
+            server = nodes.servers[1]
+            url = f"{server.url}/-/snapshot?seconds=30"
+            for origin in ("http://other.example", "http://127.0.0.1:1", "null"):
+                assert (await http("POST", url, headers={"Origin": origin}))[0] == 403
+            rebound = {"Host": "other.example", "Origin": "http://other.example", "Sec-Fetch-Site": "same-origin"}
+            assert (await http("POST", url, headers=rebound))[0] == 421
+            assert (await http("GET", url))[0] == 404, "an image has no Origin"
+            assert nodes.group(1).status().snapshot_index == 0
+            assert (await http("POST", url, headers={"Origin": server.url}))[0] == 200
+
+    run(scenario())
+
+
+def test_tokens_have_roles_and_are_read_again(tmp_path, monkeypatch, caplog):
+    async def scenario():
+        write_secret(tmp_path / "tokens", f"grafana read {TOKEN}\n".encode())
+        async with operated(tmp_path, "main", size=1, serve=False) as nodes:
+            url = (await nodes.serve(1, tokens=str(tmp_path / "tokens"))).url
+            assert [(await http("GET", url + path))[0] for path in ("/-/health", "/", "/metrics")] == [200, 200, 401]
+            done = await nodes.at(1, "status")
+            assert done.code == 1
+            assert "--token-file" in done.err
+            monkeypatch.setenv("PYRAFT_ADMIN_TOKEN", f"{TOKEN}\n")
+            assert (await nodes.at(1, "status")).code == 0
+            assert "grafana has the role read" in (await nodes.at(1, "backup", tmp_path / "b")).err
+            (tmp_path / "tokens").write_text(f"ann admin {TOKEN}\n")
+            assert (await nodes.at(1, "backup", tmp_path / "b")).code == 0
+
+    with caplog.at_level(logging.INFO, "pyraft.admin"):
+        run(scenario())
+    assert "ann at 127.0.0.1 asks: POST /-/backup" in caplog.text
+    assert TOKEN not in caplog.text
+
+
+def test_only_an_administrators_certificate_is_taken_also_after_a_renewal(tmp_path):
+    async def ask(server, tls):
+        async with AdminClient(server.address, authority=tls.authority, certificate=tls.certificate, key=tls.key) as it:
+            return await it.snapshot()
+
+    async def scenario():
+        authority = trustme.CA()
+        both = TlsFiles(tmp_path / "both", tmp_path / "both", tmp_path / "node-1.ca")
+        authority.issue_cert("admin", "node-2").private_key_and_cert_chain_pem.write_to_path(both.key)
+        async with operated(tmp_path, "main", size=1, serve=False) as nodes:
+            server = await nodes.serve(1, tls=files(tmp_path, "node-1", authority), token=TOKEN)
+            for tls in (files(tmp_path, "node-2", authority), files(tmp_path, "client", authority), both):
+                with pytest.raises(RefusedError, match="administrator's"):
+                    await ask(server, tls)
+            with pytest.raises(UnavailableError):
+                await ask(server, files(tmp_path, "admin", trustme.CA(), trusted=authority))
+            admin = files(tmp_path, "admin", authority)
+            assert await ask(server, admin)
+            assert (await nodes.at(1, "status", "--ca-file", admin.authority)).code == 1
+            assert "--ca-file" in (await nodes.at(1, "status")).err
+            assert "--ca-file" in (await pyraft("status", "--admin", server.url)).err
+            browser = admin.context(is_server=False)
+            page = {"Origin": "https://other.example"}
+            assert (await http("POST", f"{server.url}/-/snapshot", headers=page, ssl=browser))[0] == 403
+            async with AdminClient(server.address, authority=admin.authority, token=TOKEN) as client:
+                assert await client.snapshot()
+            files(tmp_path, "node-1", new := trustme.CA())
+            assert await ask(server, files(tmp_path, "admin", new))
+
+    run(scenario())
+
+
+def test_a_token_is_not_sent_to_a_port_with_a_clients_certificate(tmp_path):
+    async def scenario():
+        tls, heard = files(tmp_path, "client", trustme.CA()), asyncio.Queue()
+
+        async def listen(reader, writer):
+            heard.put_nowait(await reader.read(1000))
+            writer.close()
+
+        context = tls.context(is_server=True)
+        context.verify_mode = ssl.CERT_NONE
+        (port,) = free_ports(1)
+        async with (
+            await asyncio.start_server(listen, "127.0.0.1", port, ssl=context),
+            AdminClient(f"127.0.0.1:{port}", authority=tls.authority, token=TOKEN) as client,
+        ):
+            with pytest.raises(RefusedError, match="got one for client"):
+                await client.status()
+            assert await heard.get() == b""
+
+    run(scenario())
+
+
+def test_bad_requests_get_an_error_and_idle_connections_make_way(tmp_path, caplog):
+    async def scenario():
+        async with operated(tmp_path, "main", size=1) as nodes:
+            server = nodes.servers[1]
+            for method, path, body, expected in [
+                ("POST", "/-/snapshot?gruop=main", None, 400),
+                ("POST", "/-/snapshot?group=a&group=main", None, 400),
+                ("POST", "/-/snapshot?seconds=nan", None, 400),
+                ("POST", "/-/snapshot?group=%ff%0a", None, 404),
+                ("POST", "/-/transfer?to=-1", None, 400),
+                ("PATCH", "/-/members", b"\xff", 400),
+                ("PATCH", "/-/members", b'{"version": 1, "add": {"x": 1}}', 400),
+                ("PATCH", "/-/members", b'{"version": 1, "add": {"-2": "127.0.0.1:1"}}', 409),
+                ("PATCH", "/-/members", b" " * 100_000, 413),
+                ("DELETE", "/-/status", None, 404),
+            ]:
+                status, text = await http(method, server.url + path, data=body)
+                assert status == expected, text
+                assert json.loads(text).keys() == {"error", "code"}
+            host, port = server.address.split(":")
+            idle = [await asyncio.open_connection(host, port) for _ in range(140)]
+            assert await idle[0][0].read() == b""
+            idle[-1][1].write(b"\x16\x03\x01 no HTTP\r\n\r\n")
+            assert b" 400 " in await idle[-1][0].read()
+            assert (await http("GET", f"{server.url}/-/health"))[0] == 200
+            for _, writer in idle:
+                writer.close()
+
+    run(scenario())
+    assert [one.getMessage() for one in caplog.records if one.exc_info] == []
+
+
+def test_a_backup_that_breaks_off_replaces_no_file(tmp_path, monkeypatch):
+    async def scenario():
+        async with operated(tmp_path / "nodes", "main", size=1) as nodes:
+            whole = nodes.group(1).backup
+
+            async def broken(**more):
+                yield b"".join([piece async for piece in whole(**more)])[:-1]
+                raise OSError("the disk has failed")
+
+            monkeypatch.setattr(nodes.group(1), "backup", broken)
+            (tmp_path / "b").write_bytes(b"of yesterday")
+            assert (await nodes.at(1, "backup", tmp_path / "b")).code == 3
+            assert [path.read_bytes() for path in tmp_path.glob("b*")] == [b"of yesterday"]
+
+    run(scenario())
+
+
+async def scrape(server):
+    return {one.name: one for one in text_string_to_metric_families((await http("GET", f"{server.url}/metrics"))[1])}
+
+
+def test_metrics_are_by_group_until_there_are_too_many(tmp_path, monkeypatch):
+    async def scenario():
+        async with operated(tmp_path, "a", 'b "c"', size=1) as nodes:
+            await nodes.group(1, "a").read()
+            await nodes.group(1, "a").snapshot()
+            found = await scrape(nodes.servers[1])
+            made = {one.labels["group"]: one.value for one in found["pyraft_snapshots_made"].samples}
+            assert made == {"a": 1, 'b "c"': 0}
+            assert found["pyraft_elections_won"].samples[0].value == 1
+            monkeypatch.setattr(metrics, "MOST_GROUPS", 1)
+            fewer = await scrape(nodes.servers[1])
+            assert "pyraft_term" not in fewer
+            assert fewer["pyraft_groups_led"].samples[0].value == 2
+            if PAGE.exists():
+                served = {name + "_total" * (one.type == "counter") for name, one in found.items() if "pyraft" in name}
+                assert served == set(re.findall(r"`(pyraft_\w+)`", PAGE.read_text()))
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("most_reads", [0, pytest.param(16, marks=pytest.mark.long)], ids=["many groups", "few"])
+def test_a_node_without_a_quorum_is_alive_and_not_ready(tmp_path, monkeypatch, most_reads):
+    async def scenario():
+        async with operated(tmp_path, "main", size=2) as nodes:
+            url = nodes.servers[1].url
+            while (await http("GET", f"{url}/-/ready"))[0] != 200:
+                await asyncio.sleep(0.05)
+            await nodes.stop(2)
+            while (answer := await http("GET", f"{url}/-/ready"))[0] == 200:
+                await asyncio.sleep(0.05)
+            assert json.loads(answer[1])["reason"].startswith("group main: ")
+            assert (await http("GET", f"{url}/-/health"))[0] == 200
+            nodes.hosts[1].fail(OSError("the disk has failed"))
+            assert (await http("GET", f"{url}/-/health"))[0] == 503
+            assert "node 1 has failed" in (await nodes.at(1, "status")).out
+
+    monkeypatch.setattr(health, "_MOST_READS", most_reads)
+    run(scenario())
