@@ -18,6 +18,7 @@ Read `state` (what an author writes), `service` and `clients` first. `schema` an
 
 from __future__ import annotations
 
+from pyraft.blocks import Held, HistoryLostError, LockLostError
 from pyraft.command import what_is_missing
 from pyraft.host import (
     ChangeRefusedError,
@@ -39,6 +40,9 @@ except ModuleNotFoundError as error:
 from pyraft.service.clients import AsyncClient, BlockingClient, connect
 from pyraft.service.errors import ArgumentError, ResultError, SettingsError
 from pyraft.service.node import Node
+from pyraft.service.parts.errors import ConflictError, KeysFullError, LockTimeoutError
+from pyraft.service.parts.jobs import Turn
+from pyraft.service.parts.keys import Change, Item, Items, Keys, Watch
 from pyraft.service.service import Service
 from pyraft.service.settings import Settings
 from pyraft.service.state import State, command, migration, query
@@ -49,8 +53,18 @@ __all__ = [
     "ArgumentError",
     "AsyncClient",
     "BlockingClient",
+    "Change",
     "ChangeRefusedError",
+    "ConflictError",
+    "Held",
+    "HistoryLostError",
     "HostError",
+    "Item",
+    "Items",
+    "Keys",
+    "KeysFullError",
+    "LockLostError",
+    "LockTimeoutError",
     "NewerVersionError",
     "Node",
     "NotServedError",
@@ -62,7 +76,9 @@ __all__ = [
     "SettingsError",
     "State",
     "TermChangedError",
+    "Turn",
     "VersionError",
+    "Watch",
     "command",
     "connect",
     "migration",

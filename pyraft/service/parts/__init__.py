@@ -1,23 +1,136 @@
-"""The ready-made parts of a service: their states, and their methods on nodes and clients."""
+"""The ready-made parts of every service: keys, locks and jobs. docs/service-parts.md is their manual.
+
+    state       what is replicated, and the commands
+    timing      the leader's steps of time; waiting for a change
+    keys        compare-and-set, expiry, watches
+    locks       acquiring, renewing, interrupting
+    jobs        turns, claimed under a lock
+    blocking    all of it for threads
+
+The classes here give them to `Service` and to the clients.
+"""
 
 from __future__ import annotations
 
-from typing import Final
+import inspect
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from functools import cached_property
+from typing import Final, TypeVar
 
-from pyraft.service.callers import BlockingCaller, Caller, Tasks
+from pyraft.blocks import Held
+from pyraft.service.callers import BlockingCaller, Caller, LocalNode, Tasks
+from pyraft.service.parts.blocking import BlockingHold, BlockingKeys
+from pyraft.service.parts.jobs import Job, Turn, run_job, take_turn
+from pyraft.service.parts.keys import Keys
+from pyraft.service.parts.locks import LEAST_TTL, Locks
+from pyraft.service.parts.state import PartsState
+from pyraft.service.parts.timing import keep_time, milliseconds
 from pyraft.service.state import State
 
-STATES: Final[dict[str, type[State]]] = {}
+J = TypeVar("J", bound=Job)
+
+STATES: Final[dict[str, type[State]]] = {"parts": PartsState}
 """The states that every service has beside the user's, by the name that they have in the log and in snapshots."""
 
 
 class AsyncParts(Caller):
-    """The parts, for asyncio code."""
+    """Keys, locks and turns, for asyncio."""
+
+    @property
+    def kv(self) -> Keys:
+        """The keys of the service."""
+        return Keys(self)
+
+    def lock(self, name: str, *, ttl: float = 10.0, timeout: float | None = None) -> AbstractAsyncContextManager[Held]:
+        """Wait for the lock `name`, and hold it for an `async with` block. It is renewed meanwhile.
+
+        `ttl`: the seconds after which the lock of a dead holder is free. `timeout`: raise LockTimeoutError after so
+        many seconds; 0: if the lock is not free. If it cannot be renewed in time, the block is cancelled, and
+        LockLostError is raised in its place. It is not reentrant (RuntimeError). Raises as `call`, too.
+        """
+        return self._locks.hold(name, ttl, timeout)
+
+    def turn(self, name: str, *, every: float | None = None, ttl: float = 5.0) -> AbstractAsyncContextManager[Turn]:
+        """Wait for the next turn of the job `name`, and have it for an `async with` block.
+
+        Of all who wait, one gets it: when the last turn has ended, and began at least `every` seconds ago. `ttl` and
+        the errors are those of `lock`.
+        """
+        return take_turn(self._locks, name, every, ttl)
+
+    @cached_property
+    def _locks(self) -> Locks:
+        return Locks(self)
 
 
 class BlockingParts(BlockingCaller):
-    """The parts, for blocking code."""
+    """Keys, locks and turns, for threads."""
+
+    @property
+    def kv(self) -> BlockingKeys:
+        """The keys of the service."""
+        return BlockingKeys(self)
+
+    def lock(
+        self, name: str, *, ttl: float = 10.0, timeout: float | None = None, interrupt: bool = True
+    ) -> AbstractContextManager[Held]:
+        """As `AsyncParts.lock`, for a `with` block.
+
+        If the lock is lost, LockLostError is raised in the block as KeyboardInterrupt would be, but only when a call
+        that blocks has returned. `interrupt=False`: raise it only from `check()`, and at the end of the block.
+        """
+        return BlockingHold(self, lambda client, thread: client._locks.hold(name, ttl, timeout, thread), interrupt)
+
+    def turn(
+        self, name: str, *, every: float | None = None, ttl: float = 5.0, interrupt: bool = True
+    ) -> AbstractContextManager[Turn]:
+        """As `AsyncParts.turn`, for a `with` block. `interrupt`: as in `lock`."""
+        return BlockingHold(
+            self, lambda client, thread: take_turn(client._locks, name, every, ttl, owner=thread), interrupt
+        )
 
 
 class ServiceParts(AsyncParts, Tasks):
-    """The parts that need a node."""
+    """Jobs, and the logged time."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._jobs: set[str] = set()
+        self.while_leading(keep_time)
+
+    def singleton(self, *, every: float | None = None, name: str = "", ttl: float = 5.0) -> Callable[[J], J]:
+        """Return a decorator for `async def job(turn: Turn)`, which the leader then runs.
+
+        `every`: the seconds from the start of one run to the next. Without it the job runs once on each new leader,
+        usually without end, and is started again if it raises. A run is cancelled when the node loses leadership or
+        fails. `name`: the job's name in the log; by default the function's. `ttl`: as in `lock`.
+        """
+        milliseconds("ttl", ttl, LEAST_TTL)
+        if every is not None:
+            milliseconds("every", every)
+
+        def register(job: J) -> J:
+            if not inspect.iscoroutinefunction(job):
+                raise TypeError(f"expected a job as `async def`, which can be cancelled; got {job!r}")
+            try:
+                inspect.signature(job).bind(None)
+            except TypeError:
+                raise TypeError(f"expected a job with one parameter, the turn; got {job!r}") from None
+            chosen = name or job.__name__
+            if chosen in self._jobs:
+                raise ValueError(f"there is a job {chosen!r} already; give this one another `name`")
+            self._jobs.add(chosen)
+
+            async def run(node: LocalNode, term: int) -> None:
+                await run_job(job, node, term, chosen, every, ttl)
+
+            self.while_leading(run)
+            return job
+
+        return register
+
+    @property
+    def _locks(self) -> Locks:  # type: ignore[override]
+        """Those of the node that runs here: in a test, one definition has several."""
+        return self.local._locks if isinstance(self.local, AsyncParts) else Locks(self)

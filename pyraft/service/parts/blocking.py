@@ -1,0 +1,160 @@
+"""Keys, locks and turns for blocking code. The client's thread does the work, and renews the locks."""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import os
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import AbstractAsyncContextManager, suppress
+from types import TracebackType
+from typing import Any, Generic, TypeVar
+
+from pyraft.blocks import LockLostError
+from pyraft.host import HostError
+from pyraft.service.callers import BlockingCaller
+from pyraft.service.parts.keys import Change, Item, Items, Keys, Position
+
+T = TypeVar("T")
+
+
+class BlockingKeys:
+    """`Keys` whose methods block."""
+
+    def __init__(self, client: BlockingCaller) -> None:
+        """Use the attribute `kv` of a client."""
+        self._run = client.run
+
+    def get(self, key: str, default: Any = None) -> Any:
+        """As `Keys.get`."""
+        return self._run(lambda client: Keys(client).get(key, default))
+
+    def find(self, key: str) -> Item | None:
+        """As `Keys.find`."""
+        return self._run(lambda client: Keys(client).find(key))
+
+    def items(self, prefix: str = "") -> Items:
+        """As `Keys.items`."""
+        return self._run(lambda client: Keys(client).items(prefix))
+
+    def set(self, key: str, value: Any, *, ttl: float | None = None, if_revision: int | None = None) -> int:
+        """As `Keys.set`."""
+        return self._run(lambda client: Keys(client).set(key, value, ttl=ttl, if_revision=if_revision))
+
+    def delete(self, key: str, *, if_revision: int | None = None) -> bool:
+        """As `Keys.delete`."""
+        return self._run(lambda client: Keys(client).delete(key, if_revision=if_revision))
+
+    def watch(self, prefix: str = "", *, after: int | None = None, timeout: float | None = None) -> Iterator[Change]:
+        """As `Keys.watch`, for `for`. `timeout`: raise TimeoutError after so many seconds without a change; the
+        iterator can be used further.
+        """
+        return _BlockingWatch(self._run, prefix, after, timeout)
+
+
+class _BlockingWatch:
+    def __init__(self, run: Callable[..., Change], prefix: str, after: int | None, timeout: float | None) -> None:
+        self._run = run
+        self._position = Position(prefix, after)
+        self._timeout = timeout
+
+    def __iter__(self) -> _BlockingWatch:
+        return self
+
+    def __next__(self) -> Change:
+        return self._run(lambda client: asyncio.wait_for(self._position.next(client), self._timeout))
+
+
+class BlockingHold(Generic[T]):
+    """A `with` block for which a task in the client's thread is in an `async with` block. To be used once."""
+
+    def __init__(
+        self, client: BlockingCaller, open: Callable[[Any, object], AbstractAsyncContextManager[T]], interrupt: bool
+    ) -> None:
+        """`open` takes the asyncio client and the identity of the calling thread."""
+        self._client = client
+        self._open = open
+        self._interrupts = interrupt
+        self._process = 0
+        self._task: asyncio.Task[None] | None = None
+        self._is_over = asyncio.Event()
+        self._mutex = threading.Lock()
+        """Guards what follows, so that a thread is interrupted only within its block."""
+        self._inside = 0
+        """The thread that is in the block."""
+        self._has_left = False
+        self._loss = ""
+
+    def __enter__(self) -> T:
+        if self._process:
+            raise RuntimeError("this has been used in a `with` before; call lock() or turn() for each block")
+        self._process, thread = os.getpid(), threading.get_ident()
+        try:
+            value = self._client.run(lambda client: self._begin(client, thread))
+            with self._mutex:
+                if self._loss:
+                    raise LockLostError(self._loss)
+                self._inside = thread
+        except BaseException:  # also KeyboardInterrupt: nothing may go on renewing
+            self._leave(asyncio.Task.cancel)
+            raise
+        return value
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if os.getpid() != self._process:  # the lock is the parent's
+            return
+        self._leave(lambda _: self._is_over.set())
+        with suppress(HostError):  # the client is closed
+            self._client.run(lambda _: self._wait_ended())
+        if isinstance(error, LockLostError) and not error.args:
+            error.args = (self._loss,)
+        elif error is None and self._loss:
+            raise LockLostError(self._loss)
+
+    def _leave(self, end: Callable[[asyncio.Task[None]], object]) -> None:
+        """Be interrupted no more, and have the client's thread `end` the task."""
+        with self._mutex:
+            self._inside, self._has_left, task = 0, True, self._task
+        if task is not None:
+            with suppress(RuntimeError):  # its loop is closed
+                task.get_loop().call_soon_threadsafe(end, task)
+
+    # -- in the client's thread
+
+    async def _begin(self, client: Any, thread: int) -> T:
+        entered: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        with self._mutex:
+            if self._has_left:
+                raise asyncio.CancelledError
+            self._task = asyncio.create_task(self._hold(self._open(client, thread), entered))
+        self._task.add_done_callback(lambda _: entered.cancel())
+        return await entered
+
+    async def _hold(self, block: AbstractAsyncContextManager[T], entered: asyncio.Future[T]) -> None:
+        try:
+            async with block as value:
+                entered.set_result(value)
+                await self._is_over.wait()
+        except asyncio.CancelledError:
+            self._lose("the client was closed, and renews the lock no more")
+            raise
+        except Exception as error:
+            if entered.done():
+                self._lose(str(error))
+            else:
+                entered.set_exception(error)
+
+    async def _wait_ended(self) -> None:
+        if self._task is not None:
+            await asyncio.wait([self._task])
+
+    def _lose(self, reason: str) -> None:
+        """Note the loss, and raise LockLostError in the holder's thread as soon as that runs Python code."""
+        with self._mutex:
+            self._loss = reason
+            if self._inside and self._interrupts:
+                thread = ctypes.c_ulong(self._inside)
+                ctypes.pythonapi.PyThreadState_SetAsyncExc(thread, ctypes.py_object(LockLostError))

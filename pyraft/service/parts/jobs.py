@@ -1,0 +1,88 @@
+"""Jobs: work that one process does at a time, in turns that the log hands out.
+
+A turn is claimed under a lock of the job's name. The claim starts a lease of `every`, and the next turn is due when
+that has ended. So turns do not overlap, each is claimed once, and missed turns are not made up for.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from typing import Final
+
+from pyraft.blocks import Held, LockLostError
+from pyraft.host import HostError
+from pyraft.service.callers import LocalNode
+from pyraft.service.parts.locks import Locks
+from pyraft.service.parts.state import PartsState
+from pyraft.service.parts.timing import milliseconds, wait_for
+
+logger = logging.getLogger(__name__)
+
+_RETRY_SECONDS: Final = 1.0
+
+
+@dataclass(frozen=True, slots=True)
+class Turn:
+    """One run of a job. `number`: 1 for the first turn, then one more each; `lock`: held for the run."""
+
+    number: int
+    lock: Held
+
+    @property
+    def token(self) -> int:
+        """The fencing token. Unlike `number`, it also rises after a restore."""
+        return self.lock.token
+
+
+Job = Callable[[Turn], Awaitable[object]]
+
+
+@asynccontextmanager
+async def take_turn(
+    locks: Locks, name: str, every: float | None, ttl: float, *, term: int = 0, owner: object = None
+) -> AsyncIterator[Turn]:
+    """Wait for a turn of a job, and have it for a block. `term`: claim it only while this node leads that term."""
+    if not isinstance(name, str):
+        raise TypeError(f"expected the name of a job as str, got {type(name).__name__}")
+    caller, name = locks.caller, f"job:{name}"
+    pause = 0 if every is None else milliseconds("every", every)
+    while True:
+        await wait_for(caller, bool, PartsState.is_due, name, pause)
+        number = 0
+        try:
+            async with locks.hold(name, ttl, None, owner) as held:
+                if term and caller.local is not None:
+                    claimed = await caller.local.call_in_term(term, PartsState.claim, name, held.token, pause)
+                else:
+                    claimed = await caller.call(PartsState.claim, name, held.token, pause)
+                held.check()
+                if number := claimed:
+                    yield Turn(number, held)
+                    return
+        except LockLostError:
+            if number:
+                raise
+
+
+async def run_job(job: Job, node: LocalNode, term: int, name: str, every: float | None, ttl: float) -> None:
+    """Run the turns of a job while this node leads `term`. Without `every`, end when a run returns."""
+    locks = Locks(node)
+    while node.group.term == term and node.group.leader == node.id:  # a job may swallow its cancellation
+        turn = None
+        try:
+            async with take_turn(locks, name, every, ttl, term=term) as turn:
+                await job(turn)
+        except Exception as error:
+            if turn is not None:
+                logger.exception("turn %d of the job %s has failed", turn.number, name)
+            elif not isinstance(error, HostError):
+                raise
+            if turn is None or every is None:
+                await asyncio.sleep(_RETRY_SECONDS)
+        else:
+            if every is None:
+                return

@@ -1,0 +1,145 @@
+"""Keys: shared values with compare-and-set, expiry and watches."""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+
+from pyraft.service.callers import Caller
+from pyraft.service.parts.state import PartsState
+from pyraft.service.parts.timing import milliseconds, wait_for
+
+
+@dataclass(frozen=True, slots=True)
+class Item:
+    """A value, and the revision at which it was written."""
+
+    value: Any
+    revision: int
+
+
+class Items(dict[str, Any]):
+    """Values by key, in the order of the keys, all as of one `revision`."""
+
+    revision: int
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """A key was written, or it was deleted or has expired; then `value` is None. Each has a revision of its own."""
+
+    key: str
+    value: Any
+    revision: int
+    is_deleted: bool = False
+
+
+class Keys:
+    """The keys of a service. Keys are text. A value is anything that MessagePack has: None, bool, int, float, str,
+    bytes, and lists and dicts of these. Reads are linearizable. Each method raises as `call`.
+    """
+
+    def __init__(self, caller: Caller) -> None:
+        """Use the attribute `kv` of a service or a client."""
+        self._caller = caller
+
+    async def get(self, key: str, default: Any = None) -> Any:
+        """Return the value of `key`, or `default` if it is absent."""
+        item = await self.find(key)
+        return default if item is None else item.value
+
+    async def find(self, key: str) -> Item | None:
+        """Return the value of `key` with its revision; None if it is absent."""
+        found = await self._caller.call(PartsState.find, key)
+        return None if found is None else Item(msgspec.msgpack.decode(found[0]), found[1])
+
+    async def items(self, prefix: str = "") -> Items:
+        """Return all keys that begin with `prefix`, and their values."""
+        revision, pairs = await self._caller.call(PartsState.scan, prefix)
+        items = Items((key.decode(), msgspec.msgpack.decode(value)) for key, value in pairs)
+        items.revision = revision
+        return items
+
+    async def set(self, key: str, value: Any, *, ttl: float | None = None, if_revision: int | None = None) -> int:
+        """Write a value; return its revision.
+
+        `ttl`: delete the key after so many seconds, never sooner; without it the key stays, also if it had one before.
+        `if_revision`: raise ConflictError unless the key has this revision; 0: unless it is absent.
+        Raises KeysFullError; TypeError for a value that cannot be stored.
+        """
+        length = 0 if ttl is None else milliseconds("ttl", ttl)
+        return await self._caller.call(PartsState.put, key, _encode(value), length, if_revision)
+
+    async def delete(self, key: str, *, if_revision: int | None = None) -> bool:
+        """Delete a key; return False if it was absent. `if_revision`: as in `set`."""
+        return await self._caller.call(PartsState.delete, key, if_revision)
+
+    def watch(self, prefix: str = "", *, after: int | None = None) -> Watch:
+        """Return the changes of keys that begin with `prefix`, for `async for`: all of them, in order.
+
+        `after`: begin after this revision, for example that of `items`; None: when the iteration begins.
+        """
+        return Watch(self._caller, Position(prefix, after))
+
+
+class Watch:
+    """An endless iterator of changes. It needs no closing, and can be used further after a NotServedError.
+
+    Raises HistoryLostError if the next change is not kept any more, or the service was restored from a backup.
+    """
+
+    def __init__(self, caller: Caller, position: Position) -> None:
+        """Use `Keys.watch`."""
+        self._caller = caller
+        self._position = position
+
+    def __aiter__(self) -> Watch:
+        return self
+
+    async def __anext__(self) -> Change:
+        return await self._position.next(self._caller)
+
+
+class Position:
+    """How far a watch has come. It belongs to no node or connection."""
+
+    def __init__(self, prefix: str, after: int | None) -> None:
+        self._prefix = prefix
+        self._after = after
+        """The revision up to which changes were fetched."""
+        self._has_begun = False
+        self._changes: deque[Change] = deque()
+
+    async def next(self, caller: Caller) -> Change:
+        """Return the next change. If the call fails or is cancelled, none is lost."""
+        while not self._changes:
+            await self._fetch(caller)
+        return self._changes.popleft()
+
+    async def _fetch(self, caller: Caller) -> None:
+        prefix = self._prefix
+        if self._after is None:
+            self._after = await caller.call(PartsState.revision)
+        after = self._after
+        if self._has_begun:
+            reached, events = await wait_for(caller, lambda found: found[0] > after, PartsState.changes, prefix, after)
+        else:  # this node may be behind the one that `after` came from
+            reached, events = await caller.call(PartsState.changes, prefix, after)
+        self._changes += [
+            Change(key.decode(), None if value is None else msgspec.msgpack.decode(value), revision, value is None)
+            for revision, key, value in events
+        ]
+        self._after, self._has_begun = reached, True
+
+
+def _encode(value: Any) -> bytes:
+    """Return a value as bytes that every reader can decode. Raises TypeError."""
+    try:
+        data = msgspec.msgpack.encode(value)
+        msgspec.msgpack.decode(data)
+    except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
+        raise TypeError(f"expected a value that MessagePack can hold, got {type(value).__name__}: {error}") from None
+    return data
