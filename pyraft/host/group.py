@@ -4,6 +4,7 @@
     read            wait until the state here contains all writes that were acknowledged before the call
     change          add members, remove them, or change their roles
     transfer        make another voter the leader
+    campaign        begin an election now
     upgrade         put a newer version of the state machine into force
     snapshot        write the state to disk now
 
@@ -22,11 +23,12 @@ from pyraft.host.base import forks
 from pyraft.host.base.requests import ClientNumber, Kind, check_number
 from pyraft.host.errors import ChangeRefusedError, NotLeaderError, NotServedError, RemovedError, VersionError
 from pyraft.host.identity import normalize_address
-from pyraft.host.membership import ENDED_UNSEEN, Goal, Members, Wish
+from pyraft.host.membership import ENDED_UNSEEN, Goal, Members, Wish, list_ids
 from pyraft.host.options import GroupOptions
 from pyraft.host.replica.driver import REMOVED, Driver
 from pyraft.host.replica.outbox import Pending, W
 from pyraft.host.replica.status import GroupStatus as GroupStatus  # noqa: PLC0414
+from pyraft.host.runtime.host_levels import HOST, PRIORITIES
 from pyraft.host.snapshots.archive import About, pack
 from pyraft.host.versions import HasVersions, Versions, VersionStatus
 
@@ -297,6 +299,7 @@ class Group:
         add: Mapping[int, str] | None = None,
         learners: Mapping[int, str] | None = None,
         remove: Collection[int] = (),
+        priorities: Mapping[int, int] | None = None,
         version: int | None = None,
         force: bool = False,
         catch_up_seconds: float = 0.0,
@@ -313,11 +316,14 @@ class Group:
         the change is in the log. `force`: do it even if the voters that would be left cannot be reached from here and
         so may never decide anything. `seconds`: how long to wait; the change goes on afterwards.
 
+        `priorities`: new leader priorities by id; those of the others stay, and the default is 0. Of the voters that
+        keep up, one with the highest leads. The first priority needs all members to run a release that has them.
+
         Once it has returned, those who have left can be switched off; if this node is one of them, ask another first.
 
         Raises ChangeRefusedError, NotServedError, RemovedError.
         """
-        wish = Wish(_normalized(add), _normalized(learners), frozenset(remove))
+        wish = Wish(_normalized(add), _normalized(learners), frozenset(remove), dict(priorities or {}))
         patience = int(catch_up_seconds / self._tick_seconds + 0.999)
         number = await self._set_goal(wish, version, patience, force)
         if not wait:
@@ -370,7 +376,11 @@ class Group:
             if version not in (None, members.version):
                 raise ChangeRefusedError(f"expected version {members.version} of the members, got {version}")
             goal = replace(wish.goal_after(members), patience=patience)
+            if members.goal is not None and wish.priorities and not (wish.add or wish.learners or wish.remove):
+                goal = replace(goal, patience=members.goal.patience)  # that change goes on as it was asked for
             members.check(goal)
+            if goal.priorities is not None and not members.has_priorities:
+                self._check_priorities_known()
             self._check_addresses(wish, members)
             if not force:
                 self._check_quorum(members, goal)
@@ -380,6 +390,14 @@ class Group:
                 return number
             if version is not None or self.members.version == members.version:
                 raise ChangeRefusedError(refusal)  # otherwise the members changed in between: look again
+
+    def _check_priorities_known(self) -> None:
+        """Raise ChangeRefusedError unless all members, and those who are being added, can apply priorities."""
+        if old := [id for id in self.announcements() if PRIORITIES not in self.driver.announced(id, HOST)]:
+            raise ChangeRefusedError(
+                f"node {list_ids(old)} has not announced that it knows leader priorities: start it with this release, "
+                "or remove it"
+            )
 
     def _check_addresses(self, wish: Wish, members: Members) -> None:
         """Raise ChangeRefusedError if a new member is said to be where another one is, or will be."""
@@ -414,6 +432,15 @@ class Group:
         """
         self._check_serving()
         return await self.driver.transfer(to, seconds)
+
+    async def campaign(self, *, seconds: float = 5.0) -> int:
+        """Begin an election on this node now, without waiting for a timeout; return the leader once one is known.
+
+        That may be another node: members that hear a leader do not vote, so use `transfer` to replace one that works.
+        Raises ChangeRefusedError if this node may not campaign, NotServedError if no leader is known after `seconds`.
+        """
+        self._check_serving()
+        return await self.driver.elect(seconds)
 
     async def snapshot(self, *, seconds: float = 60.0) -> int:
         """Write a snapshot of the state to disk now, and compact the log; return the index of the snapshot.

@@ -44,27 +44,34 @@ from pyraft.host.replica.promises import promise_of, record_promise
 from pyraft.host.replica.scope import Scope
 from pyraft.host.replica.state import Machine
 from pyraft.host.replica.turns import ApplyError, Turns
+from pyraft.host.runtime.clock import Clock
 from pyraft.host.runtime.complaints import Complaints
 from pyraft.host.runtime.doubts import Doubts
+from pyraft.host.runtime.draining import wait_drained
 from pyraft.host.runtime.founding import founders_here
 from pyraft.host.runtime.groups import Entry, GroupTable
+from pyraft.host.runtime.host_levels import DRAINING, HOST, PRIORITIES, HostLevels
 from pyraft.host.runtime.lost_leaders import LostLeaders
 from pyraft.host.runtime.opening import open_store
 from pyraft.host.runtime.peers import GroupPeers
+from pyraft.host.runtime.placement import Placement
+from pyraft.host.runtime.presence import Presence
+from pyraft.host.runtime.ranking import Ranking
 from pyraft.host.runtime.repair import Opening
+from pyraft.host.runtime.rest import Rest
 from pyraft.host.runtime.routing import Routing
 from pyraft.host.snapshots.store import SnapshotStore, snapshots_in
 from pyraft.host.versions import HasVersions, Versions
 from raftpb import Message, Snapshot
-from raftpb.enums import MSG_HEARTBEAT_RESP
+from raftpb.enums import MSG_APP, MSG_HEARTBEAT_RESP, MSG_PRE_VOTE
 
 logger = logging.getLogger(__name__)
 
 _JOBS_NAMED = 5
 _PORT_SECONDS = 1.0
 """At the end, the port stays open for at most so long while the groups close."""
-_TURNS_TO_TAKE_MESSAGES = 3
-"""Turns of the loop from a socket that can be read to a message that was taken."""
+_LOADS = 64
+"""Groups whose logs are read at a time. Thousands at once would hold up the event loop and the log."""
 
 
 class Host:
@@ -111,8 +118,19 @@ class Host:
         self._complaints = complaints = Complaints(options.tick_seconds, self.peers)
         self._doubts = Doubts(self._nodes, self._suspend)
         self._announcements = announcements = Announcements(self.node, self._send_note_to_all, self._note_announcement)
+        self._levels = HostLevels(self.node, announcements, lambda: [node.id for node in self._nodes])
+        rest = self._make_clock()
         self._routing = routing = Routing(
-            self.node, self._life, self._groups, self._log, self._send_note, self.fail, complaints, announcements
+            self.node,
+            self._life,
+            self._groups,
+            self._log,
+            self._send_note,
+            self.fail,
+            complaints,
+            announcements,
+            self._levels,
+            rest,
         )
         self._transport = Transport(
             self._nodes,
@@ -135,7 +153,26 @@ class Host:
             figures=self._figures,
         )
         self._peers = GroupPeers(self._transport)
-        self._lost_leaders = LostLeaders(self.node, self._transport.process_of)
+        self._loads = asyncio.Semaphore(_LOADS)
+        self._levels.announce(PRIORITIES, True)
+
+    def _make_clock(self) -> Rest:
+        """Make the clock and the parts that it drives; return the one that the routing needs."""
+        groups, announcements = self._groups, self._announcements
+        presence = Presence(self.peers, self._process_of, announcements)
+        rest = Rest(self.node, groups, self._send_note, presence, self._note_rest)
+        self._lost_leaders = LostLeaders(groups, presence, Ranking(self._levels))
+        self._placement = Placement(self.node, groups, presence, self._levels, self.options.balance_leaders)
+        self._clock = Clock(
+            groups,
+            self._turns,
+            presence=presence,
+            rest=rest,
+            lost_leaders=self._lost_leaders,
+            placement=self._placement,
+            complaints=self._complaints,
+        )
+        return rest
 
     @classmethod
     async def open(
@@ -196,7 +233,7 @@ class Host:
             self._nodes.advertise(f"{name}:{bound.rpartition(':')[2]}")
         others = [address for id, address in self.options.founders.items() if id != self.node]
         self._transport.introduce(self.options.join or others)
-        self._serve(self._tick(), "clock")
+        self._serve(self._clock.run(self.options.tick_seconds, self._figures, self._life.scope), "clock")
         self._life.advance(Phase.SERVING)
 
     async def __aenter__(self) -> Host:
@@ -308,11 +345,12 @@ class Host:
     ) -> Group:
         """Find the group's log, or begin one, and drive it. Runs as a task of the group."""
         number, name = entry.number, entry.name
-        await self._log.write()  # a record from the last opening may still be on its way
-        record = self._store.groups.get(number)
-        if record is not None and record.is_destroyed:
-            raise GroupError(f"group {name} was destroyed here and cannot be opened again; choose another name")
-        storage = await self._log.load(number)
+        async with self._loads:
+            await self._log.write()  # a record from the last opening may still be on its way
+            record = self._store.groups.get(number)
+            if record is not None and record.is_destroyed:
+                raise GroupError(f"group {name} was destroyed here and cannot be opened again; choose another name")
+            storage = await self._log.load(number)
         founding = None
         if storage.initial_state()[0].is_empty():
             wanted = self.options.founders.keys() if founders is None else {*founders}
@@ -356,6 +394,8 @@ class Host:
             versioned,
         )
         self._table.run(entry, driver, group)
+        if number in self._groups:
+            self._clock.add(number)
         if versioned is not None:
             group.announce(versioned.versions.name, versioned.versions.newest)
         driver.suspend(self._doubts.reason)
@@ -429,9 +469,37 @@ class Host:
         """Tell the other nodes that a group has stopped here, unless the whole host has."""
         if not self._life.reason:
             self._routing.rest.forget(number)
+            self._clock.remove(number)
+            self._placement.forget(number)
             self._complaints.forget(number)
             self._announcements.announce(number, NOTHING)
             self._peers.forget_group(number)
+
+    # -- leadership
+
+    @property
+    def is_draining(self) -> bool:
+        """True from `drain` until `end_drain`."""
+        return self.node in self._levels.draining
+
+    async def drain(self, *, seconds: float = 30.0) -> list[str]:
+        """Hand every group that this node leads to another voter; call it before a planned stop. Return the names of
+        the groups that it keeps because it is their only voter.
+
+        Until `end_drain` or the next start, the node still votes and serves, but the others give it no leadership, and
+        it hands on whatever it wins. That goes on if the call is cancelled, or raises NotServedError after `seconds`.
+        Raises ValueError if `seconds` is negative.
+        """
+        forks.check(self)
+        if not seconds >= 0:
+            raise ValueError(f"seconds is {seconds}; expected at least 0")
+        self._levels.announce(DRAINING, True)
+        return await wait_drained(self._groups, self._placement, self._life, lambda: self.is_draining, seconds)
+
+    def end_drain(self) -> None:
+        """Let this node lead groups again."""
+        forks.check(self)
+        self._levels.announce(DRAINING, False)
 
     # -- the end
 
@@ -528,7 +596,12 @@ class Host:
         """Send, or lose, a message. The plain answer to a heartbeat leaves with this node's own heartbeats if they come
         within half a tick: for many groups that saves a quarter of the frames.
         """
-        is_patient = message.type is MSG_HEARTBEAT_RESP and not message.context
+        kind = message.type
+        if kind is MSG_APP and self._routing.is_too_old(group, message.to):
+            return
+        if kind is MSG_PRE_VOTE and self._lost_leaders.holds_back(group):
+            return
+        is_patient = kind is MSG_HEARTBEAT_RESP and not message.context
         patience = self.options.tick_seconds / 2 if is_patient else 0.0
         self._transport.send(group, self._routing.founding_of(group), message, patience)
 
@@ -601,6 +674,15 @@ class Host:
     def _note_announcement(self, group: int) -> None:
         if group in self._groups:
             self._groups[group].note_announcements()
+            self._routing.rest.note_members(group)
+        elif group == HOST:
+            self._levels.note_change()
+
+    def _note_rest(self, group: int, is_resting: bool) -> None:
+        (self._clock.remove if is_resting else self._clock.add)(group)
+
+    def _process_of(self, id: int) -> int:
+        return self._transport.process_of(id)
 
     def _save_nodes(self) -> None:
         """Write down where the nodes are; losing the last of it does no harm."""
@@ -614,24 +696,6 @@ class Host:
             self._is_changed = False
             await self._log.write(NodesRecord(self._nodes.encode()))
         self._is_saving = False
-
-    async def _tick(self) -> None:
-        """Pass time on; when the loop was held up, only after what came meanwhile."""
-        loop = asyncio.get_running_loop()
-        tick_seconds = self.options.tick_seconds
-        due = loop.time() + tick_seconds
-        while True:
-            await asyncio.sleep(max(0.0, due - loop.time()))
-            late = loop.time() - due
-            self._figures.note_tick(late)
-            ticks = 1 + int(late / tick_seconds)
-            due += ticks * tick_seconds
-            if ticks > 1:
-                for _ in range(_TURNS_TO_TAKE_MESSAGES):
-                    await asyncio.sleep(0)
-            self._routing.rest.tick(ticks, due - tick_seconds)
-            self._lost_leaders.on_ticks(ticks, self._groups)
-            self._complaints.on_ticks(ticks, self._groups)
 
     def _serve(self, work: Coroutine[None, None, None], name: str) -> None:
         """Run `work` as a task that ends with the host."""

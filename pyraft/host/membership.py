@@ -30,6 +30,7 @@ from raftpb import ConfState
 
 _ENDED_GOALS: Final = 8
 """Goals whose end is remembered, for those who wait for it."""
+_PRIORITY_BOUND: Final = 2**31
 
 ENDED_UNSEEN: Final = "it ended unseen, while this node was catching up"
 """The end of a goal that is not remembered any more: it may have been reached or not."""
@@ -46,22 +47,37 @@ class Goal:
     """The version of the members that it was made for; None: any."""
     patience: int = 0
     """Ticks that a leader waits for learners to catch up before it gives the goal up; 0: no limit."""
+    priorities: Mapping[int, int] | None = None
+    """All priorities that are not 0, if they change. They hold as soon as the goal is set. Commit 1069777 refuses a
+    goal that has them."""
 
     def encode(self) -> bytes:
         """Return it as JSON."""
         addresses = {str(id): address for id, address in sorted(self.addresses.items())}
-        return json.dumps([sorted(self.voters), sorted(self.learners), addresses, self.version, self.patience]).encode()
+        more = [] if self.priorities is None else [_encode_priorities(self.priorities)]
+        parts = [sorted(self.voters), sorted(self.learners), addresses, self.version, self.patience, *more]
+        return json.dumps(parts).encode()
 
     @staticmethod
     def decode(data: bytes) -> Goal:
         """Read what `encode` wrote. Raises ChangeRefusedError."""
         try:
-            voters, learners, addresses, version, patience = json.loads(data)
+            voters, learners, addresses, version, patience, *more = json.loads(data)
+            (priorities,) = map(_decode_priorities, more) if more else (None,)
             known = {int(id): str(address) for id, address in addresses.items()}
             wanted = None if version is None else int(version)
-            return Goal(frozenset(map(int, voters)), frozenset(map(int, learners)), known, wanted, int(patience))
+            voting, learning = frozenset(map(int, voters)), frozenset(map(int, learners))
+            return Goal(voting, learning, known, wanted, int(patience), priorities)
         except (ValueError, TypeError, AttributeError, OverflowError, RecursionError):
             raise ChangeRefusedError("expected the members that a group shall have, got something else") from None
+
+
+def _encode_priorities(priorities: Mapping[int, int]) -> dict[str, int]:
+    return {str(id): priority for id, priority in sorted(priorities.items())}
+
+
+def _decode_priorities(saved: Mapping[str, int]) -> dict[int, int]:
+    return {int(id): int(priority) for id, priority in saved.items()}
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +98,10 @@ class Members:
     """Ids that are used up."""
     version: int = 0
     """The number of changes so far."""
+    priorities: Mapping[int, int] = field(default_factory=dict)
+    """The leader priorities that are not 0, by id. Of the voters that keep up, one with the highest leads."""
+    has_priorities: bool = False
+    """Priorities were set at some time, so nodes of commit 1069777 cannot be members."""
 
     # -- questions
 
@@ -154,6 +174,8 @@ class Members:
         now = replace(
             self, goal=goal, goal_number=version, version=version, addresses=addresses, ended=ended[-_ENDED_GOALS:]
         )
+        if goal.priorities is not None:
+            now = replace(now, goal=replace(goal, priorities=None), priorities=goal.priorities, has_priorities=True)
         return now._end_if_reached()._forget_strangers()
 
     def without_goal(self, number: int, reason: str) -> Members:
@@ -182,9 +204,13 @@ class Members:
         return replace(self, goal=None, ended=(*self.ended, (self.goal_number, reason))[-_ENDED_GOALS:])
 
     def _forget_strangers(self) -> Members:
-        """Keep the addresses of members, and of those who shall be."""
+        """Keep the addresses and priorities of members, and of those who shall be."""
         known = self.ids if self.goal is None else self.ids | self.goal.voters | self.goal.learners
-        return replace(self, addresses={id: address for id, address in self.addresses.items() if id in known})
+        return replace(
+            self,
+            addresses={id: address for id, address in self.addresses.items() if id in known},
+            priorities={id: priority for id, priority in self.priorities.items() if id in known},
+        )
 
     # -- snapshots
 
@@ -198,6 +224,7 @@ class Members:
                 "ended": self.ended,
                 "removed": sorted(self.removed),
                 "version": self.version,
+                **({"priorities": _encode_priorities(self.priorities)} if self.has_priorities else {}),
             }
         ).encode()
 
@@ -214,6 +241,8 @@ class Members:
                 tuple((int(number), str(reason)) for number, reason in saved["ended"]),
                 frozenset(map(int, saved["removed"])),
                 int(saved["version"]),
+                _decode_priorities(saved.get("priorities", {})),
+                "priorities" in saved,
             )
         except (KeyError, TypeError, AttributeError, RecursionError, ChangeRefusedError) as error:
             raise ValueError("the members in the snapshot cannot be read") from error
@@ -260,6 +289,7 @@ class Wish:
     add: Mapping[int, str]
     learners: Mapping[int, str]
     remove: frozenset[int]
+    priorities: Mapping[int, int] = field(default_factory=dict)
 
     def goal_after(self, members: Members) -> Goal:
         """Return the members that the group shall have, from those that it has or shall have already.
@@ -275,12 +305,24 @@ class Wish:
         known = members.ids | voters | learners | members.removed  # to remove one again is no mistake: it is done
         if strangers := self.remove - known:
             raise ChangeRefusedError(f"{', '.join(map(str, sorted(strangers)))}: not a member")
+        staying = (voters | learners | self.add.keys() | self.learners.keys()) - self.remove
         return Goal(
             (voters | self.add.keys()) - self.learners.keys() - self.remove,
             (learners | self.learners.keys()) - self.add.keys() - self.remove,
             {**(goal.addresses if goal is not None else {}), **self.add, **self.learners},
             members.version,
+            priorities=self._priorities_after(members, staying),
         )
+
+    def _priorities_after(self, members: Members, staying: frozenset[int]) -> dict[int, int] | None:
+        """Return all priorities that are not 0; None if they stay as they are. Raises ChangeRefusedError."""
+        for id, priority in self.priorities.items():
+            if type(id) is not int or id not in staying:
+                raise ChangeRefusedError(f"{id!r} cannot have a priority: not a member")
+            if type(priority) is not int or not -_PRIORITY_BOUND <= priority < _PRIORITY_BOUND:
+                raise ChangeRefusedError(f"expected a priority as an int in [-2^31, 2^31), got {priority!r:.60}")
+        after = {id: priority for id, priority in {**members.priorities, **self.priorities}.items() if priority}
+        return None if after == members.priorities else after
 
     def is_reached(self, members: Members) -> bool:
         """Return True if it holds."""

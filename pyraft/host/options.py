@@ -93,6 +93,10 @@ class HostOptions:
     """Seconds for which `close`, `close_group` and `destroy_group` wait for the disk and the state machines. Then they
     raise TimeoutError, and closing goes on in the background. `math.inf`: no limit."""
 
+    balance_leaders: bool = False
+    """Hand groups to other voters of the same priority, so that each node leads about the same number of many groups.
+    A hash of group and node decides, also against `Group.transfer`. Use the same on all nodes."""
+
     def __post_init__(self) -> None:
         if self.data_dir is not None:
             object.__setattr__(self, "data_dir", as_path(self.data_dir, "data_dir"))
@@ -106,6 +110,8 @@ class HostOptions:
         for name, most in (("cluster", MAX_NAME_BYTES), ("client_address", MAX_ADDRESS_BYTES)):
             if (size := len(str(getattr(self, name)).encode())) > most:
                 raise ValueError(f"{name} has {size} bytes in UTF-8; expected at most {most}")
+        if not isinstance(self.balance_leaders, int):
+            raise TypeError(f"balance_leaders is {self.balance_leaders!r}; expected True or False")
         if not 0 < self.node <= MAX_ID:
             raise ValueError(f"node is {self.node}; expected a number from 1 to 2^63 - 1")
         if not self.cluster or len(self.cluster) > 100 or not self.cluster.isprintable():
@@ -177,6 +183,10 @@ class GroupOptions:
     snapshot_bytes: int = 16 << 20
     """A snapshot is also made after so many bytes of applied entries."""
 
+    snapshot_seconds: float = 0.0
+    """A snapshot is also made so many seconds after the first request that the last one lacks, even if the group rests
+    by then. So none is made while nothing changes. 0: never by time."""
+
     keep_snapshots: int = 2
     """Snapshots that stay on the disk, the last one included."""
 
@@ -192,7 +202,8 @@ class GroupOptions:
 
     idle_ticks: int = 20
     """After so many ticks in which nothing happens, a group rests: its leader sends no heartbeats until the next
-    request (`pyraft.host.runtime.rest`). 0: never. Groups with `lease_reads` or `promise_lease` never rest."""
+    request (`pyraft.host.runtime.rest`). 0: never. Groups with `lease_reads` or `promise_lease` never rest. While more
+    than 128 groups of the host are awake, a tenth of it is enough."""
 
     learner_margin: int = 0
     """A learner may become a voter if it is at most so many entries behind the commit index of one tick ago."""
@@ -222,6 +233,8 @@ class GroupOptions:
             raise ValueError(f"idle_ticks is {self.idle_ticks}; expected a number of ticks, or 0 for never")
         if not 0 < self.request_seconds <= _LONGEST_SECONDS:
             raise ValueError(f"request_seconds is {self.request_seconds}; expected more than 0, and at most a year")
+        if not 0 <= self.snapshot_seconds <= _LONGEST_SECONDS:
+            raise ValueError(f"snapshot_seconds is {self.snapshot_seconds}; expected at most a year, or 0 for never")
         if self.max_client_sessions >= 2**32:
             raise ValueError(f"max_client_sessions is {self.max_client_sessions}; expected less than 2^32")
 

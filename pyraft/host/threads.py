@@ -139,6 +139,14 @@ class BlockingHost:
         """
         return BlockingGroup(self, self._wait(self.host.open_group(name, machine, **more)))
 
+    def drain(self, **more: Any) -> Future[list[str]]:
+        """As `Host.drain`."""
+        return self.call(self.host.drain(**more))
+
+    def end_drain(self) -> None:
+        """As `Host.end_drain`."""
+        self._ask(self.host.end_drain)
+
     def close(self) -> None:
         """Close all groups and stop the node; wait until this is done, except in the host's own thread. Raises as
         `Host.close`. In a forked child it does nothing.
@@ -260,6 +268,10 @@ class BlockingGroup:
     def change(self, **more: Any) -> Future[Members]:
         """As `Group.change`."""
         return self._host.call(self.group.change(**more))
+
+    def campaign(self, **more: Any) -> Future[int]:
+        """As `Group.campaign`."""
+        return self._host.call(self.group.campaign(**more))
 
     def backup(self, *, max_age: float = 0.0) -> Iterator[bytes]:
         """As `Group.backup`; waits for each piece."""

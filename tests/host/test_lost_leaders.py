@@ -1,120 +1,74 @@
-"""LostLeaders: what followers do when the process of their leader has ended."""
+"""What followers do when the process of their leader has ended."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from types import SimpleNamespace
-from typing import Any
+import asyncio
+from collections import Counter
 
 import pytest
+from virtual_hosts import Hosts, play
 
 from pyraft.host import GroupOptions
-from pyraft.host.runtime.lost_leaders import LostLeaders
-
-MEMBERS = frozenset({1, 2, 3})
 
 
-class FakeDriver:
-    """Counts what it is asked to do."""
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_a_leader_whose_process_has_ended_is_replaced_before_the_timeout(is_restarted):
+    async def scenario(hosts: Hosts):
+        await hosts.start_all("main")
+        await hosts.lead(3)
+        await asyncio.sleep(0.5)
+        term = hosts.group(1).term
+        hosts.kill(3)
+        if is_restarted:
+            await hosts.start(3)
+        await hosts.until(lambda: hosts.group(1).leader in (1, 2), seconds=0.7)
+        await asyncio.sleep(3)
+        assert hosts.group(1).term == term + 1
 
-    def __init__(self) -> None:
-        self.forgotten = 0
-        self.campaigns = 0
-
-    def forget_leader(self) -> None:
-        self.forgotten += 1
-
-    def campaign(self) -> None:
-        self.campaigns += 1
-
-
-def make_group(leader: int, options: GroupOptions | None = None, voters: frozenset[int] = MEMBERS) -> Any:
-    group: Any = FakeDriver()
-    group.leader, group.options, group.members = leader, options or GroupOptions(), SimpleNamespace(voters=voters)
-    return group
+    play(scenario)
 
 
-def follow(group: Any, processes: dict[int, int], node: int = 1, number: int = 0) -> Callable[[int], None]:
-    """Return what passes ticks on to a node that has seen its leader run."""
-    leaders = LostLeaders(node, processes.__getitem__)
+@pytest.mark.parametrize("behind", [1, 2])
+def test_members_campaign_in_turn_until_there_is_a_leader(behind):
+    async def scenario(hosts: Hosts):
+        await hosts.start_all("main")
+        await hosts.lead(3)
+        await asyncio.sleep(0.5)
+        hosts.network.cut.add((3, behind))
+        await hosts.propose(3)
+        hosts.kill(3)
+        hosts.network.cut.clear()
+        await hosts.until(lambda: hosts.group(behind).leader == 3 - behind, seconds=0.9)
 
-    def pass_ticks(ticks: int) -> None:
-        leaders.on_ticks(ticks, {number: group})
-
-    pass_ticks(1)
-    assert group.forgotten == 0
-    return pass_ticks
-
-
-@pytest.mark.parametrize("process", [0, 8])
-def test_a_leader_whose_process_has_ended_is_forgotten_once(process: int) -> None:
-    group, processes = make_group(3), {3: 7}
-    pass_ticks = follow(group, processes)
-    processes[3] = process  # nobody listens there, or the next one does already
-    for _ in range(3):
-        pass_ticks(1)
-    assert (group.forgotten, group.campaigns) == (1, 1)
+    play(scenario)
 
 
-def test_a_leader_whose_process_was_not_known_is_kept() -> None:
-    group, processes = make_group(3), {3: 0}
-    pass_ticks = follow(group, processes)
-    processes[3] = 7
-    pass_ticks(1)
-    assert group.forgotten == 0
+@pytest.mark.parametrize("idle_seconds", [0.52, 3.07])
+def test_the_groups_of_a_dead_node_spread_over_the_survivors(idle_seconds):
+    async def scenario(hosts: Hosts):
+        names = [f"g{number}" for number in range(30)]
+        for id in hosts.founders:
+            await hosts.start(id, *names)
+            await asyncio.sleep(0.04)  # they do not tick at the same moment
+        await asyncio.gather(*(hosts.lead(3, name) for name in names))
+        await asyncio.sleep(idle_seconds)
+        hosts.kill(3)
+        await asyncio.sleep(0.9)
+        led = Counter(hosts.group(1, name).leader for name in names)
+        assert led.keys() == {1, 2}
+        assert max(led.values()) <= 0.65 * len(names)
+
+    play(scenario)
 
 
-def test_members_campaign_in_turn_until_there_is_a_leader() -> None:
-    campaigns: dict[int, list[int]] = {}
-    for node in (1, 2):
-        group, processes = make_group(3), {1: 5, 2: 6, 3: 7}
-        pass_ticks = follow(group, processes, node)
-        processes[3] = 0
-        campaigns[node] = []
-        for tick in range(7):
-            before = group.campaigns
-            pass_ticks(1)
-            group.leader = 0
-            campaigns[node] += [tick] * (group.campaigns - before)
-        group.leader = 3 - node
-        for _ in range(9):
-            pass_ticks(1)
-        assert group.campaigns == len(campaigns[node])
-    assert campaigns == {1: [0, 4], 2: [2, 6]}
+@pytest.mark.parametrize("lease_reads", [False, True])
+def test_who_has_promised_not_to_vote_waits(lease_reads):
+    async def scenario(hosts: Hosts):
+        await hosts.start_all("main", options=GroupOptions(promise_lease=True, lease_reads=lease_reads))
+        await hosts.lead(3)
+        hosts.kill(3)
+        await asyncio.sleep(0.8)
+        assert hosts.group(1).leader == hosts.group(2).leader == 3
+        assert await hosts.serves(1)
 
-
-def test_the_first_one_is_not_the_same_for_all_groups() -> None:
-    first = []
-    for number in (0, 1):
-        group, processes = make_group(3), {3: 7}
-        pass_ticks = follow(group, processes, number=number)
-        processes[3] = 0
-        pass_ticks(1)
-        first.append(group.campaigns)
-    assert first == [1, 0]
-
-
-def test_campaigns_end_with_the_election_timeout() -> None:
-    group, processes = make_group(3, GroupOptions(election_ticks=5)), {3: 7}
-    pass_ticks = follow(group, processes)
-    processes[3] = 0
-    for _ in range(20):
-        pass_ticks(1)
-        group.leader = 0
-    assert group.campaigns == 2
-
-
-@pytest.mark.parametrize(
-    ("options", "voters"),
-    [
-        (GroupOptions(promise_lease=True), MEMBERS),
-        (GroupOptions(promise_lease=True, lease_reads=True), MEMBERS),
-        (GroupOptions(), frozenset({2, 3})),
-    ],
-)
-def test_who_has_promised_not_to_vote_or_may_not_vote_waits(options: GroupOptions, voters: frozenset[int]) -> None:
-    group, processes = make_group(3, options, voters), {3: 7}
-    pass_ticks = follow(group, processes)
-    processes[3] = 0
-    pass_ticks(1)
-    assert (group.forgotten, group.campaigns) == (0, 0)
+    play(scenario)

@@ -104,7 +104,8 @@ def test_members_notice_that_a_host_hangs(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with at_rest(tmp_path, "main") as nodes:
             before = await nodes.leader()
-            nodes.hosts[before]._routing.rest.tick = lambda ticks, due: None  # type: ignore[method-assign]
+            host = nodes.hosts[before]
+            host._routing.rest.tick = host._clock._tick = lambda *_: None  # type: ignore[method-assign]
             others = [group for id, group in nodes.groups().items() if id != before]
             await until(lambda: any(group.leader not in (0, before) for group in others))
 

@@ -23,6 +23,8 @@ from functools import partial
 
 from pyraft import (
     AbortedRead,
+    BasicStatus,
+    CampaignRefusal,
     ConfChangeError,
     Config,
     Duties,
@@ -37,6 +39,7 @@ from pyraft import (
     ReadState,
     SnapshotStatus,
     SoftState,
+    Status,
     StepError,
 )
 from pyraft.host.base.requests import ClientNumber, Kind
@@ -127,6 +130,11 @@ class Driver(Duties):
         self.dropped_proposals = 0
         self.is_removed = self.is_resting = False
         """`is_resting`: no time passes for the group (`pyraft.host.runtime.rest`)."""
+        self.has_leases = options.lease_reads or options.promise_lease
+        self.last_leader = 0
+        """The leader that was known last, also while there is none."""
+        self.was_told_to_campaign = False
+        """`campaign` was called since the last tick: pre-votes are not those of a timeout."""
         self.suspended = ""
         """The reason why this node neither votes nor serves (`pyraft.host.runtime.doubts`); empty if it does."""
         self.max_request_bytes = options.max_request_bytes
@@ -151,7 +159,9 @@ class Driver(Duties):
             self.node.bootstrap([Peer(peer, context) for peer, context in founding_contexts(founders).items()])
         self._driven = turns.add(self.node, storage, self)
         self.machine_owner = MachineOwner(self.state, life.scope, self._driven.pause_applying, self._resume)
-        self.snapshots = Snapshots(group, self.machine_owner, storage, log, snapshots, life, options, self._needed_from)
+        self.snapshots = Snapshots(
+            group, self.machine_owner, storage, log, snapshots, life, options, self._needed_from, self.wake
+        )
         self.leadership.term = hard_state.term
         self._start()
 
@@ -221,6 +231,19 @@ class Driver(Duties):
     def is_unfit_to_lead(self) -> bool:
         """True if this node's disk is slow now, or has made it give up leadership not long ago."""
         return self.log.ticks_under_way >= self.options.election_ticks or self._handover.is_unfit
+
+    @property
+    def is_awaited(self) -> bool:
+        """True if requests or reads wait here."""
+        return bool(len(self.outbox) or len(self.reads))
+
+    def basic_status(self) -> BasicStatus:
+        """Return that of the core."""
+        return self.node.basic_status()
+
+    def core_status(self) -> Status:
+        """Return that of the core, with the progress of the members."""
+        return self.node.status()
 
     def status(self) -> GroupStatus:
         """Return the status. Never raises."""
@@ -323,6 +346,21 @@ class Driver(Duties):
         await self._until(lambda: self.leader == target, self.leadership.changed, seconds, reason)
         return target
 
+    async def elect(self, seconds: float) -> int:
+        """As `Group.campaign`."""
+        if self.id not in self.members.voters and not self.basic_status().is_member:
+            raise ChangeRefusedError(CampaignRefusal.NOT_A_VOTER.value)
+        reason = "the founding of the group is not applied yet"
+        await self._until(lambda: self.id in self.members.ids, self.members_changed, seconds, reason)
+        if (refusal := self.campaign()) not in (None, CampaignRefusal.ALREADY_LEADER):
+            raise ChangeRefusedError(refusal.value)
+
+        def is_decided() -> bool:
+            return self.leader == self.basic_status().soft_state.leader != 0
+
+        await self._until(is_decided, self.leadership.changed, seconds, "no leader is elected yet; a quorum must run")
+        return self.leader
+
     async def snapshot(self, seconds: float) -> int:
         """As `Group.snapshot`."""
         index = self.state.index
@@ -366,11 +404,19 @@ class Driver(Duties):
         self.node.forget_leader()
         self.wake()
 
-    def campaign(self) -> None:
-        """Begin an election, unless one may be under way on slow disks."""
-        if not self._election_clock.is_slow:
-            self.node.campaign()
+    def campaign(self) -> CampaignRefusal | None:
+        """Begin an election, unless one may be under way on slow disks; return the core's refusal."""
+        self.was_told_to_campaign = True
         self.wake()
+        return None if self._election_clock.is_slow else self.node.campaign()
+
+    def hand_over(self, to: int) -> bool:
+        """Begin to transfer the leadership to `to`; return False if this node does not lead, or transfers already."""
+        status = self.node.basic_status()
+        if status.soft_state.leader != self.id or status.lead_transferee or self.suspended:
+            return False
+        self.wake()
+        return self.node.transfer_leader(to) is None
 
     def is_idle(self, last: int) -> bool:
         """Return True if this node has applied `last`, its leader's last entry, and nothing waits for a tick."""
@@ -385,16 +431,18 @@ class Driver(Duties):
             and self.snapshots.is_idle
         )
 
-    def idle_followers(self) -> set[int] | None:
-        """On the leader: return the other members if it is idle, and all answer and have its whole log; else None."""
+    def idle_followers(self, absent: set[int]) -> set[int] | None:
+        """On the leader: return the other members but the `absent` ones, if it is idle, and they answer and have its
+        whole log; else None.
+        """
         status = self.node.status()
         if not self.is_idle(status.last_index):
             return None
         for one in status.progress.values():
             is_following = one.id == self.id or (one.recent_active and one.state is ProgressState.StateReplicate)
-            if one.match != status.last_index or not is_following:
+            if one.id not in absent and (one.match != status.last_index or not is_following):
                 return None
-        return status.progress.keys() - {self.id}
+        return status.progress.keys() - {self.id} - absent
 
     def set_resting(self, is_resting: bool) -> None:
         """Take note that the group gets no ticks, so that `wake` has to ask for them, or that it does again."""
@@ -430,10 +478,17 @@ class Driver(Duties):
             self.reads.ask(self.node)
         self._make_snapshot()
 
-    def tick(self, count: int, due: float) -> None:
+    def time_requests(self, count: int) -> None:
+        """So many ticks passed for the requests and reads that wait, and none for the core."""
+        self.outbox.give_up_late(count)
+        self.reads.on_ticks(count, self.options.election_ticks)
+
+    def tick(self, count: int, due: float, is_crowded: bool = False) -> None:
         """Time passed: so many ticks, the last of which was `due` at that time of the loop. Of a long time at once only
-        half an election timeout counts: it was this process that was held up and heard nobody.
+        half an election timeout counts: it was this process that was held up and heard nobody. On a host that
+        `is_crowded` with groups, only one tick does.
         """
+        self.was_told_to_campaign = False
         if self.suspended and not self.leadership.leader:  # it must not elect itself
             return
         options = self.options
@@ -441,7 +496,7 @@ class Driver(Duties):
         self._admission.on_ticks(count)
         missed, count = count, min(count, max(1, options.election_ticks // 2))
         self.log.on_ticks(count)
-        self._tick_node(missed, count, due)
+        self._tick_node(missed, 1 if is_crowded else count, due)
         if self.leadership.leader != self.id:
             self._retries.on_ticks(count, self.state.index)
         else:
@@ -570,9 +625,9 @@ class Driver(Duties):
         self._levels = with_level(self._levels, name, level)
         self._network.announce(self.group, self._levels)
 
-    def announced(self, id: int) -> Levels:
-        """Return what member `id` has announced."""
-        return self._network.announced(self.group, id)
+    def announced(self, id: int, group: int | None = None) -> Levels:
+        """Return what member `id` has announced, for this group or for another."""
+        return self._network.announced(self.group if group is None else group, id)
 
     def note_announcements(self) -> None:
         """The members have changed, or what one of them announces."""
@@ -678,6 +733,7 @@ class Driver(Duties):
 
     def change_role(self, soft_state: SoftState) -> None:
         """Another node leads, or none."""
+        self.last_leader = soft_state.leader or self.last_leader
         if self.leadership.note(self.node.basic_status().term, soft_state):
             self._retries.note_leader()
             self._election_clock.stop()

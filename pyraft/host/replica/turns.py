@@ -59,6 +59,11 @@ class Turns:
         self._is_due = False
         self._has_ended = False
 
+    @property
+    def is_due(self) -> bool:
+        """True if there may be work left for another turn."""
+        return self._is_due
+
     def add(self, node: RawNode | NodeProxy, storage: WritableStorage, duties: Duties) -> DrivenNode:
         """Serve a node from now on."""
         return self._loop.add(node, storage, duties)

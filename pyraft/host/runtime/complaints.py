@@ -32,6 +32,7 @@ class _Refusal:
     """The node has sent nothing for the group since."""
     silence: int = 0
     """Ticks for which this node leads the group and has heard nothing of the other one."""
+    is_logged: bool = False
 
 
 class Complaints:
@@ -42,68 +43,81 @@ class Complaints:
         self._peers = peers
         self._leaderless: dict[int, int] = {}
         """By group, ticks without a leader."""
-        self._refusals: dict[tuple[int, int], _Refusal] = {}
+        self._refusals: dict[int, dict[int, _Refusal]] = {}
         """By group and node. They stay: a node that opens a group may close it again, and does not repeat itself."""
-        self._logged: set[tuple[int, int]] = set()
-        """By group and node (0: no leader), what was logged and has not ended."""
+        self._logged: set[int] = set()
+        """The groups that were logged as leaderless, and still are."""
+        self._too_old: set[int] = set()
         self._is_disk_stuck = False
 
     def note_refusal(self, group: int, node: int, text: str) -> None:
         """Take note that `node` does not serve a group."""
-        self._refusals[group, node] = _Refusal(text)
+        refusals = self._refusals.setdefault(group, {})
+        refusals[node] = _Refusal(text, is_logged=node in refusals and refusals[node].is_logged)
 
     def note_message(self, group: int, node: int) -> None:
         """Take note that `node` serves a group: it has sent something for it."""
-        if self._refusals and (refusal := self._refusals.get((group, node))) is not None:
+        if group in self._refusals and (refusal := self._refusals[group].get(node)) is not None:
             refusal.is_last, refusal.silence = False, 0
-            self._logged.discard((group, node))
+            refusal.is_logged = False
+
+    def note_too_old(self, node: int, text: str) -> None:
+        """Log, once for all groups, that `node` is not heard because of its release."""
+        if node not in self._too_old:
+            self._too_old.add(node)
+            logger.warning("%s; it is no part of a quorum until it runs one", text)
 
     def forget(self, group: int) -> None:
         """Forget a group that was closed."""
         self._leaderless.pop(group, None)
-        self._refusals = {key: refusal for key, refusal in self._refusals.items() if key[0] != group}
-        self._logged = {key for key in self._logged if key[0] != group}
+        self._refusals.pop(group, None)
+        self._logged.discard(group)
 
     def on_ticks(self, ticks: int, groups: Mapping[int, Driver]) -> None:
-        """Time passed: log what has lasted."""
+        """Time passed for `groups`, those that are awake: log what has lasted."""
         stuck = []
+        new: dict[int, int] = {}
         for number, group in groups.items():
             if group.write_ticks >= self._patience:
                 stuck.append(group.name)
             if group.leader or group.is_removed or group.suspended:  # that has been logged
                 if number in self._leaderless:
                     del self._leaderless[number]
-                    self._logged.discard((number, 0))
+                    self._logged.discard(number)
             else:
                 self._leaderless[number] = self._leaderless.get(number, 0) + ticks
-        new = {number: waited for number, waited in self._leaderless.items() if (number, 0) not in self._logged}
+                if number not in self._logged:
+                    new[number] = self._leaderless[number]
         if new and max(new.values()) >= self._patience:
             self._log_leaderless([number for number, waited in new.items() if 2 * waited >= self._patience], groups)
-        self._log_refusals(ticks, groups)
+        if self._refusals:
+            self._log_refusals(ticks, groups)
         if stuck and not self._is_disk_stuck:
             text = "no write to the log has ended for %d s: the disk is overloaded, or hangs, and holds up group %s"
-            logger.warning(text, _SECONDS, _some(stuck))
+            logger.warning(text, _SECONDS, some(stuck))
         self._is_disk_stuck = bool(stuck)
 
     def _log_leaderless(self, numbers: list[int], groups: Mapping[int, Driver]) -> None:
         """Log that these groups have no leader; those with the same reason share a line."""
         reasons: dict[str, list[str]] = {}
         for number in numbers:
-            self._logged.add((number, 0))
+            self._logged.add(number)
             reasons.setdefault(self.explain(groups[number]), []).append(groups[number].name)
         for reason, names in reasons.items():
-            logger.warning("no leader for %d s in group %s: %s", _SECONDS, _some(names), reason)
+            logger.warning("no leader for %d s in group %s: %s", _SECONDS, some(names), reason)
 
     def explain(self, group: Driver) -> str:
         """Return why `group` has no leader, as far as this node can tell, and what to do."""
         members = group.members
         if group.id not in members.ids:
+            if group.basic_status().is_member:
+                return "this node has not applied the founding of the group yet; its disk or processor is overloaded"
             return "this node waits to be let in; add it at a member of the group"
         peers = self._peers()
         away = []
         for id in sorted(members.voters - {group.id}):
             peer = peers.get(id)
-            refusal = self._refusals.get((group.group, id))
+            refusal = self._refusals.get(group.group, {}).get(id)
             if refusal is not None and refusal.is_last:
                 away.append(f"node {id}: {refusal.text}")
             elif peer is None or not peer.connected:
@@ -114,25 +128,28 @@ class Complaints:
 
     def _log_refusals(self, ticks: int, groups: Mapping[int, Driver]) -> None:
         """Log which nodes do not serve a group that this one leads. Only a leader hears from all who do."""
-        for key, refusal in list(self._refusals.items()):
-            number, node = key
-            group = groups.get(number)
-            if group is None or node not in group.members.ids:
-                del self._refusals[key]
-                continue
-            is_waiting = group.leader == group.id and not group.is_resting
-            refusal.silence = refusal.silence + ticks if is_waiting else 0
-            if refusal.silence < self._patience or key in self._logged:
-                continue
-            peer = self._peers().get(node)
-            if peer is None or not peer.connected:  # that has been logged, and has other reasons
+        waiting: list[tuple[Driver, int, _Refusal]] = []
+        for number, group in groups.items():
+            for node, refusal in self._refusals.get(number, {}).items():
+                is_waiting = group.leader == group.id and not group.is_resting and node in group.members.ids
+                refusal.silence = refusal.silence + ticks if is_waiting else 0
+                if 2 * refusal.silence >= self._patience and not refusal.is_logged:
+                    waiting.append((group, node, refusal))
+        if all(refusal.silence < self._patience for _, _, refusal in waiting):
+            return
+        peers = self._peers()
+        names: dict[tuple[int, str], list[str]] = {}
+        for group, node, refusal in waiting:
+            if node in peers and peers[node].connected:
+                refusal.is_logged = True
+                names.setdefault((node, refusal.text), []).append(group.name)
+            else:  # that has been logged, and has other reasons
                 refusal.silence = 0
-                continue
-            self._logged.add(key)
-            logger.warning("group %s: node %d does not serve it: %s", group.name, node, refusal.text)
+        for (node, text), alike in names.items():
+            logger.warning("group %s: node %d does not serve it: %s", some(alike), node, text)
 
 
-def _some(names: Sequence[str]) -> str:
+def some(names: Sequence[str]) -> str:
     """Return the first names, and how many more there are."""
     more = f" and {len(names) - _NAMES} more" if len(names) > _NAMES else ""
     return ", ".join(names[:_NAMES]) + more

@@ -20,6 +20,7 @@ from pyraft.host.replica.announcements import ANNOUNCE, Announcements
 from pyraft.host.replica.driver import Driver
 from pyraft.host.replica.lifecycle import Lifecycle
 from pyraft.host.runtime.complaints import Complaints
+from pyraft.host.runtime.host_levels import HostLevels
 from pyraft.host.runtime.rest import Rest
 from raftpb import Message
 
@@ -44,6 +45,8 @@ class Routing:
         fail: Callable[[BaseException], None],
         complaints: Complaints,
         announcements: Announcements,
+        levels: HostLevels,
+        rest: Rest,
     ) -> None:
         """Look for running groups in `groups`, until `host` has stopped; give `fail` what ends the host."""
         self._host = host
@@ -54,7 +57,8 @@ class Routing:
         self._fail = fail
         self._complaints = complaints
         self._announcements = announcements
-        self.rest = Rest(node, groups, send_note)
+        self._levels = levels
+        self.rest = rest
         self._joining: set[int] = set()
         """Groups whose founding number is being written."""
 
@@ -92,6 +96,14 @@ class Routing:
             self.rest.wake(group)
         return here
 
+    def is_too_old(self, group: int, id: int) -> bool:
+        """Return True if node `id` has not announced that it can read the log of a group. It would apply a change of
+        priorities as a refused one, and have other members from then on. So it gets no entries, and is not heard.
+        """
+        if id in self._levels.with_priorities or group not in self._groups:
+            return False
+        return self._groups[group].members.has_priorities
+
     def _adopt(self, group: Driver, founding: int) -> None:
         """Write down which group this newcomer joins, when a member first writes to it; then listen."""
         number = group.group
@@ -113,6 +125,10 @@ class Routing:
         here = None if self._host.reason else self._find(sender, group, founding)
         if here is None:
             return
+        if self.is_too_old(group, sender):
+            text = f"group {here.name} has leader priorities, and node {sender} needs a later release"
+            self._complaints.note_too_old(sender, text)
+            raise GroupNotHereError(text)
         self._complaints.note_message(group, sender)
         try:
             if not here.step(message) and message.from_ != self._node:
@@ -173,8 +189,8 @@ class Routing:
             self._groups[group].note_loss(peer)
 
     def note_unreachable(self, group: int, peer: int) -> None:
-        """Take note that messages to `peer` were lost."""
-        if group in self._groups:
+        """Take note that messages to `peer` may have been lost. None was on its way for a group at rest."""
+        if group in self._groups and not self._groups[group].is_resting:
             self._groups[group].report_unreachable(peer)
 
     def note_snapshot(self, group: int, peer: int, ok: bool) -> None:

@@ -72,8 +72,11 @@ class Snapshots:
         life: Lifecycle,
         options: GroupOptions,
         needed_from: Callable[[], int],
+        wake: Callable[[], None] = lambda: None,
     ) -> None:
-        """Take from `needed_from` the lowest index that a follower still has to be sent."""
+        """Take from `needed_from` the lowest index that a follower still has to be sent. Call `wake` when one is due by
+        time: the group may rest then.
+        """
         self.wanted = False
         """Somebody needs one that is newer than the last, however little has happened since."""
         self.made = asyncio.Event()
@@ -94,6 +97,9 @@ class Snapshots:
         self._options = options
         self._entries = 0
         self._bytes = 0
+        self._wake = wake
+        self._timer: asyncio.TimerHandle | None = None
+        """Runs from the first request that the last one lacks (`GroupOptions.snapshot_seconds`)."""
         self._pause_ticks = 0
         """Ticks until the next try, after the disk did not take one."""
         self._task: asyncio.Task[int] | None = None
@@ -127,6 +133,13 @@ class Snapshots:
         """Count an entry that was applied since the last one."""
         self._entries += 1
         self._bytes += entry.encoded_size()
+        if self._options.snapshot_seconds and self._timer is None and entry.data:  # a new leader's entry has none
+            self._timer = asyncio.get_running_loop().call_later(self._options.snapshot_seconds, self._note_time)
+
+    def _note_time(self) -> None:
+        if not self._life.reason:
+            self.request()
+            self._wake()
 
     def is_due(self) -> bool:
         """Return True if it is time for another."""
@@ -170,11 +183,15 @@ class Snapshots:
         if self._unwritten is not None:
             self._unwritten.close()
             self._unwritten = None
+        self._restart()
         self.begun.clear()
         self._drop_files()
         self._store.end_copy(self._group)
 
     def _restart(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
         self.wanted = False
         self._entries = 0
         self._bytes = 0

@@ -1,0 +1,231 @@
+"""Clock: gives ticks to the groups that are awake, no faster than the host can serve them.
+
+                 no leader, and too many are awake
+     at rest <─> awake ─────────────────────────> queued
+                   ^─────────────────────────────────┘
+                     there is room, or another node has won
+
+A tick costs nothing for a group at rest (`pyraft.host.runtime.rest` decides which are). A queued group takes messages
+and votes, and its requests time out, but it does not campaign. So thousands of groups that start, or lose their leader,
+elect a few hundred at a time. Those that somebody waits for come first, and then those that this node should lead.
+
+Many awake groups get their tick in slices, and the event loop does what follows from one slice before the next. If such
+a round takes longer than a tick, their cores get one tick for it all the same: on a host that is short of processor
+time, heartbeats and election timeouts slow down alike.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from itertools import chain, islice
+from typing import Final
+
+from pyraft.host.base.figures import Figures
+from pyraft.host.replica.driver import Driver
+from pyraft.host.replica.scope import Scope
+from pyraft.host.replica.turns import Turns
+from pyraft.host.runtime.complaints import Complaints
+from pyraft.host.runtime.lost_leaders import LostLeaders
+from pyraft.host.runtime.placement import Placement
+from pyraft.host.runtime.presence import Presence
+from pyraft.host.runtime.rest import SILENT_TICKS, Rest
+
+_SLICE: Final = 64
+"""Groups that get their tick at once."""
+_TURNS_A_SLICE: Final = 4
+"""Turns of the loop that the next slice waits for at most: a busy group must not keep ticks from the others."""
+_CROWD: Final = 128
+"""With more awake groups than this, they rest sooner."""
+_MOST_AWAKE: Final = 256
+"""Beyond so many awake groups, those without a leader are queued."""
+_LEAST_ROOM: Final = 16
+"""Groups that leave the queue in a round, or are woken by the host, however many are awake."""
+_TRIAL_TIMEOUTS: Final = 6
+"""Election timeouts after which a group that finds no leader makes way for those in the queue."""
+_RARE_TICKS: Final = 5
+"""The disk, and the requests of queued groups, are looked at once in so many ticks."""
+_TURNS_TO_TAKE_MESSAGES: Final = 3
+"""Turns of the loop from a socket that can be read to a message that was taken."""
+
+
+class Clock:
+    """The time of one host, and which of its groups get it."""
+
+    def __init__(
+        self,
+        groups: Mapping[int, Driver],
+        turns: Turns,
+        *,
+        presence: Presence,
+        rest: Rest,
+        lost_leaders: LostLeaders,
+        placement: Placement,
+        complaints: Complaints,
+    ) -> None:
+        """Look for open groups in `groups`, by number."""
+        self._groups = groups
+        self._turns = turns
+        self._presence = presence
+        self._rest = rest
+        self._lost_leaders = lost_leaders
+        self._placement = placement
+        self._complaints = complaints
+        self._now = 0
+        """Ticks since the start."""
+        self._due = 0.0
+        """The loop's time at which the last one was due."""
+        self._round_at = 0
+        self._awake: dict[int, Driver] = {}
+        self._first: dict[int, Driver] = {}
+        """Queued groups in which this node is the first to campaign."""
+        self._later: dict[int, Driver] = {}
+        """The other queued groups."""
+        self._ticked_at: dict[int, int] = {}
+        """By group that is awake or queued, the last tick that it has got."""
+        self._trials: dict[int, int] = {}
+        """By awake group without a leader, the rounds for which it may stay awake."""
+
+    def add(self, number: int) -> None:
+        """Give ticks to a group that was opened, or does not rest any more, or whose election another node awaits."""
+        if number in self._first:
+            self._start_election(number, self._first[number])
+        elif number not in self._ticked_at:
+            self._awake[number] = self._groups[number]
+            self._ticked_at[number] = self._now
+
+    def remove(self, number: int) -> None:
+        """Give no more ticks to a group that rests, or is about to be closed."""
+        for table in (self._awake, self._first, self._later, self._ticked_at, self._trials):
+            table.pop(number, None)
+        self._lost_leaders.forget(number)
+
+    async def run(self, tick_seconds: float, figures: Figures, scope: Scope) -> None:
+        """Pass time on, for ever; when the loop was held up, only after what came meanwhile."""
+        loop = asyncio.get_running_loop()
+        due = loop.time() + tick_seconds
+        unfinished: asyncio.Task[None] | None = None
+        while True:
+            await asyncio.sleep(max(0.0, due - loop.time()))
+            late = loop.time() - due
+            figures.note_tick(late)
+            ticks = 1 + int(late / tick_seconds)
+            due += ticks * tick_seconds
+            if ticks > 1:
+                for _ in range(_TURNS_TO_TAKE_MESSAGES):
+                    await asyncio.sleep(0)
+            self._look_at_nodes(ticks)
+            is_free = unfinished is None or unfinished.done()
+            if is_free:
+                self._let_in()
+            self._now, self._due = self._now + ticks, due - tick_seconds
+            if is_free and (left := self._begin_round()):
+                unfinished = scope.spawn(self._finish_round(left))
+            if self._now % _RARE_TICKS < ticks:
+                self._time_queued()
+                self._placement.watch_disk(self._awake.values())
+            self._placement.on_ticks(ticks)
+
+    def _look_at_nodes(self, ticks: int) -> None:
+        self._presence.on_ticks(ticks)
+        for id in self._presence.ended:
+            self._lost_leaders.note_ended(id)
+        for id in self._presence.changed:
+            self._rest.note_node(id)
+        self._rest.tick()
+
+    # -- rounds
+
+    def _begin_round(self) -> list[int]:
+        """Give the first slice of the awake groups their tick; return the others."""
+        self._complaints.on_ticks(self._now - self._round_at, self._awake)
+        self._round_at = self._now
+        numbers = list(self._awake)
+        for number in numbers[:_SLICE]:
+            self._tick(number, len(numbers) > _SLICE)
+        return numbers[_SLICE:]
+
+    async def _finish_round(self, numbers: list[int]) -> None:
+        for start in range(0, len(numbers), _SLICE):
+            for _ in range(_TURNS_A_SLICE):
+                await asyncio.sleep(0)
+                if not self._turns.is_due:
+                    break
+            for number in numbers[start : start + _SLICE]:
+                self._tick(number, True)
+
+    def _tick(self, number: int, is_sliced: bool) -> None:
+        group = self._awake.get(number)
+        if group is None or self._ticked_at[number] == self._now:  # it has gone to rest meanwhile
+            return
+        leader = group.leader
+        if leader and not self._lost_leaders.is_vacant(number, group):
+            self._trials.pop(number, None)
+        elif self._queue(number, group):
+            return
+        ticks, self._ticked_at[number] = self._now - self._ticked_at[number], self._now
+        if leader == group.id:
+            self._placement.watch(number, group)
+        if not self._rest.try_to_rest(number, group, len(self._ticked_at) > _CROWD):
+            group.tick(ticks, self._due, is_sliced)
+            self._lost_leaders.after_tick(number, group)
+
+    # -- the queue
+
+    def _queue(self, number: int, group: Driver) -> bool:
+        """Queue a group without a leader, and return True, if it has to make way for others."""
+        trial = self._trials.get(number)
+        if trial is None and len(self._awake) <= _MOST_AWAKE:
+            trial = _TRIAL_TIMEOUTS * group.options.election_ticks
+        is_crowded = len(self._awake) > _MOST_AWAKE or bool(self._first or self._later)
+        if trial or not is_crowded or group.has_leases:  # promises have to end, or it could not vote
+            self._trials[number] = max(0, (trial or 0) - 1)
+            return False
+        is_new = self._trials.pop(number, None) is None
+        (self._first if is_new and self._lost_leaders.first(group) == group.id else self._later)[number] = group
+        del self._awake[number]
+        return True
+
+    def _let_in(self) -> None:
+        """Give ticks to the queued groups that have a leader, and to as many others as there is room for."""
+        for queue in (self._first, self._later):
+            for number in [number for number, group in queue.items() if group.leader]:
+                self._awake[number] = queue.pop(number)
+        room = max(_LEAST_ROOM, _MOST_AWAKE - len(self._awake))
+        if self._first or self._later:
+            room -= self._start_elections(room)
+        for number in self._rest.overdue(max(_LEAST_ROOM, room)):
+            self._rest.wake(number)
+            if self._groups[number].leader != self._groups[number].id:  # it has not heard its leader for so long
+                self._ticked_at[number] -= SILENT_TICKS
+
+    def _start_elections(self, most: int) -> int:
+        """Take up to `most` groups out of the queue; return how many."""
+        queued = chain(self._first.items(), self._later.items())
+        chosen = dict(islice(((number, group) for number, group in queued if group.is_awaited), most))
+        for number, group in islice(chain(self._first.items(), self._later.items()), most):
+            if len(chosen) < most:
+                chosen[number] = group
+        for number, group in chosen.items():
+            self._start_election(number, group)
+            if (first := self._lost_leaders.first(group)) not in (0, group.id):
+                self._rest.wake_at(first, number)  # or the node whose queue moves faster would win all groups
+        return len(chosen)
+
+    def _start_election(self, number: int, group: Driver) -> None:
+        del (self._first if number in self._first else self._later)[number]
+        self._awake[number] = group
+        self._time(number, group)
+        self._trials[number] = _TRIAL_TIMEOUTS * group.options.election_ticks
+        if not group.leader:
+            self._lost_leaders.begin(number, group)
+
+    def _time_queued(self) -> None:
+        for number, group in chain(self._first.items(), self._later.items()):
+            self._time(number, group)
+
+    def _time(self, number: int, group: Driver) -> None:
+        """Let the time pass for the requests and reads of a queued group."""
+        if group.is_awaited:
+            group.time_requests(self._now - self._ticked_at[number])
+        self._ticked_at[number] = self._now

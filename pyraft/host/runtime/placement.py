@@ -1,0 +1,210 @@
+"""Placement: a leader hands its group to a voter that ranks higher (`pyraft.host.runtime.ranking`).
+
+    by priority or hash   to the best voter that has answered and kept up for three election timeouts; one transfer of
+                          this host at a time, and none during a membership change
+    while draining        to the best voter that keeps up now; many at a time
+
+Each transfer of a group to a node doubles the wait before the next one to that node, whether it has failed or the node
+has lost the leadership again. A transfer that fails also makes the other groups wait for that node. A node
+whose disk is slow (`pyraft.host.replica.handover`) says so, and gets groups only from one that drains.
+
+A group at rest is not woken to be watched: the members that rest with it have its whole log, and their hosts are heard.
+These are ordinary transfers, so nothing here can break more than liveness.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Final
+
+from pyraft import ProgressState
+from pyraft.host.replica.driver import Driver
+from pyraft.host.runtime.host_levels import SLOW_DISK, HostLevels
+from pyraft.host.runtime.presence import Presence
+from pyraft.host.runtime.ranking import Ranking
+
+logger = logging.getLogger("pyraft.host.placement")
+
+_STEADY_TIMEOUTS: Final = 3
+_MOST_DOUBLINGS: Final = 6
+_FORGET_TIMEOUTS: Final = 4 * _STEADY_TIMEOUTS << _MOST_DOUBLINGS
+"""Election timeouts after which earlier transfers do not count any more."""
+_TRANSFER_TIMEOUTS: Final = 2
+"""Election timeouts for a transfer: the core gives up after one, and the target's election may take another."""
+_DRAINING_TRANSFERS: Final = 64
+_GROUPS_A_TICK: Final = 256
+"""Watched groups that are looked at in one tick."""
+
+
+@dataclass(slots=True)
+class _Watch:
+    """A group that this node leads in `term`, and that has a better voter."""
+
+    term: int
+    commits: tuple[int, int]
+    """The commit index at the last two samples. A voter keeps up if it has the earlier one."""
+    sampled_at: int
+    since: dict[int, int] = field(default_factory=dict)
+    """By better voter, the tick since which it keeps up."""
+    misses: dict[int, int] = field(default_factory=dict)
+    """By better voter, the last looks at which it did not. A few do not count: an answer may be on its way."""
+
+
+@dataclass(slots=True)
+class _Tries:
+    """Transfers that make the next one wait, and the tick of the last."""
+
+    count: int
+    at: int
+
+
+@dataclass(frozen=True, slots=True)
+class _Transfer:
+    target: int
+    began_at: int
+
+
+class Placement:
+    """The transfers that one host makes by itself."""
+
+    def __init__(
+        self,
+        node: int,
+        groups: Mapping[int, Driver],
+        presence: Presence,
+        levels: HostLevels,
+        balances: bool,
+    ) -> None:
+        """Look for open groups in `groups`, by number. `balances`: `HostOptions.balance_leaders`."""
+        self._node = node
+        self._groups = groups
+        self._presence = presence
+        self._levels = levels
+        self._ranking = Ranking(levels)
+        self._balances = balances
+        self._now = 0
+        self._draining = levels.draining
+        self._slow: Driver | None = None
+        """A group for which this node's disk was too slow."""
+        self._watches: dict[int, _Watch] = {}
+        self._transfers: dict[int, _Transfer] = {}
+        """Those under way, by group."""
+        self._tries: dict[int, dict[int, _Tries]] = {}
+        """By group and target."""
+        self._failures: dict[int, _Tries] = {}
+        """By target, those since the last transfer that succeeded."""
+
+    def forget(self, number: int) -> None:
+        """Forget a group that is about to be closed here."""
+        for table in (self._watches, self._transfers, self._tries):
+            table.pop(number, None)
+
+    def is_transferring(self, number: int) -> bool:
+        """Return True if this node has begun to hand a group over, and no other leader is known yet."""
+        return number in self._transfers and self._groups[number].leader in (0, self._node)
+
+    def watch_disk(self, awake: Iterable[Driver]) -> None:
+        """Announce whether this node's disk is too slow for a leader."""
+        if self._slow is None or self._slow.life.reason or not self._slow.is_unfit_to_lead:
+            self._slow = next((group for group in awake if group.is_unfit_to_lead), None)
+            self._levels.announce(SLOW_DISK, self._slow is not None)
+
+    def watch(self, number: int, group: Driver) -> None:
+        """See which of the better voters keep up; before each tick of a group that this node leads."""
+        better = self._ranking.above(group, self._balances)
+        if not better:
+            self._watches.pop(number, None)
+            return
+        status, patience = group.core_status(), group.options.election_ticks // 2
+        watch = self._watches.get(number)
+        if watch is None or watch.term != status.term:
+            watch = self._watches[number] = _Watch(status.term, (status.commit, status.commit), self._now)
+        if self._now - watch.sampled_at >= patience:
+            watch.commits, watch.sampled_at = (watch.commits[1], status.commit), self._now
+        since, misses = {}, {}
+        for id in better:
+            one = status.progress.get(id)
+            is_following = one is not None and one.recent_active and one.state is ProgressState.StateReplicate
+            if one is not None and is_following and one.match >= watch.commits[0]:
+                since[id] = watch.since.get(id, self._now)
+            elif id in watch.since and watch.misses.get(id, 0) < patience:
+                since[id], misses[id] = watch.since[id], watch.misses.get(id, 0) + 1
+        watch.since, watch.misses = since, misses
+
+    def on_ticks(self, ticks: int) -> None:
+        """Time passed, or none but a drain has begun: see what has become of the transfers, and begin new ones."""
+        self._now += ticks
+        if self._draining != self._levels.draining:
+            self._draining = self._levels.draining
+            for number, group in self._groups.items():
+                if group.leader == self._node:
+                    self.watch(number, group)
+        for number, transfer in list(self._transfers.items()):
+            self._follow(number, transfer)
+        most = _DRAINING_TRANSFERS if self._node in self._draining else 1
+        for number in list(islice(self._watches, _GROUPS_A_TICK)):
+            if len(self._transfers) >= most:
+                break
+            watch, group = self._watches.pop(number), self._groups[number]
+            if group.leader == self._node and (watch.since or not group.is_resting):
+                self._watches[number] = watch  # now the last in line
+                if number not in self._transfers and (target := self._target(number, group, watch)):
+                    self._begin(number, group, target)
+
+    def _target(self, number: int, group: Driver, watch: _Watch) -> int:
+        """Return the voter that is to lead now; 0 if there is none."""
+        members, timeout, presence = group.members, group.options.election_ticks, self._presence
+        able = [id for id in watch.since if id not in watch.misses and not presence.is_absent(number, id)]
+        if self._node in self._draining:  # the next leader goes on with a membership change
+            staying = members.goal.voters if members.goal is not None else members.conf_state.voters
+            able = [id for id in able if id in staying and self._may_retry(id, timeout)]
+            return min(able, key=lambda one: one in self._failures or one in self._levels.with_slow_disk, default=0)
+        if members.goal is not None or members.is_joint:
+            return 0
+        for id in able:
+            steady = min(self._now - watch.since[id], presence.steady_ticks(id))
+            needed = _doubled(_STEADY_TIMEOUTS * timeout, self._tries_of(group, id).count)
+            if steady >= needed and self._may_retry(id, timeout) and id not in self._levels.with_slow_disk:
+                return id
+        return 0
+
+    def _may_retry(self, id: int, timeout: int) -> bool:
+        failures = self._failures.get(id)
+        return failures is None or self._now - failures.at >= _doubled(timeout, failures.count)
+
+    def _tries_of(self, group: Driver, id: int) -> _Tries:
+        tries = self._tries.get(group.group, {}).get(id)
+        is_recent = tries is not None and self._now - tries.at < _FORGET_TIMEOUTS * group.options.election_ticks
+        return tries if tries is not None and is_recent else _Tries(0, self._now)
+
+    def _begin(self, number: int, group: Driver, target: int) -> None:
+        if target in self._ranking.above(group, self._balances) and group.hand_over(target):
+            logger.info("group %s: node %d ranks higher, and is to lead", group.name, target)
+            self._transfers[number] = _Transfer(target, self._now)
+            self._tries.setdefault(number, {})[target] = _Tries(self._tries_of(group, target).count + 1, self._now)
+
+    def _follow(self, number: int, transfer: _Transfer) -> None:
+        """End a transfer if another node leads, or if its time is over."""
+        group, target = self._groups[number], transfer.target
+        if group.leader == target:
+            self._failures.pop(target, None)
+        elif group.leader in (0, self._node):
+            if self._now - transfer.began_at < _TRANSFER_TIMEOUTS * group.options.election_ticks:
+                return
+            failures = self._failures.get(target)
+            if failures is None:
+                logger.warning("group %s: node %d has not taken the leadership; trying again later", group.name, target)
+                self._failures[target] = _Tries(1, self._now)
+            elif transfer.began_at >= failures.at:  # those that were under way together count once
+                self._failures[target] = _Tries(failures.count + 1, self._now)
+        del self._transfers[number]
+        self._watches.pop(number, None)
+        if group.leader == self._node:
+            self.watch(number, group)
+
+
+def _doubled(ticks: int, times: int) -> int:
+    return ticks << min(times, _MOST_DOUBLINGS)

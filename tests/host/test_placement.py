@@ -1,0 +1,280 @@
+"""Who leads: priorities, balancing, draining, and the spread of a dead node's groups."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+
+import pytest
+from virtual_hosts import Hosts, address, play
+
+from pyraft.host import ChangeRefusedError, GroupOptions, Members, NotServedError
+from pyraft.host.membership import Goal
+from pyraft.host.runtime.host_levels import PRIORITIES
+from raftpb import ConfState
+
+NAMES = [f"g{number}" for number in range(30)]
+
+
+def leaders(hosts, names=NAMES):
+    """Count the groups by the leader that all running hosts name; 0 where they differ."""
+    seen = ({hosts.group(id, name).leader for id in hosts.hosts} for name in names)
+    return Counter(one.pop() if len(one) == 1 else 0 for one in seen)
+
+
+async def led_by(hosts, *ids, names=("main",), seconds=30.0):
+    await hosts.until(lambda: leaders(hosts, names).keys() <= {*ids}, seconds)
+
+
+async def prefer(hosts, priorities, name="main"):
+    id = min(hosts.hosts)
+    return await hosts.on(id, hosts.group(id, name).change(priorities=priorities))
+
+
+def test_the_preferred_node_leads_and_transfers_cease():
+    async def scenario(hosts: Hosts):
+        await hosts.start_all("main")
+        await hosts.lead(1)
+        members = await prefer(hosts, {2: 1, 3: 5})
+        assert members.priorities == {2: 1, 3: 5}
+        await asyncio.sleep(2.5)
+        assert hosts.group(1).leader == 1, "not before three election timeouts"
+        await led_by(hosts, 3)
+        term = hosts.group(3).term
+        await asyncio.sleep(30)
+        assert (hosts.group(3).term, hosts.group(3).status().is_resting) == (term, True)
+        assert (await prefer(hosts, {3: 0})).priorities == {2: 1}
+        await led_by(hosts, 2)
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("loses_power", [False, True])
+def test_the_next_priority_follows_and_the_favourite_gets_a_resting_group_back(loses_power):
+    async def scenario(hosts: Hosts):
+        names = NAMES[:6]
+        await hosts.start_all(*names)
+        await led_by(hosts, 1, 2, 3, names=names)
+        for name in names:
+            await prefer(hosts, {2: 1, 3: 2}, name)
+        await hosts.on(3, hosts.group(3, names[0]).snapshot())
+        await led_by(hosts, 3, names=names)
+        hosts.kill(3, loses_power=loses_power)
+        await led_by(hosts, 1, 2, names=names)
+        assert leaders(hosts, names) == {2: 6}, "by the election, not by a transfer"
+        await hosts.until(lambda: all(hosts.group(2, name).status().is_resting for name in names))
+        await hosts.start(3, *names)
+        assert hosts.group(3, names[0]).members.priorities == {2: 1, 3: 2}
+        await led_by(hosts, 3, names=names)
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("loses_power", [False, True])
+def test_the_lowest_priority_wins_if_it_alone_has_the_log(loses_power):
+    async def scenario(hosts: Hosts):
+        await hosts.start_all("main")
+        await hosts.lead(3)
+        await prefer(hosts, {1: -1, 2: 1, 3: 2})
+        hosts.kill(2)
+        await hosts.propose(3, b"only on 1 and 3")
+        hosts.kill(3, loses_power=loses_power)
+        await hosts.start(2, "main")
+        await led_by(hosts, 1, seconds=6)
+        assert await hosts.read(2) == [b"only on 1 and 3"]
+        await led_by(hosts, 2)
+
+    play(scenario)
+
+
+def test_a_flapping_favourite_gets_the_leadership_a_few_times():
+    async def scenario(hosts: Hosts):
+        await hosts.start_all("main")
+        await hosts.lead(1)
+        await prefer(hosts, {3: 1})
+        times = 0
+        for _ in range(20):
+            await asyncio.sleep(8)
+            times += hosts.group(3).leader == 3
+            hosts.kill(3)
+            await asyncio.sleep(1)
+            await hosts.start(3, "main")
+        assert 1 <= times <= 4
+        await led_by(hosts, 3, seconds=200)
+
+    play(scenario)
+
+
+def test_no_transfer_during_a_membership_change_and_priorities_leave_with_their_nodes():
+    async def scenario(hosts: Hosts):
+        await hosts.start_all("main")
+        await hosts.lead(1)
+        group = hosts.group(1)
+        await hosts.on(1, group.change(add={4: address(4)}, priorities={2: 1, 4: 2}, wait=False))
+        await asyncio.sleep(10)
+        assert group.leader == 1
+        await hosts.start(4, "main")
+        await led_by(hosts, 4)
+        assert (await hosts.on(1, group.change(remove=[4]))).priorities == {2: 1}
+
+    play(scenario)
+
+
+def test_lease_reads_see_every_write_while_the_leadership_moves():
+    async def scenario(hosts: Hosts):
+        await hosts.start_all("main", options=GroupOptions(lease_reads=True, promise_lease=True))
+        await hosts.lead(1)
+        written = 0
+        for priority, id in enumerate((2, 3, 1), 1):
+            await prefer(hosts, {id: priority})
+            while leaders(hosts, ["main"]) != {id: 1}:
+                await hosts.propose(id)
+                written += 1
+                assert [len(await hosts.read(one)) for one in hosts.hosts] == [written] * 3
+                await asyncio.sleep(0.1)
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("priorities", [{9: 1}, {"1": 1}, {1: 1.5}, {1: True}, {1: 2**31}])
+def test_wrong_priorities_are_refused(priorities):
+    async def scenario(hosts: Hosts):
+        await hosts.start_all("main")
+        with pytest.raises(ChangeRefusedError, match="priority"):
+            await prefer(hosts, priorities)
+        assert not hosts.group(1).members.has_priorities
+
+    play(scenario, size=1)
+
+
+def test_members_without_priorities_are_stored_as_before():
+    members = Members(ConfState((1, 2)), version=2)
+    assert b"priorities" not in members.encode()
+    assert Goal(frozenset({1})).encode() == b"[[1], [], {}, null, 0]"
+    for priorities in ({1: -3}, {}):
+        after = members.with_goal(Goal.decode(Goal(members.voters, priorities=priorities).encode()))
+        assert (after.priorities, after.has_priorities, after.goal) == (priorities, True, None)
+        assert Members.decode(after.encode(), after.conf_state) == after
+
+
+def test_a_node_that_does_not_know_priorities_prevents_them_or_is_refused(caplog):
+    async def scenario(hosts: Hosts):
+        await hosts.start_all("main", "other")
+        await hosts.lead(1)
+        await prefer(hosts, {1: 1})
+        await hosts.read(3)
+        hosts.hosts[3]._levels.announce(PRIORITIES, False)
+        await asyncio.sleep(0.1)
+        with pytest.raises(ChangeRefusedError, match="node 3 has not announced"):
+            await prefer(hosts, {1: 1}, "other")
+        await hosts.propose(1)
+        await asyncio.sleep(7)
+        assert hosts.notebooks[3, "main"].lines == []
+        assert "node 3 needs a later release" in caplog.text
+        hosts.kill(3)
+        await hosts.start(3, "main")
+        assert await hosts.serves(3)
+
+    play(scenario)
+
+
+def test_balancing_undoes_a_rolling_restart():
+    async def scenario(hosts: Hosts):
+        for id in hosts.founders:
+            await hosts.start(id, *NAMES, balance_leaders=True)
+        await asyncio.sleep(10)
+        balanced = leaders(hosts)
+        assert all(5 <= balanced[id] <= 15 for id in hosts.founders)
+        for id in hosts.founders:
+            hosts.kill(id)
+            await asyncio.sleep(1)
+            await hosts.start(id, *NAMES, balance_leaders=True)
+        await hosts.until(lambda: leaders(hosts) == balanced)
+
+    play(scenario)
+
+
+def test_a_drained_node_leads_nothing_until_the_drain_ends():
+    async def scenario(hosts: Hosts):
+        names = NAMES[:8]
+        await hosts.start_all(*names)
+        await hosts.open_group(1, "alone", founders=[1])
+        await led_by(hosts, 1, 2, 3, names=names)
+        for name in names:
+            await prefer(hosts, {1: 1}, name)
+        await led_by(hosts, 1, names=names)
+        await asyncio.sleep(3)
+        host = hosts.hosts[1]
+        assert await hosts.on(1, host.drain(seconds=0.5)) == ["alone"]
+        assert {hosts.group(1, name).leader for name in names} == {2, 3}
+        terms = [hosts.group(1, name).term for name in names]
+        await asyncio.sleep(20)
+        assert (host.is_draining, terms) == (True, [hosts.group(1, name).term for name in names])
+        await hosts.propose(1, name=names[0])
+        host.end_drain()
+        await led_by(hosts, 1, names=names)
+
+    play(scenario)
+
+
+def test_a_drain_that_finds_no_target_says_so_and_goes_on():
+    async def scenario(hosts: Hosts):
+        await hosts.start_all("main")
+        await hosts.lead(1)
+        hosts.kill(3)
+        assert await hosts.on(2, hosts.hosts[2].drain()) == []
+        await asyncio.sleep(0.1)
+        with pytest.raises(NotServedError, match="still leads group main"):
+            await hosts.on(1, hosts.hosts[1].drain(seconds=5))
+        with pytest.raises(ValueError, match="seconds"):
+            await hosts.hosts[1].drain(seconds=-1)
+        await hosts.start(3, "main")
+        await led_by(hosts, 3)
+
+    play(scenario)
+
+
+def test_campaign_elects_at_once_and_leaves_a_working_leader_alone():
+    async def scenario(hosts: Hosts):
+        await hosts.start_all("main", options=GroupOptions(election_ticks=1000))
+        await asyncio.sleep(0.5)
+        assert await hosts.on(2, hosts.group(2).campaign()) == 2
+        await hosts.propose(1)
+        assert [await hosts.on(id, hosts.group(id).campaign()) for id in (1, 2, 3)] == [2, 2, 2]
+        await hosts.start(4, "main")
+        with pytest.raises(ChangeRefusedError, match="not a voter"):
+            await hosts.on(4, hosts.group(4).campaign())
+        hosts.cut_off(1)
+        with pytest.raises(NotServedError, match="no leader"):
+            await hosts.on(1, hosts.group(1).campaign(seconds=1))
+
+    play(scenario)
+
+
+def test_the_only_voter_campaigns_right_after_its_founding():
+    async def scenario(hosts: Hosts):
+        await hosts.start_all("main", options=GroupOptions(election_ticks=1000))
+        assert await hosts.on(1, hosts.group(1).campaign()) == 1
+
+    play(scenario, size=1)
+
+
+def test_snapshots_by_time_are_made_at_rest_and_only_after_a_change():
+    async def scenario(hosts: Hosts):
+        def indexes():
+            return {hosts.group(id).status().snapshot_index for id in hosts.hosts}
+
+        await hosts.start_all("main", options=GroupOptions(snapshot_seconds=20))
+        for _ in range(2):
+            before = indexes()
+            await hosts.propose(1)
+            await asyncio.sleep(10)
+            assert (indexes(), hosts.group(1).status().is_resting) == (before, True)
+            await asyncio.sleep(11)
+            made = indexes()
+            assert made == {hosts.group(1).status().applied}
+            await hosts.lead(hosts.group(1).leader % 3 + 1)
+            await asyncio.sleep(25)
+            assert indexes() == made
+
+    play(scenario)
