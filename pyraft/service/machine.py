@@ -122,6 +122,11 @@ class Machine:
         return self._contents.cluster
 
     @property
+    def epoch(self) -> int:
+        """A number that is higher in each cluster that the state has lived in."""
+        return self._contents.epoch
+
+    @property
     def states(self) -> dict[str, State]:
         """The states by name; that of the user is named ""."""
         return self._contents.states
@@ -129,26 +134,26 @@ class Machine:
     def apply(self, requests: Sequence[Request]) -> list[bytes]:
         """See `StateMachine`. Raises what a command raises and does not declare; NewerVersionError."""
         replies = []
-        states, method_of = self._contents.states, self.schema.method_of
+        states, by_head = self._contents.states, self.schema.by_head
         for request in requests:
             data = request.data
-            if (data and data[0] == FORMAT) or not self._control(data):
-                method = method_of(data)
-                replies.append(method.run(states[method.part], data))
-            else:
-                replies.append(b"")
+            try:  # `Schema.method_of`, without the cost of its call
+                method = by_head[data[: 2 + data[1]]]
+            except LookupError:
+                method = None
+            replies.append(self._control(data) if method is None else method.run(states[method.part], data))
         self.on_apply()
         return replies
 
-    def _control(self, data: bytes) -> bool:
-        """Apply a request of the service's own; return False if it is none."""
+    def _control(self, data: bytes) -> bytes:
+        """Apply a request that is no call of a known method."""
         if data.startswith(BEGIN):
             self._begin(*decode(data[1:], type=tuple[str, int, int]))
         elif (version := self.versions.requested(data)) is not None:
             self._upgrade(version)
         else:
-            return False
-        return True
+            self.schema.method_of(data)  # raises
+        return b""
 
     def _begin(self, cluster: str, epoch: int, version: int) -> None:
         contents = self._contents

@@ -55,6 +55,7 @@ class Method:
             raise TypeError(f"the name of {title} has more than {_MOST_NAME_BYTES} bytes")
         self.head = bytes((FORMAT, len(encoded))) + encoded
         """The bytes that its requests begin with."""
+        self._start = len(self.head)
         self._function = function
         self._raises = mark.raises
         parameters = list(inspect.signature(function).parameters.values())[1:]
@@ -65,9 +66,10 @@ class Method:
         self._decode_result = Decoder(result).decode
         self._has_floats = not self.is_query and has_floats(result)
         self._positional = sum(one.kind is not one.KEYWORD_ONLY for one in parameters)
+        self._has_keywords = self._positional < len(parameters)
         self._least = max((n for n, one in enumerate(parameters, 1) if one.default is one.empty), default=0)
         self._decoders = {
-            bytes((_ARRAY + count,)): Decoder(tuple.__class_getitem__(tuple(types[:count]))).decode
+            _ARRAY + count: Decoder(tuple.__class_getitem__(tuple(types[:count]))).decode
             for count in range(self._least, len(types) + 1)
         }
 
@@ -79,7 +81,7 @@ class Method:
             if kwargs or not self._least <= len(args) <= self._positional:
                 args = self._by_position(args, kwargs)
             data = _encode(args)
-            self._decoders[data[:1]](data)
+            self._decoders[data[0]](data)
         except NOT_ENCODED as error:
             raise ArgumentError(f"{self.title}: {self._with_names(error)}") from None
         return self.head + data
@@ -98,10 +100,9 @@ class Method:
 
     def result(self, reply: bytes) -> Any:
         """Return the result in a reply. Raises the exception in it, or ResultError."""
-        kind = reply[:1]
-        if kind == _RAISED:
-            raise self._rebuild(*_decode_raised(reply[1:]))
-        if kind != _RESULT:
+        if reply[0]:
+            if reply.startswith(_RAISED):
+                raise self._rebuild(*_decode_raised(reply[1:]))
             raise ResultError(f"{self.title} {reply[1:].decode(errors='replace')}")
         try:
             return self._decode_result(reply[1:])
@@ -127,11 +128,10 @@ class Method:
 
     def arguments(self, request: bytes) -> tuple[Any, ...]:
         """Return the arguments in a request. Raises NewerVersionError if they are not those of this program."""
-        data = request[len(self.head) :]
         try:
-            arguments: tuple[Any, ...] = self._decoders[data[:1]](data)
-        except (KeyError, *NOT_ENCODED) as error:
-            problem = "their number is another" if isinstance(error, KeyError) else self._with_names(error)
+            arguments: tuple[Any, ...] = self._decoders[request[self._start]](request[self._start :])
+        except (LookupError, *NOT_ENCODED) as error:
+            problem = "their number is another" if isinstance(error, LookupError) else self._with_names(error)
             raise NewerVersionError(
                 f"a call of {self.title} has arguments that this program does not take ({problem}): start the program "
                 "that has made it. A method must keep its parameters; add a new one with since="
@@ -142,7 +142,7 @@ class Method:
         """Call the method, and return the reply. Raises what it raises and does not declare; NewerVersionError."""
         args = self.arguments(request)
         try:
-            if len(args) <= self._positional:
+            if not self._has_keywords:
                 result = self._function(state, *args)
             else:
                 named = dict(zip(self._names[self._positional :], args[self._positional :], strict=False))
@@ -196,7 +196,10 @@ def _encode_exception(error: Exception) -> bytes:
     """Encode the names of its classes, its arguments and its attributes. No module: it may be `__main__`."""
     names = [cls.__qualname__ for cls in type(error).__mro__ if issubclass(cls, Exception)]
     attributes = {name: _plain(value) for name, value in vars(error).items()}
-    return _encode_sorted((names, [_plain(value) for value in error.args], attributes))
+    args = error.args
+    if isinstance(error, OSError) and error.filename is not None:  # it keeps the name apart from its arguments
+        args = (error.errno, error.strerror, error.filename)
+    return _encode_sorted((names, [_plain(value) for value in args], attributes))
 
 
 def _plain(value: object) -> object:

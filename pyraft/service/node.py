@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AsyncExitStack, suppress
 from contextvars import ContextVar, copy_context
 from typing import Any, Concatenate, Final
 
-from pyraft.host import Group, Host, HostError, Listener, NotServedError, VersionError, serve_clients
+from pyraft.host import Group, Host, HostError, Listener, Members, NotServedError, VersionError, serve_clients
 from pyraft.service.callers import P, R, S, Tasks
 from pyraft.service.joining import add_joiners
 from pyraft.service.machine import Machine, begin
@@ -24,6 +25,12 @@ logger = logging.getLogger(__name__)
 
 CURRENT: Final[ContextVar[Node | None]] = ContextVar("pyraft.service.node", default=None)
 """The node whose task is running. A test runs several nodes of one `Service` in one process."""
+
+ONE_PROCESS: Final = (
+    "A node is one process. With several workers (uvicorn --workers, gunicorn, Celery), run `pyraft serve module:app` "
+    "beside them, and give them pyraft.service.connect(). Nodes on one machine each need their own PYRAFT_DATA_DIR"
+)
+FORKED: Final = f"the service was started before this process was forked. {ONE_PROCESS}"
 
 _RESTART_SECONDS: Final = 1.0
 _CANCEL_SECONDS: Final = 10.0
@@ -48,6 +55,7 @@ class Node(AsyncParts):
         """The address of the admin port; empty if there is none."""
         self._find = machine.schema.find
         self._loop = asyncio.get_running_loop()
+        self._process = os.getpid()
         self._version = 0
         """A version that is known to be in force; 0 until the state is known to have begun in this cluster."""
         self._term = 0
@@ -64,16 +72,21 @@ class Node(AsyncParts):
     async def call(self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """See `Service.call`."""
         found = self._find(method)
-        request = found.encode(args, kwargs)
-        if found.since > self._version or asyncio.get_running_loop() is not self._loop:
-            await self._prepare(found)
-        if found.is_query:
-            await self.group.read()
-            reply = self.machine.answer(request)
-        else:
-            reply = await self.group.propose(request)
-        result: R = found.result(reply)
+        result: R = found.result(await self._send(found, found.encode(args, kwargs)))
         return result
+
+    def _send(self, method: Method, request: bytes) -> Awaitable[bytes]:
+        """Return what awaits the reply. Each coroutine on the way of a command would cost a few percent."""
+        if method.is_query or method.since > self._version or asyncio._get_running_loop() is not self._loop:
+            return self._prepare_and_send(method, request)
+        return self.group.propose(request)
+
+    async def _prepare_and_send(self, method: Method, request: bytes) -> bytes:
+        await self._prepare(method)
+        if not method.is_query:
+            return await self.group.propose(request)
+        await self.group.read()
+        return self.machine.answer(request)
 
     async def call_in_term(
         self, term: int, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs
@@ -118,10 +131,12 @@ class Node(AsyncParts):
         self._version = self.machine.version
 
     def _check_loop(self) -> None:
+        if os.getpid() != self._process:
+            raise RuntimeError(FORKED)
         if asyncio.get_running_loop() is not self._loop:
             raise RuntimeError(
-                "this node runs on another event loop, or in the process from which this one was forked; call it from "
-                "an `async def` on its own loop, or use pyraft.service.connect"
+                "this node runs on another event loop; call it from an `async def` on that loop, or use "
+                "pyraft.service.connect"
             )
 
     def _has_begun(self) -> bool:
@@ -177,12 +192,23 @@ class Node(AsyncParts):
             )
             self._ports.push_async_callback(clients.close)
             self.client_address = clients.address
+        if settings.admin_listen:
+            await self._serve_admin()
         self._is_serving = True
         if settings.accept_joiners:
             self._spawn(add_joiners(self.host, self.group))
         for task in self.tasks.running_tasks:
             self._spawn(_keep_running(task, self))
         self._start_leading_tasks()
+
+    async def _serve_admin(self) -> None:
+        from pyraft.admin import serve_admin  # aiohttp is slow to import
+
+        settings = self.settings
+        token, tokens = settings.admin_token or None, settings.admin_tokens or None
+        admin = await serve_admin(self.host, settings.admin_listen, token=token, tokens=tokens, tls=settings.tls)
+        self._ports.push_async_callback(admin.close)
+        self.admin_address = admin.address
 
     async def stop(self) -> None:
         """Cancel the tasks, hand over the leadership, and close the ports and the host. It goes on if the caller is
@@ -260,6 +286,12 @@ async def _keep_running(task: Callable[..., Awaitable[object]], *arguments: obje
 class _Events(Listener):
     def __init__(self, node: Node) -> None:
         self._node = node
+        self._is_voter = False
+
+    def members_changed(self, members: Members) -> None:
+        was_voter, self._is_voter = self._is_voter, self._node.id in members.voters and members.goal is None
+        if self._is_voter and not was_voter and self._node.settings.join:
+            logger.info("this node is a voter; the voters are %s", sorted(members.voters))
 
     def leader_started(self, term: int) -> None:
         self._node._lead(term)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
@@ -25,13 +26,14 @@ class Schema:
         self.classes: dict[str, type[State]] = {"": State if state is None else state, **parts}
         self.migrations: list[tuple[int, Callable[[Any], object]]] = []
         """Those of the user's state with their versions, in the order in which they run."""
-        self._by_head: dict[bytes, Method] = {}
+        self.by_head: dict[bytes, Method] = {}
+        """The methods, by the bytes that their requests begin with."""
         self._by_function: dict[object, Method] = {}
         for part, cls in self.classes.items():
             _check_state(cls)
             self._add_methods(part, cls)
         self.migrations.sort(key=lambda pair: pair[0])
-        known = [method.since for method in self._by_head.values()] + [since for since, _ in self.migrations]
+        known = [method.since for method in self.by_head.values()] + [since for since, _ in self.migrations]
         self.versions = Versions(max(known, default=1))
 
     def _add_methods(self, part: str, cls: type[State]) -> None:
@@ -43,10 +45,12 @@ class Schema:
             if (mark := mark_of(functions[0])) is None:
                 raise TypeError(f"{cls.__name__}.{name} must be a plain method with @{next(filter(None, marks)).kind}")
             if mark.kind == "migration":
+                if len(inspect.signature(functions[0]).parameters) != 1:
+                    raise TypeError(f"{cls.__name__}.{name} is a migration, which takes no arguments")
                 self.migrations.append((mark.since, functions[0]))
                 continue
             method = Method(part, name, functions[0], mark, cls)
-            self._by_head[method.head] = method
+            self.by_head[method.head] = method
             self._by_function.update(dict.fromkeys(functions, method))
 
     def find(self, function: object) -> Method:
@@ -62,7 +66,7 @@ class Schema:
     def method_of(self, request: bytes) -> Method:
         """Return the method that a request calls. Raises NewerVersionError if this program has none."""
         head = request[: 2 + request[1]] if len(request) > 1 else request
-        method = self._by_head.get(head)
+        method = self.by_head.get(head)
         if method is None:
             what = (
                 f"no method {head[2:].decode(errors='replace')!a}" if head[:1] == bytes((FORMAT,)) else "no such format"

@@ -15,7 +15,7 @@ from typing import Concatenate, Final, NoReturn
 from pyraft.host import DataDirectoryError, GroupError, Host, NotServedError
 from pyraft.service.callers import P, R, S
 from pyraft.service.machine import Machine
-from pyraft.service.node import CURRENT, Node
+from pyraft.service.node import CURRENT, FORKED, ONE_PROCESS, Node
 from pyraft.service.parts import STATES, ServiceParts
 from pyraft.service.schema import Schema
 from pyraft.service.settings import Settings
@@ -25,10 +25,6 @@ logger = logging.getLogger(__name__)
 
 _EXIT_SECONDS: Final = 10.0
 """After a failure, the server has so long to finish its requests."""
-_ONE_PROCESS: Final = (
-    "A node is one process. With several workers (uvicorn --workers, gunicorn, Celery), run `pyraft serve module:app` "
-    "beside them, and give them pyraft.service.connect(). Nodes on one machine each need their own PYRAFT_DATA_DIR"
-)
 
 
 class Service(ServiceParts):
@@ -74,7 +70,9 @@ class Service(ServiceParts):
         what the method declares; ArgumentError, VersionError, ResultError; NotServedError, whose `may_still_happen`
         tells whether a command may have been applied; RemovedError.
         """
-        return await self.node.call(method, *args, **kwargs)
+        found = self.schema.find(method)
+        result: R = found.result(await self.node._send(found, found.encode(args, kwargs)))
+        return result
 
     async def version(self) -> int:
         """Return the version in force. Raises NotServedError."""
@@ -94,7 +92,7 @@ class Service(ServiceParts):
         if self._process == os.getpid():
             raise RuntimeError("the service runs already in this process")
         if self._process:
-            raise RuntimeError(f"the service was started before this process was forked. {_ONE_PROCESS}")
+            raise RuntimeError(FORKED)
         settings = self.settings or Settings.from_env()
         self._process = os.getpid()
         try:
@@ -163,7 +161,7 @@ async def _open_host(settings: Settings) -> Host:
         return await Host.open(settings.host_options())
     except DataDirectoryError as error:
         if error.problem.startswith("is locked"):
-            raise DataDirectoryError(error.path, error.problem, _ONE_PROCESS) from None
+            raise DataDirectoryError(error.path, error.problem, ONE_PROCESS) from None
         raise
 
 

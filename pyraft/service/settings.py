@@ -36,7 +36,7 @@ _MOST_EPOCH: Final = 2**40
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Settings:
     """The settings of one node. Each has a variable with its name in capitals after `PYRAFT_`, unless it says
-    otherwise. Without `founders` and `join` the node is a cluster of its own.
+    otherwise. Without `founders` and `join`, node 1 is a cluster of its own.
     """
 
     cluster: str = "pyraft"
@@ -86,7 +86,9 @@ class Settings:
             values["admin_token"] = _read("ADMIN_TOKEN_FILE", given["ADMIN_TOKEN_FILE"], _token_in)
         if (tls := tls_from_env(environ)) is not None:
             values["tls"] = tls
-        settings = cls(**{**defaults, **values})
+        settings = cls(**(values := {**defaults, **values}))
+        if "node" not in values and (settings.join or len(settings.founders) > 1):
+            raise SettingsError("each node of a cluster needs an id of its own: set PYRAFT_NODE")
         settings.host_options()
         return settings
 
@@ -102,6 +104,11 @@ class Settings:
             raise SettingsError(f"PYRAFT_EPOCH: expected a number from 0 to 2^40, got {self.epoch!r}")
         if self.join and not (self.advertise or self.listen):
             raise SettingsError("PYRAFT_JOIN needs this node's own address: set PYRAFT_LISTEN or PYRAFT_ADVERTISE")
+        if self.node != 1 and not (self.founders or self.join):
+            raise SettingsError(
+                f"PYRAFT_NODE is {self.node}, but neither PYRAFT_FOUNDERS nor PYRAFT_JOIN says of which cluster; only "
+                "node 1 founds one alone without them"
+            )
         own = self.advertise or self.founders.get(self.node) or self.listen or LOCAL_NODE
         try:
             return HostOptions(

@@ -109,8 +109,8 @@ def check_replay(
         if difference := _difference(one, other):
             kept = ", or on something that a snapshot does not keep" if snapshots else ""
             cause = f"The state machine depends on a clock, on random numbers or on the order of a set{kept}"
-            where = f"{describe(request.data)}, at index {request.index}"
-            raise DeterminismError(f"the replay differs first at {where}: {difference}. {cause}")
+            text = f"the replay differs first at {describe(request.data)}, at index {request.index}: {difference}"
+            raise DeterminismError(text if one.error or other.error else f"{text}. {cause}")
 
 
 def _difference(one: Step, other: Step) -> str:

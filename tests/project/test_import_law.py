@@ -49,13 +49,13 @@ LAYERS: Final[tuple[frozenset[str], ...]] = tuple(
     )
 )
 
-OUTER: Final = ("pyraft.aio", "pyraft.host", "pyraft.blocks", "pyraft.admin")
+OUTER: Final = ("pyraft.aio", "pyraft.host", "pyraft.blocks", "pyraft.admin", "pyraft.service")
 """Packages above the core, from the lowest up. Each may import those before it, by their public names."""
 
 BESIDE: Final = ("pyraft.command", "pyraft.user_input", "pyraft.pem_files", "pyraft.processes")
 """For commands and their input. The core knows nothing of them; what is above it may use them."""
 
-RUN: Final = ("pyraft.__main__", "pyraft.examples")
+RUN: Final = ("pyraft.__main__", "pyraft.serve_command", "pyraft.examples")
 """Only commands start these."""
 
 OPEN_MODULES: Final = ("pyraft.host.backup", "pyraft.host.support")
@@ -67,6 +67,7 @@ EXTRAS: Final = {
     "pyraft.blocks.leases": {"sortedcontainers"},
     "pyraft.host.log.rocksdb": {"rocksdict"},
     "pyraft.host.durable_rocksdb": {"rocksdict"},
+    "pyraft.service": {"msgspec"},
 }
 """Modules that an extra is for, and what it installs. Nothing loads them before they are asked for."""
 

@@ -1,0 +1,155 @@
+"""The fixture, and the replay in other processes."""
+
+# ruff: noqa: RUF012
+import asyncio
+import os
+import random
+import subprocess
+import sys
+import time
+from datetime import UTC, datetime
+
+import pytest
+from shops import Shop, app
+
+from pyraft.service import NotServedError, Service, State, command
+from rafttest.service import DeterminismError, run, start_cluster
+
+
+class Careless(State):
+    lists: dict[str, list[int]] = {}
+    last: str = ""
+
+    @command
+    def fine(self) -> None:
+        self.lists["a"] = [1]
+
+    @command
+    def choose(self, names: list[str]) -> None:
+        self.last = " ".join(set(names))
+
+    @command
+    def day(self) -> int:
+        return int(time.time() // 86400)
+
+    @command
+    def year(self) -> int:
+        return datetime.now(UTC).year
+
+    @command
+    def dice(self) -> float:
+        return random.random()
+
+    @command
+    def mistype(self) -> None:
+        self.last = None
+
+    @command
+    def share(self) -> None:
+        self.lists["b"] = self.lists["a"]
+
+    @command
+    def append(self) -> None:
+        self.lists["a"].append(2)
+
+
+@pytest.mark.parametrize(
+    ("calls", "text"),
+    [
+        ([(Careless.choose, [*"abcde"])], r"Careless\.choose\(\['a', 'b', 'c', 'd', 'e'\]\), at index \d+: it leaves"),
+        ([(Careless.day,)], r"Careless\.day\(\), at index \d+: one process replies"),
+        ([(Careless.year,)], r"Careless\.year\(\)"),
+        ([(Careless.dice,)], r"Careless\.dice\(\)"),
+        ([(Careless.mistype,)], r"Careless\.mistype\(\).*Expected `str`, got `\w+` - at `\$\.last`"),
+        ([(Careless.share,), (Careless.append,)], r"Careless\.append\(\)"),
+    ],
+)
+def test_the_replay_names_the_first_command_that_differs(calls, text):
+    async def main():
+        nodes = await start_cluster(Service(Careless), 1)
+        await nodes[1].call(Careless.fine)
+        nodes.check_replay()
+        for call in [*calls, (Careless.dice,)]:
+            await nodes[1].call(*call)
+
+    with pytest.raises(DeterminismError, match=f"differs first at {text}"):
+        run(main())
+
+
+def test_a_class_that_others_cannot_import_is_not_passed_in_silence():
+    class Local(State):
+        pass
+
+    with pytest.raises(TypeError, match="at the top of a file"):
+        run(start_cluster(Service(Local), 1))
+    run(start_cluster(Service(Local), 1, replay=False))
+
+
+def test_a_run_is_the_same_each_time_and_a_pause_costs_the_leadership():
+    async def main():
+        nodes = await start_cluster(app, replay=False)
+        first = await nodes.leader()
+        first.pause()
+        second = await nodes.leader()
+        first.resume()
+        assert (second is not first, await first.call(Shop.add, "tea")) == (True, 1)
+        return first.id, second.id, asyncio.get_running_loop().time()
+
+    assert run(main(), seed=3) == run(main(), seed=3)
+
+
+def test_a_call_on_a_killed_node_ends_and_so_does_a_test_that_hangs():
+    async def main():
+        node = (await start_cluster(app, 1, replay=False))[1]
+        waiting = asyncio.ensure_future(node.run(asyncio.sleep(5)))
+        await asyncio.sleep(1)
+        node.kill()
+        for call in (waiting, node.call(Shop.items)):
+            with pytest.raises(NotServedError, match=r"node 1 (was killed|is down)"):
+                await call
+        await asyncio.Future()
+
+    with pytest.raises(TimeoutError, match="after 30 s of virtual time"):
+        run(main(), seconds=30)
+
+
+def test_a_node_that_has_failed_fails_the_test():
+    async def main():
+        with pytest.raises(NotServedError):
+            await (await start_cluster(app, 1))[1].call(Shop.divide, 0)
+
+    with pytest.raises(AssertionError, match="node 1 has failed: ZeroDivisionError"):
+        run(main())
+
+
+OTHER_PROJECT = """
+import sys, pytest
+
+def test_nothing_is_loaded():
+    assert not {"pyraft", "rafttest", "raftpb", "msgspec"} & sys.modules.keys()
+
+@pytest.mark.parametrize("missing", ["msgspec", "fcntl"])
+def test_the_fixture_says_what_it_lacks(missing, request, monkeypatch):
+    monkeypatch.setitem(sys.modules, missing, None)
+    for name in [name for name in sys.modules if name.startswith(("pyraft.host", "pyraft.service", "rafttest"))]:
+        del sys.modules[name]
+    with pytest.raises(pytest.fail.Exception, match={"msgspec": "extra `service`", "fcntl": "POSIX"}[missing]):
+        request.getfixturevalue("raft_cluster")
+
+class TestOwn:
+    @pytest.fixture
+    def raft_cluster(self):
+        return 5
+
+    def test_a_fixture_of_the_same_name(self, raft_cluster):
+        assert raft_cluster == 5
+"""
+
+
+@pytest.mark.long
+def test_the_plugin_disturbs_no_other_project(tmp_path):
+    (tmp_path / "test_other.py").write_text(OTHER_PROJECT)
+    environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
+    line = [sys.executable, "-m", "pytest", "-p", "pytest_pyraft", "-W", "error"]
+    done = subprocess.run(line, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+    assert "4 passed" in done.stdout, done.stdout + done.stderr

@@ -1,0 +1,249 @@
+"""Services on real ports and disks: lifespan, `pyraft serve`, clients under threads and fork, and a restore."""
+
+import asyncio
+import os
+import subprocess
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+import trustme
+from shops import Order, Shop, Shop2, SoldOutError
+
+import pyraft.__main__
+from pyraft.host import DataDirectoryError, TlsFiles
+from pyraft.host.backup import save
+from pyraft.processes import Child, Supervisor, free_ports
+from pyraft.service import AsyncClient, NotServedError, Service, Settings, VersionError, connect
+
+HERE = Path(__file__).parent
+PYRAFT = [sys.executable, "-m", "pyraft"]
+
+
+def addresses(count):
+    return [f"127.0.0.1:{port}" for port in free_ports(count)]
+
+
+def local(tmp_path, **more):
+    peers, clients = addresses(2)
+    return Settings(data_dir=tmp_path / "data", listen=peers, client_listen=clients, tick_seconds=0.02, **more)
+
+
+def environment(tmp_path, **more):
+    variables = {"data_dir": tmp_path / f"data-{more.get('node', 1)}", "tick_seconds": 0.05, **more}
+    path = os.pathsep.join(filter(None, [str(HERE), os.environ.get("PYTHONPATH")]))
+    return {"PYTHONPATH": path, **{f"PYRAFT_{name.upper()}": str(value) for name, value in variables.items()}}
+
+
+async def settled(service):
+    """Wait for the election; a call alone gives up after five seconds."""
+    async with asyncio.timeout(120):
+        while True:
+            with suppress(NotServedError):
+                return await service.version()
+
+
+def test_a_service_keeps_its_state_and_belongs_to_one_process(tmp_path):
+    service = Service(Shop, settings=local(tmp_path))
+
+    async def main(count):
+        async with service.lifespan(None):
+            await settled(service)
+            assert await service.call(Shop.add, "tea") == count
+            with pytest.raises(RuntimeError, match="runs already"):
+                await service.start()
+            with pytest.raises(DataDirectoryError, match=r"is locked by .* `pyraft serve module:app`"):
+                await Service(Shop, settings=service.settings).start()
+            with pytest.raises(RuntimeError, match="another event loop"):
+                await asyncio.to_thread(asyncio.run, service.call(Shop.add, "tea"))
+        with pytest.raises(NotServedError, match="does not run in this process"):
+            await service.call(Shop.items)
+
+    asyncio.run(main(1))
+    asyncio.run(main(2))
+
+
+def test_a_start_that_fails_leaves_nothing_open(tmp_path):
+    async def main():
+        async with Service(Shop, settings=local(tmp_path / "other")) as other:
+            settings = local(tmp_path)
+            service = Service(Shop, settings=replace(settings, client_listen=other.node.client_address))
+            with pytest.raises(OSError, match="in use"):
+                await service.start()
+            service.settings = settings
+            await service.start()
+            await service.stop()
+
+    asyncio.run(main())
+
+
+def test_a_backup_is_restored_by_the_command_and_begins_a_higher_epoch(tmp_path):
+    settings = local(tmp_path)
+
+    async def main(settings, price):
+        async with Service(Shop2, settings=settings) as service:
+            await settled(service)
+            assert await service.call(Shop2.double, "tea") == price
+            await save(service.node.group, tmp_path / "backup")
+            return service.node.machine.epoch
+
+    first = asyncio.run(main(settings, 2))
+    assert abs(first - time.time()) < 3600
+    line = ["restore", str(tmp_path / "backup"), str(tmp_path / "new"), "--name=pyraft", "--node=1"]
+    assert pyraft.__main__.main([*line, f"1={settings.listen}"]) == 0
+    assert asyncio.run(main(replace(settings, data_dir=tmp_path / "new", epoch=5), 4)) == first + 1
+
+
+def test_all_ports_have_tls_and_the_admin_port_upgrades(tmp_path):
+    from pyraft.admin import AdminClient
+
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(tmp_path / "ca")
+
+    def files(name):
+        authority.issue_cert(name, "127.0.0.1").private_key_and_cert_chain_pem.write_to_path(tmp_path / name)
+        (tmp_path / name).chmod(0o600)
+        return TlsFiles(tmp_path / name, tmp_path / name, tmp_path / "ca")
+
+    settings = local(tmp_path, tls=files("node-1"), admin_listen="127.0.0.1:0", admin_token="t" * 20)
+
+    async def main():
+        async with Service(Shop, settings=settings) as service:
+            await settled(service)
+        async with Service(Shop2, settings=settings) as service:
+            await settled(service)
+            async with AsyncClient(Shop2, settings.client_listen, seconds=0.3) as stranger:
+                with pytest.raises(NotServedError):
+                    await stranger.call(Shop.items)
+            async with AsyncClient(Shop2, settings.client_listen, tls=files("worker")) as client:
+                with pytest.raises(VersionError):
+                    await client.call(Shop2.double, "tea")
+                url = f"https://{service.node.admin_address}"
+                async with AdminClient(url, token="t" * 20, authority=tmp_path / "ca") as admin:
+                    await admin.upgrade()
+                assert await client.call(Shop2.double, "tea") == 2
+
+    asyncio.run(main())
+
+
+def test_a_blocking_client_serves_threads_and_ends_with_its_thread(tmp_path):
+    settings = local(tmp_path)
+    shared = AsyncClient(Shop, settings.client_listen)
+
+    def work():
+        with connect(Shop, settings.client_listen) as shop, ThreadPoolExecutor(4) as pool:
+            assert sorted(pool.map(lambda _: shop.call(Shop.add, "tea"), range(20))) == list(range(1, 21))
+            with pytest.raises(SoldOutError):
+                shop.call(Shop.take, Order("tea", 99))
+            assert list(pool.map(lambda _: asyncio.run(shared.call(Shop.count, "tea")), range(8))) == [20] * 8
+        asyncio.run(shared.close())
+        with pytest.raises(NotServedError, match="closed"):
+            shop.call(Shop.items)
+        assert "pyraft client" not in [thread.name for thread in threading.enumerate()]
+
+    async def main():
+        async with Service(Shop, settings=settings):
+            await asyncio.to_thread(work)
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [("shops.py", "expected MODULE:NAME"), ("nowhere:app", "no module nowhere"), ("shops:Shop", "use shops:app or")],
+)
+def test_serve_says_what_is_wrong_with_its_argument(name, text, capsys, monkeypatch):
+    monkeypatch.setattr(sys, "path", sys.path.copy())
+    assert pyraft.__main__.main(["serve", name]) == 1
+    assert text in capsys.readouterr().err
+
+
+FORKING = """
+import os, sys, threading, warnings
+from shops import Shop
+from pyraft.service import connect
+
+warnings.simplefilter("ignore", DeprecationWarning)  # of a fork beside threads
+shop = connect(Shop, seconds=120)
+shop.call(Shop.add, "fork")
+busy = threading.Thread(target=lambda: [shop.call(Shop.add, "fork") for _ in range(10)])
+busy.start()
+children = []
+for _ in range(3):
+    if (child := os.fork()) == 0:
+        for _ in range(5):
+            shop.call(Shop.add, "fork")
+        shop.close()
+        sys.exit(0)
+    children.append(child)
+assert [os.waitpid(child, 0)[1] for child in children] == [0] * 3
+busy.join()
+print(shop.call(Shop.add, "fork"))
+"""
+
+
+@pytest.mark.long
+def test_served_nodes_join_by_themselves_and_serve_forked_workers(tmp_path):
+    peers, clients = addresses(3), addresses(3)
+    children = {}
+    for id, peer, client in zip((1, 2, 3), peers, clients, strict=True):
+        given = environment(tmp_path, node=id, listen=peer, client_listen=client, join=peers[0] if id > 1 else "")
+        children[id] = Child([*PYRAFT, "serve", "shops:app"], tmp_path / f"{id}.log", tmp_path, given)
+    with Supervisor(children) as nodes, connect(Shop, clients, seconds=120) as shop:
+        nodes.start_all()
+        given = {**os.environ, **environment(tmp_path, addresses=",".join(clients))}
+        done = subprocess.run([sys.executable, "-c", FORKING], env=given, capture_output=True, text=True, check=False)
+        assert (done.stdout, done.stderr) == ("27\n", "")
+        end = time.monotonic() + 120
+        while not all("this node is a voter" in nodes.tail(id, 1000) for id in (2, 3)):
+            assert time.monotonic() < end, nodes.tail(1)
+            time.sleep(0.1)
+        assert nodes.stop(1, 60) == 0
+        assert shop.call(Shop.add, "fork") == 28
+        with connect(Shop, clients, seconds=1) as impatient:
+            while all(nodes.process(id).poll() is None for id in (2, 3)):
+                assert time.monotonic() < end + 120
+                with suppress(NotServedError):
+                    impatient.call(Shop.divide, 0)
+        failed = next(id for id in (2, 3) if nodes.process(id).poll() is not None)
+        assert nodes.wait(failed, 60) == 1
+        assert "raised by Shop.divide" in nodes.tail(failed, 100)
+
+
+FAILING = """
+import os
+from fastapi import FastAPI
+from shops import Shop, app
+
+api = FastAPI(lifespan=app.lifespan)
+
+@app.while_leading
+async def fail(node, term):
+    if (child := os.fork()) == 0:
+        for attempt in (app.start(), app.call(Shop.add, "tea")):
+            try:
+                attempt.send(None)
+            except Exception as error:
+                os.write(2, f"child: {error}\\n".encode())
+        os._exit(0)
+    os.waitpid(child, 0)
+    await app.call(Shop.divide, 0)
+"""
+
+
+@pytest.mark.long
+def test_a_failed_node_ends_uvicorn_with_an_error_and_a_forked_child_is_told(tmp_path):
+    (tmp_path / "failing.py").write_text(FAILING)
+    peer, port = addresses(1)[0], free_ports(1)[0]
+    line = [sys.executable, "-m", "uvicorn", "failing:api", "--port", str(port)]
+    with Supervisor({1: Child(line, tmp_path / "log", tmp_path, environment(tmp_path, listen=peer))}) as nodes:
+        nodes.start(1)
+        assert nodes.wait(1, 120) == 1
+    log = (tmp_path / "log").read_text()
+    assert "the process ends, because its node has failed: ZeroDivisionError" in log
+    assert log.count("child: the service was started before this process was forked") == 2
