@@ -32,19 +32,20 @@ _MOST_NODES: Final = 250
 class _Loop(VirtualLoop):
     """A virtual loop with a network, and the clusters on it."""
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, latency: float) -> None:
         super().__init__()
         self.random = Random(seed)
-        self.network = self.net = VirtualNetwork(self, self.random, lambda *_: _LATENCY_SECONDS, lambda _: None)
+        self.network = self.net = VirtualNetwork(self, self.random, lambda *_: latency, lambda _: None)
         self.clusters: list[Cluster] = []
 
 
-def run(main: Coroutine[Any, Any, R], *, seed: int = 0, seconds: float = 3600.0) -> R:
+def run(main: Coroutine[Any, Any, R], *, seed: int = 0, seconds: float = 3600.0, latency: float = _LATENCY_SECONDS) -> R:
     """Run `main` under virtual time, as `asyncio.run` would, then `Cluster.check` each cluster that it has started.
 
-    `seed` decides the election timeouts. Raises TimeoutError if `main` has not ended after `seconds` of virtual time.
+    `seed` decides the election timeouts; `latency`: the seconds of one way through the network.
+    Raises TimeoutError if `main` has not ended after `seconds` of virtual time.
     """
-    loop = _Loop(seed)
+    loop = _Loop(seed, latency)
 
     async def bounded() -> R:
         try:
@@ -99,6 +100,8 @@ class ClusterNode(AsyncParts):
         self.service = service
         """The program that it runs."""
         self.settings = settings
+        self.clock_rate = 1.0
+        """The seconds of its clock in a second, from its next start on."""
         self._cluster = cluster
         self._loop = loop = cluster._loop
         self._machine = cluster._first_machine + self.id
@@ -208,7 +211,7 @@ class ClusterNode(AsyncParts):
         """
         self.kill()
         self.service = service or self.service
-        self._process = Process(self._machine)
+        self._process = Process(self._machine, self.clock_rate)
         self._loop.net.light(self._machine)
         try:
             self._node = await self._in_process(self._start())
