@@ -39,7 +39,9 @@ class _Loop(VirtualLoop):
         self.clusters: list[Cluster] = []
 
 
-def run(main: Coroutine[Any, Any, R], *, seed: int = 0, seconds: float = 3600.0, latency: float = _LATENCY_SECONDS) -> R:
+def run(
+    main: Coroutine[Any, Any, R], *, seed: int = 0, seconds: float = 3600.0, latency: float = _LATENCY_SECONDS
+) -> R:
     """Run `main` under virtual time, as `asyncio.run` would, then `Cluster.check` each cluster that it has started.
 
     `seed` decides the election timeouts; `latency`: the seconds of one way through the network.
