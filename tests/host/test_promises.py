@@ -100,3 +100,18 @@ def test_a_new_voter_without_a_promise_ends_the_lease_and_a_learner_does_not() -
         assert await has_lease(hosts, 1)
 
     play(scenario)
+
+
+def test_the_longest_promise_can_be_stored_and_a_start_that_waits_for_it_says_so(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async def scenario(hosts: Hosts) -> None:
+        for _ in range(2):
+            await hosts.start(1, "main", options=GroupOptions(promise_lease=True, election_ticks=2**60 - 1))
+            hosts.kill(1)
+        await hosts.start(1)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(hosts.open_group(1, "main"), 1.0)
+
+    play(scenario, size=1)
+    assert caplog.text.count("at its last opening this node promised not to vote") == 1

@@ -29,12 +29,14 @@ from raftpb.enums import MSG_HEARTBEAT_RESP
 logger = logging.getLogger("pyraft.host.promises")
 
 _MICROSECONDS: Final = 1_000_000
+_LONGEST: Final = 2**63 - 1
+"""The most microseconds that can be stored and announced."""
 _COMPLAINT_SECONDS: Final = 10.0
 
 
 def promise_of(tick_seconds: float, options: GroupOptions) -> int:
     """Return the microseconds that a promise of a member with these options lasts at least; 0 if it gives none."""
-    return round(promise_seconds(tick_seconds, options) * _MICROSECONDS)
+    return min(round(promise_seconds(tick_seconds, options) * _MICROSECONDS), _LONGEST)
 
 
 async def record_promise(group: int, length: int, nodes: NodeTable, log: LogWriter) -> None:
@@ -44,8 +46,16 @@ async def record_promise(group: int, length: int, nodes: NodeTable, log: LogWrit
     before = nodes.promise(group)
     if length == before:
         return
-    if before > length:
-        await asyncio.sleep((before - length) / _MICROSECONDS)
+    if (seconds := (before - length) / _MICROSECONDS) >= _COMPLAINT_SECONDS:
+        logger.warning(
+            "group %s opens in %g s: at its last opening this node promised not to vote for %g s, and a leader may "
+            "rely on that. To open it at once, use the `tick_seconds`, `election_ticks` and `promise_lease` of then",
+            log.store.groups[group].name,
+            seconds,
+            before / _MICROSECONDS,
+        )
+    if seconds > 0:
+        await asyncio.sleep(seconds)
     nodes.set_promise(group, length)
     await log.write(NodesRecord(nodes.encode()), log.store.groups[group])  # the second record makes it a synced write
 
