@@ -4,7 +4,8 @@ One seed decides everything in a run, and gives the same history in every proces
 from `Application` and call `run`, or name your class in `python -m rafttest sim-host --machine`.
 
 Read the modules in this order: `run` (one seed from beginning to end), `options` (what a seed decides), `system` (time,
-network, disk and processes), `cluster` (nodes), `load` (clients, operators, faults), `checker` (the laws).
+network, disk and processes), `calls` (the table of public calls), `cluster` (nodes), `load` (clients and faults),
+`checker` (the laws).
 """
 
 from rafttest.host_sim.application import Application, Call, Ledger

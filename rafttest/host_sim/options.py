@@ -11,12 +11,13 @@ from random import Random
 from typing import Final
 
 from pyraft.host import GroupOptions, Limits
+from rafttest.host_sim.calls import Choices, Settings, draw_settings
 
 TICK_SECONDS: Final = 0.1
 
 FAULTS: Final[Mapping[str, tuple[float, float]]] = {
     "crash": (1.2, 0.9),
-    "stop": (4.0, 0.3),
+    "stop": (2.5, 0.4),
     "power": (3.0, 0.6),
     "blackout": (9.0, 0.3),
     "cut": (2.5, 0.6),
@@ -25,10 +26,10 @@ FAULTS: Final[Mapping[str, tuple[float, float]]] = {
     "full-disk": (6.0, 0.3),
     "pause": (4.0, 0.3),
     "move": (5.0, 0.25),
-    "change": (3.0, 0.5),
-    "transfer": (4.0, 0.4),
-    "snapshot": (4.0, 0.3),
-    "group": (5.0, 0.25),
+    "change": (1.5, 0.5),
+    "transfer": (2.0, 0.4),
+    "snapshot": (1.5, 0.4),
+    "group": (0.8, 0.45),
     "lose": (6.0, 0.25),
     "mistake": (0.5, 0.15),
     "interrupt": (1.5, 0.4),
@@ -38,18 +39,30 @@ FAULTS: Final[Mapping[str, tuple[float, float]]] = {
     "clocks": (1.0, 0.3),
     "timings": (3.0, 0.2),
     "notes": (1.0, 0.4),
+    "aim": (1.0, 0.5),
+    "cancel": (1.0, 0.6),
+    "options": (1.0, 0.5),
+    "threads": (1.0, 0.3),
+    "raise": (5.0, 0.2),
+    "minority": (1.0, 0.6),
 }
 """By name: seconds between two of a kind, on average, and the share of the seeds that have them.
 
-Five happen once, or not at all. `mistake`: founders get different lists. `durable`: state machines are durable.
-`silence`: after so many seconds no client asks for a while, and groups come to rest. `clocks`: those of the machines
-run at different rates. `notes`: notes between hosts are lost, and there are two groups from the start.
+`change`, `transfer`, `snapshot`, `group` and `stop` are kinds of rows in the table of calls. These hold for a whole
+run, or not at all:
 
-With `timings` the groups read by lease, each process has a timing and a promise of its own, and now and then the one
-with the longest lease is made the leader and cut off.
+    mistake    founders get different lists
+    durable    state machines are durable
+    silence    after so many seconds no client asks for a while, and groups come to rest
+    clocks     those of the machines run at different rates
+    timings    groups read by lease, and each process has a timing and a promise of its own
+    notes      notes between hosts are lost, and there are two groups from the start
+    aim        crashes, pauses and partitions follow some kinds of events
+    cancel     calls are cancelled
+    options    each process has options of its own
+    threads    some jobs of threads take long
+    minority   some nodes stay down when the other faults end
 """
-_DRAWN_APART: Final = frozenset({"interrupt", "durable", "silence", "no-space", "clocks", "timings", "notes"})
-"""Those that came later: the other draws of a seed stay what they were."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,7 +100,7 @@ def draw(seed: int) -> Options:
     chance = random.random
     faults = {}
     for name, (seconds, likely) in FAULTS.items():
-        own = Random(f"{seed} {name}") if name in _DRAWN_APART else random
+        own = Random(f"{seed} {name}")  # a new kind of fault leaves the others as they are
         if own.random() < likely:
             faults[name] = seconds * own.uniform(0.5, 2.0)
     is_tiny = chance() < 0.5
@@ -95,12 +108,12 @@ def draw(seed: int) -> Options:
     return Options(
         seed=seed,
         founders=random.choice((1, 2, 3, 3, 3, 3, 3, 4, 5)),
-        seconds=random.uniform(6.0, 12.0),
+        seconds=random.uniform(4.0, 9.0),
         latency=random.choice((0.0005, 0.002, 0.02)),
         jitter=random.choice((0.2, 1.0, 5.0)),
         thread_seconds=random.choice((0.0, 0.002, 0.02)),
         clients=random.randint(1, 4),
-        remote_clients=random.choice((0, 0, 1)),
+        remote_clients=random.choice((0, 1, 1)),
         faults=faults,
         split=random.choice((0.0, 0.0, 0.1)),
         no_descriptors=random.choice((0.0, 0.0, 0.0, 0.1)),
@@ -137,12 +150,26 @@ def draw_timing(options: Options, node: int, life: int) -> tuple[float, GroupOpt
     promises = random.random() < 0.9
     group = replace(
         options.group,
-        # The more ticks a lease has, the less the rates of clocks may differ (`pyraft.lease`).
-        election_ticks=5 if "clocks" in options.faults else random.choice((5, 5, 12)),
+        election_ticks=random.choice((5, 5, 12)),
         lease_reads=promises and random.random() < 0.9,
         promise_lease=promises,
     )
     return TICK_SECONDS * random.choice((1, 1, 3)), group
+
+
+def settings_of(options: Options, node: int, life: int, must_work: bool) -> Settings:
+    """Return all options of one process."""
+    tick_seconds, group = draw_timing(options, node, life)
+    settings = Settings(tick_seconds=tick_seconds, group=group, limits=options.limits)
+    if "options" in options.faults:
+        choose = Choices.of(Random(f"{options.seed} settings {node} {life}"))
+        settings = draw_settings(choose, settings, must_work=must_work)
+    if "clocks" in options.faults and (settings.group.lease_reads or settings.group.promise_lease):
+        # The more ticks a lease has, the less the rates of clocks may differ (`pyraft.lease`).
+        settings = replace(
+            settings, group=replace(settings.group, election_ticks=min(5, settings.group.election_ticks))
+        )
+    return settings
 
 
 def without(options: Options, names: Collection[str]) -> Options:

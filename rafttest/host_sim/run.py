@@ -104,6 +104,7 @@ async def _play(cluster: Cluster) -> None:
     await LivenessPhase(cluster, clients, operator).run()
     for node in cluster.nodes.values():
         node.check()
+    await cluster.close()
     for failure in sim.loop.find_failures():
         sim.report("H8", f"{failure['message']}: {failure.get('exception')!r}")
     if not sim.ended.done():

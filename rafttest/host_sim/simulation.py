@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from pyraft.host import Members
 from rafttest.host_sim.application import Application
+from rafttest.host_sim.calls.world import OWN_TASK
 from rafttest.host_sim.checker.history import History
 from rafttest.host_sim.checker.logs import Logs
 from rafttest.host_sim.observer import HostObserver
@@ -22,8 +23,9 @@ from rafttest.sim.checker.violation import Violation
 
 GROUP: Final = "main"
 SIDE: Final = "side"
-"""A group that comes later, and may go."""
+"""A second group that some seeds have from the start."""
 _RECENT: Final = 400
+_LONG_JOB_SECONDS: Final = 0.5
 
 
 class Simulation:
@@ -34,6 +36,7 @@ class Simulation:
         self.application = application
         self.random = Random(f"{options.seed} events")
         self.loop = VirtualLoop(self._thread_seconds)
+        self.loop.runs_jobs_in_parallel = True
         self.violation: Violation | None = None
         self.ended: asyncio.Future[None] = self.loop.create_future()
         """Done when the run is over, or a law was broken."""
@@ -56,6 +59,8 @@ class Simulation:
         """Names under which somebody has asked to read."""
         self.numbers = 0
         """The number of the last request."""
+        self.on_event: Callable[[int, str, str], None] = lambda *_: None
+        """Is called with node, group and name of each event of a listener; faults aim at them."""
         self._hash = hashlib.blake2b(digest_size=16)
         self._delays = Random(f"{options.seed} delays")
         self._outside = Context()
@@ -72,6 +77,9 @@ class Simulation:
         return options.latency * (1.0 + options.jitter * self._delays.random())
 
     def _thread_seconds(self) -> float:
+        if "threads" in self.options.faults and not self.is_calm and self._delays.random() < 0.02:
+            self.count("jobs of threads that took long")
+            return _LONG_JOB_SECONDS * self._delays.random()
         return self.options.thread_seconds * self._delays.random()
 
     # -- what happens
@@ -137,7 +145,7 @@ class Simulation:
     def begin(self, work: Coroutine[Any, Any, None], process: Process | None = None) -> None:
         """Let something go on beside, or in a process; what it raises ends the run."""
         context = self._outside if process is None else process.context
-        task = context.copy().run(self.loop.create_task, work)
+        task = context.copy().run(self.loop.create_task, work, name=OWN_TASK)
         task.add_done_callback(self._note_end, context=context.copy())
 
     def _note_end(self, task: asyncio.Task[None]) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -9,19 +10,24 @@ from pathlib import Path
 
 import pytest
 
-from pyraft.host import GroupStatus, Request
+from pyraft.host import GroupStatus, Host, Request
+from pyraft.host.base.workers import Workers
 from pyraft.host.group import Group
 from pyraft.host.log.interface import Write
 from pyraft.host.net.nodes import NodeTable
 from pyraft.host.replica.driver import Driver
+from pyraft.host.replica.leadership import Leadership
 from pyraft.host.replica.machine_owner import MachineOwner
+from pyraft.host.replica.scope import Scope
 from raftpb import Entry, EntryType, HardState, Snapshot, SnapshotMetadata
 from rafttest.host_sim import Application, Call, Ledger, Options, draw, run
 from rafttest.host_sim.checker.history import History, Report
 from rafttest.host_sim.checker.laws import LAWS
 from rafttest.host_sim.checker.logs import Logs
+from rafttest.host_sim.cluster.node import Node
 from rafttest.host_sim.simulation import Simulation
 from rafttest.host_sim.system.files import VirtualFiles
+from rafttest.host_sim.system.network import VirtualSocket
 from rafttest.sim.checker.determinism import check_repeats
 from rafttest.sim.checker.violation import Violation
 
@@ -244,6 +250,49 @@ def a_state_is_used_while_it_is_written(patch: pytest.MonkeyPatch) -> tuple[Appl
     return Ledger(), replace(CALM, faults={"durable": 1.0, "slow-disk": 0.2}, seconds=5.0)
 
 
+def a_call_never_ends(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
+    patch.setattr(Group, "transfer", lambda self, to, seconds: asyncio.Event().wait())
+    return Ledger(), replace(CALM, faults={"transfer": 0.3}, clients=0)
+
+
+def a_call_raises_anything(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
+    patch.setattr(Group, "snapshot", lambda self, seconds: {}["snapshot"])
+    return Ledger(), replace(CALM, faults={"snapshot": 0.1}, clients=0)
+
+
+def only_all_together_elect(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
+    send, kill = Host.send, Node.kill
+    patch.setattr(Node, "kill", lambda self, loses_power=False: kill(self))  # so that the others notice at once
+    patch.setattr(Host, "send", lambda self, *what: send(self, *what) if len(self.reachable()) == 3 else None)
+    return Ledger(), replace(CALM, faults={"minority": 1.0}, clients=0)
+
+
+def closing_waits_for_no_thread(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
+    patch.setattr(Scope, "join", lambda self: asyncio.sleep(0))
+    eager = replace(CALM.group, snapshot_entries=1)
+    return Ledger(), replace(CALM, faults={"group": 0.1}, group=eager, thread_seconds=0.05, seconds=6.0)
+
+
+def threads_are_left(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
+    patch.setattr(Workers, "close", lambda self: None)
+    return Ledger(), replace(CALM, faults={"snapshot": 0.1}, clients=0)
+
+
+def a_task_is_left(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
+    patch.setattr(Host, "_serve", lambda self, work, name: asyncio.ensure_future(work))
+    return Ledger(), replace(CALM, clients=0)
+
+
+def the_port_is_left(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
+    patch.setattr(VirtualSocket, "close", lambda self: None)
+    return Ledger(), replace(CALM, clients=0)
+
+
+def a_closed_leader_is_not_told(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
+    patch.setattr(Leadership, "end", lambda self: None)
+    return Ledger(), replace(CALM, clients=0)
+
+
 WRONG = {
     members_disagree: "H7",
     a_host_fails: "H8",
@@ -253,6 +302,14 @@ WRONG = {
     a_stranger_is_let_in: "H12",
     snapshots_are_not_synced: "H13",
     a_state_is_used_while_it_is_written: "H14",
+    a_call_never_ends: "H15",
+    a_call_raises_anything: "H15",
+    only_all_together_elect: "H16",
+    closing_waits_for_no_thread: "H17",
+    threads_are_left: "H18",
+    a_task_is_left: "H18",
+    the_port_is_left: "H18",
+    a_closed_leader_is_not_told: "H19",
 }
 
 

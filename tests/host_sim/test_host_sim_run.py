@@ -162,7 +162,7 @@ def test_shrinking_leaves_what_matters(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_the_viewer_shows_a_seed_and_does_not_touch_it() -> None:
     timeline, result = timeline_of_host_seed(SeededRun(3, until=30))
     assert result.trace_hash == simulate(SeededRun(3, until=30)).trace_hash
-    assert timeline.nodes == list(range(1, result.options.founders + 1))
+    assert timeline.nodes[: result.options.founders] == list(range(1, result.options.founders + 1))
     assert len(timeline.of_kind(Kind.CRASH)) >= result.counts["crashes"] - 1
     arrived = timeline.of_kind(Kind.RECEIVE)
     sent = {event.message for event in timeline.of_kind(Kind.SEND)}

@@ -115,7 +115,7 @@ class _Session:
                 _cancel(waiting)
         if fallback_is_needed:
             bar.show("the fallback without a bug")
-            self._check_sound(fallback_killers())
+            self._check_sound(fallback_killers([one.row for one in outcomes.values() if one.is_fallback]))
         bar.clear()
         return list(outcomes.values())
 

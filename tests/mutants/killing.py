@@ -84,8 +84,10 @@ def named_killers(rows: Sequence[Row]) -> Iterator[Killer]:
         yield Killer(f"sim-host --seed {seed}", ("-m", "rafttest", "sim-host", "--seed", str(seed)))
 
 
-def fallback_killers() -> Iterator[Killer]:
-    """What is left to try when nothing that was named fails."""
+def fallback_killers(rows: Sequence[Row]) -> Iterator[Killer]:
+    """What is left to try when nothing fails that the rows name."""
+    if any(row.host_seeds for row in rows):
+        yield Killer("other seeds of sim-host", ("-m", "tests.mutants.host_seeds"), True)
     yield _pytest(_FALLBACK_TESTS, is_fallback=True)
     yield Killer("traces", ("-m", "rafttest", "replay", "tests/traces"), True)
     runs = str(_FALLBACK_RUNS)
@@ -136,7 +138,7 @@ def _failed(killer: Killer, code: int, output: str) -> str:
 def kill(row: Row, copy: Path, limit_seconds: float, with_fallback: bool = True) -> Outcome:
     """Run killers in a copy with the bug of `row` until one fails."""
     began = time.monotonic()
-    killers = [*named_killers([row]), *(fallback_killers() if with_fallback else ())]
+    killers = [*named_killers([row]), *(fallback_killers([row]) if with_fallback else ())]
     for killer in killers:
         shot = shoot(killer, copy, limit_seconds * (_FALLBACK_PATIENCE if killer.is_fallback else 1))
         if shot.code != _PASSED:

@@ -8,7 +8,8 @@
     reason     in place of an edit: why it is not planted
     tests, traces, seeds     what is expected to fail, the quickest first: ids of pytest below tests/, files below
                              tests/traces, seeds of the simulator
-    host_seeds               seeds of simulated hosts that are expected to fail
+    host_seeds               seeds of simulated hosts that are expected to fail; if none does, `host_seeds.py` looks
+                             for another
 
 A row that survives is a missing test.
 """

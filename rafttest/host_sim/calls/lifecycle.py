@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import Final
+from types import SimpleNamespace
+from typing import Any, Final
 
 from pyraft.host import GroupError
 from rafttest.host_sim.calls.turn import CallFailedError, Turn
@@ -16,6 +17,19 @@ _RAISES: Final = (GroupError, TimeoutError)
 async def open_group(turn: Turn) -> None:
     """Open a group, which may be open, closing or destroyed."""
     await turn.call(lambda: turn.site.open_group(turn.name), _RAISES)
+
+
+async def open_wrongly(turn: Turn) -> None:
+    """Open a group with a state machine or a name that cannot work."""
+    machine: Any = SimpleNamespace(apply=list, capture=lambda: bytes, install=len)
+    name, wrong = "never opened", turn.choose.pick(("apply", "capture", "install", ""))
+    if not wrong:
+        name *= 100
+    elif turn.choose.chance(0.5):
+        setattr(machine, wrong, asyncio.sleep)
+    else:
+        delattr(machine, wrong)
+    await turn.expect_refusal(lambda: turn.site.host.open_group(name, machine), (TypeError, ValueError))
 
 
 async def found_group(turn: Turn) -> None:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from io import BytesIO
 from typing import Any, Final
 
@@ -22,8 +23,10 @@ async def change(turn: Turn) -> None:
         return
     add, learners, remove = _draw_wish(turn)
     version = group.members.version
+    ranked = choose.some(sorted({*facts.members.ids, *add}), choose.rarely(0, 1, 3))
     more: dict[str, Any] = {
         "version": choose.rarely(None, version, version - 1),
+        "priorities": {id: choose.pick((1, 0, 2, -1, 2**63)) for id in ranked},
         "force": choose.rarely(False, True),
         "catch_up_seconds": choose.rarely(4.0, 0.0, 1e-9, 0.3),
         "wait": choose.rarely(True, False),
@@ -88,6 +91,31 @@ async def transfer(turn: Turn) -> None:
     turn.world.count("leadership transferred")
 
 
+async def campaign(turn: Turn) -> None:
+    """Begin an election."""
+    group, seconds = turn.group, turn.choose.rarely(2.0, 0.0, 0.05)
+    if not await turn.call(lambda: group.campaign(seconds=seconds), _REFUSED, seconds):
+        turn.report("H4", "it returns, and names no leader")
+
+
+async def drain(turn: Turn) -> None:
+    """Hand all groups to other nodes; most of the time, let this one lead again later."""
+    host, seconds = turn.site.host, turn.choose.rarely(2.0, 0.0, 0.05)
+
+    async def ask() -> None:
+        kept = await host.drain(seconds=seconds)
+        led = sorted(name for name, group in host.groups.items() if group.leader == host.node)
+        if not {*led} <= {*kept} or not host.is_draining:
+            turn.report("H4", f"it says that the node keeps {kept}, and it leads {led}")
+
+    with suppress(CallFailedError):
+        await turn.call(ask, (NotServedError,), seconds)
+        turn.world.count("nodes drained")
+    if turn.choose.rarely(True, False):
+        await asyncio.sleep(turn.choose.pick((0.0, 0.3, 1.0)))
+        await turn.do(host.end_drain)
+
+
 async def snapshot(turn: Turn) -> None:
     """Make a snapshot now."""
     group, seconds = turn.group, turn.choose.rarely(1.0, 0.0, 0.01)
@@ -135,7 +163,7 @@ async def announce(turn: Turn) -> None:
 
 async def upgrade(turn: Turn) -> None:
     """Raise the version of the state machine, and ask for it. Without versions both are refused."""
-    group, to = turn.group, turn.choose.rarely(None, 0, 1, 2, 3)
+    group, to = turn.group, turn.choose.pick((None, 0, 1, 2, 2, 4))
     raises, seconds = (*_REFUSED, VersionError, ValueError), 2 * turn.request_seconds
     if turn.choose.chance(0.7):
         to = await turn.call(lambda: group.upgrade(to), raises, seconds)

@@ -92,8 +92,8 @@ async def _try_anywhere(turn: Turn, one: Proposal, client: ClientNumber) -> bool
     return False
 
 
-async def read(turn: Turn) -> None:
-    """Read the state, linearizably unless an age is drawn."""
+async def read(turn: Turn) -> bool:
+    """Read the state, linearizably unless an age is drawn. Return False if the group was closed just afterwards."""
     group, choose, query = turn.group, turn.choose, Query(turn)
     max_age, forward = choose.rarely(0.0, 1e-9, 0.5, math.inf), choose.rarely(True, False)
     by_future = not max_age and choose.chance(0.2)
@@ -106,6 +106,7 @@ async def read(turn: Turn) -> None:
     if seen is not None and not max_age:
         query.take(turn.site.id, *seen)
         turn.world.count("reads by lease", int(group.options.lease_reads))
+    return seen is not None
 
 
 async def ask_wrongly(turn: Turn) -> None:

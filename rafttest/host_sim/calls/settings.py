@@ -13,6 +13,8 @@ from rafttest.host_sim.calls.choices import Choices
 
 _HUGE: Final = 2**62
 _YEAR: Final = 365 * 86400.0
+_LONGEST_PROMISE_SECONDS: Final = 10.0
+"""A promise not to vote also binds the next process, whatever its options are."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -21,6 +23,7 @@ class Settings:
 
     tick_seconds: float = 0.1
     close_seconds: float = 60.0
+    balance_leaders: bool = False
     group: GroupOptions = field(default_factory=GroupOptions)
     limits: Limits = field(default_factory=Limits)
     clients: ClientLimits = field(default_factory=ClientLimits)
@@ -45,6 +48,7 @@ VALUES: Final[Mapping[str, Mapping[str, Values]]] = {
     "": {
         "tick_seconds": Values((0.1, 0.2), (0.02, 60.0)),
         "close_seconds": Values((1e-9, 0.05, _YEAR, math.inf)),
+        "balance_leaders": _EITHER,
     },
     "group": {
         "election_ticks": Values((5, 8, 12), (2, 3, 2**60 - 1)),
@@ -58,6 +62,7 @@ VALUES: Final[Mapping[str, Mapping[str, Values]]] = {
         "inflight_bytes": _ANY_SIZE,
         "snapshot_entries": _ANY_COUNT,
         "snapshot_bytes": _ANY_SIZE,
+        "snapshot_seconds": Values((0.0, 1e-9, 0.5, _YEAR)),
         "keep_snapshots": _ANY_COUNT,
         "catch_up_entries": Values((0, 1, _HUGE)),
         "catch_up_bytes": Values((0, 200, _HUGE)),
@@ -111,6 +116,8 @@ def draw_settings(choose: Choices, base: Settings, *, must_work: bool = False) -
     if not must_work and choose.chance(0.2):
         part, name, values = choose.pick([option for option in options if option[2].unworkable])
         settings = replace(_with_value(settings, part, name, choose.pick(values.unworkable)), is_workable=False)
+    if settings.tick_seconds * settings.group.election_ticks > _LONGEST_PROMISE_SECONDS:
+        settings = replace(settings, group=replace(settings.group, lease_reads=False, promise_lease=False))
     return replace(settings, clients=replace(settings.clients, network=settings.limits))
 
 

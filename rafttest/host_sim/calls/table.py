@@ -65,7 +65,12 @@ ROWS: Final = (
     ),
     Row(clients.withdraw_group, "client", 1, "ClientServer.remove(name) ClientServer.add(group query)"),
     Row(clients.refuse_requests, "client", 2, "ClientServer.add(check)"),
-    Row(operating.change, "change", 8, "Group.change(add learners remove version force catch_up_seconds wait seconds)"),
+    Row(
+        operating.change,
+        "change",
+        8,
+        "Group.change(add learners remove priorities version force catch_up_seconds wait seconds)",
+    ),
     Row(operating.add_node, "change", 1, "Host.add_node(id address) Host.watch_joiners(asked)"),
     Row(
         operating.upgrade,
@@ -73,11 +78,14 @@ ROWS: Final = (
         1,
         "Group.upgrade(to) Group.require_version(version) Group.version_status() Group.versions()",
     ),
-    Row(operating.transfer, "transfer", 1, "Group.transfer(to seconds)"),
+    Row(operating.transfer, "transfer", 4, "Group.transfer(to seconds)"),
+    Row(operating.campaign, "transfer", 1, "Group.campaign(seconds)"),
+    Row(operating.drain, "transfer", 1, "Host.drain(seconds) Host.end_drain() Host.is_draining()"),
     Row(operating.snapshot, "snapshot", 1, "Group.snapshot(seconds)"),
     Row(operating.backup, "snapshot", 1, "Group.backup(max_age)"),
     Row(lifecycle.found_group, "group", 3, "Host.open_group(name machine founders options listener) Host.groups()"),
     Row(lifecycle.open_group, "group", 1, "Host.open_group(name)"),
+    Row(lifecycle.open_wrongly, "group", 1, "Host.open_group(name machine)"),
     Row(lifecycle.close_group, "group", 5, "Host.close_group(name) Group.close(reason) Group.abandon()"),
     Row(lifecycle.destroy_group, "group", 2, "Host.destroy_group(name)"),
     Row(lifecycle.close_host, "stop", 1, "Host.close() Host.fail(error) Host.failure()"),
@@ -89,6 +97,7 @@ REASONS: Final[Mapping[str, str]] = {
         "only `Host.open` and `Host.open_group` make them"
     ),
     "Host.open(options store snapshots make_node system)": "each world starts its processes with it",
+    "Host.open(streams) Host(streams)": "`rafttest.streams` checks a transport of one's own",
     "Host.send(group message) Host.set_peer(group id address) Host.forget_peer(group id) Host.wake_group(group) "
     "Host.announce(group levels) Host.announced(group id) Host.send_digest(group members index digest)": (
         "the network as groups see it: every run calls them, and no application does"
@@ -114,14 +123,12 @@ async def play(world: World, row: Row, choose: Choices) -> None:
 
 async def serves(world: World, name: str, site: Site | None) -> bool:
     """Return True if a plain write and a plain read are answered: by `site`, or for None through a `Client`."""
-    history, plain = world.history(name), Choices.from_tape(())
-    turn = Turn(world, plain, "a plain request", site or world.sites()[0], name)
+    if not (sites := world.sites()):
+        return False
+    turn = Turn(world, Choices.from_tape(()), "a plain request", site or sites[0], name)
     if site is None:
         return await clients.use_client(turn) == 2
-    try:
+    with suppress(CallFailedError):
         await requests.propose(turn)
-        reads = history.reads
-        await requests.read(turn)
-    except CallFailedError:
-        return False
-    return history.reads > reads
+        return await requests.read(turn)
+    return False

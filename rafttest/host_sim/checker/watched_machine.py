@@ -1,6 +1,8 @@
 """Watched machines: an application's state machine, wrapped so that a History sees all its calls.
 
-Each request begins with its number, and each snapshot with the number of its requests. The application sees neither.
+Each request begins with its number, and each snapshot with the number of its requests and the version in force. The
+application sees none of these, and no request that raises the version.
+
 `DurableWatchedMachine` keeps the state on the virtual disk, as a DurableStateMachine does.
 """
 
@@ -9,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from pyraft.host import HasDigest, Request, SnapshotReader, SnapshotWriter, StateMachine
+from pyraft.host import HasDigest, Request, SnapshotReader, SnapshotWriter, StateMachine, Versions
 from rafttest.host_sim.checker.history import History
 from rafttest.host_sim.system.database import Database
 from rafttest.host_sim.system.process import Process
@@ -26,15 +28,29 @@ def numbered(number: int, data: bytes) -> bytes:
 class Watched:
     """The state machine of one member in one process."""
 
+    versions = Versions(newest=3)
+
     def __init__(self, inner: StateMachine, history: History, process: Process) -> None:
         self.inner = inner
         self.place = 0
         """The number of requests that were applied."""
+        self.version = 1
+        self.on_use: Callable[[str], None] = lambda _: None
+        """Is called with the name of each call of the host."""
         self._history = history
         self._process = process
 
     def apply(self, requests: Sequence[Request]) -> Sequence[bytes]:
         """As StateMachine."""
+        self.on_use("apply")
+        raised = [self.versions.requested(request.data) for request in requests]
+        self.version = max([self.version, *filter(None, raised)])
+        replies = iter(self._apply([one for one, to in zip(requests, raised, strict=True) if to is None]))
+        return [next(replies) if to is None else b"" for to in raised]
+
+    def _apply(self, requests: Sequence[Request]) -> Sequence[bytes]:
+        if not requests:
+            return []
         numbers = [int.from_bytes(request.data[:_NUMBER]) for request in requests]
         bare = [Request(request.index, request.term, request.data[_NUMBER:]) for request in requests]
         replies = self.inner.apply(bare)
@@ -45,13 +61,13 @@ class Watched:
 
     def keep(self) -> Callable[[], bytes]:
         """Keep the present state; the function that is returned encodes it."""
-        place, encode = self.place, self.inner.capture()
-        return lambda: place.to_bytes(_NUMBER) + encode()
+        head, encode = self.place.to_bytes(_NUMBER) + self.version.to_bytes(1), self.inner.capture()
+        return lambda: head + encode()
 
     def take(self, data: bytes) -> None:
         """Replace the state by an encoded one."""
-        self.inner.install(data[_NUMBER:])
-        self.place = int.from_bytes(data[:_NUMBER])
+        self.inner.install(data[_NUMBER + 1 :])
+        self.place, self.version = int.from_bytes(data[:_NUMBER]), data[_NUMBER]
 
 
 class WatchedMachine(Watched):
@@ -59,10 +75,18 @@ class WatchedMachine(Watched):
 
     def capture(self) -> Callable[[], bytes]:
         """As StateMachine."""
-        return self.keep()
+        self.on_use("capture")
+        encode = self.keep()
+
+        def write() -> bytes:
+            self.on_use("the function of capture")
+            return encode()
+
+        return write
 
     def install(self, data: bytes) -> None:
         """As StateMachine."""
+        self.on_use("install")
         self.take(data)
 
 
@@ -82,10 +106,12 @@ class DurableWatchedMachine(Watched):
 
     def saved(self) -> bytes:
         """As DurableStateMachine."""
+        self.on_use("saved")
         return self._database.saved
 
     def save(self, saved: bytes) -> None:
         """As DurableStateMachine. A database undoes what it could not commit."""
+        self.on_use("save")
         try:
             self._database.commit(saved, self.keep()())
         except OSError:
@@ -97,15 +123,18 @@ class DurableWatchedMachine(Watched):
 
     def sync(self) -> None:
         """As DurableStateMachine."""
+        self.on_use("sync")
         self._database.sync()
 
     def capture(self) -> _Captured:
         """As FileStateMachine."""
         self._database.check_use("the state is captured")
-        return _Captured(self._database.state)
+        self.on_use("capture")
+        return _Captured(self._database.state, self.on_use)
 
     def install_files(self, reader: SnapshotReader) -> None:
         """As FileStateMachine."""
+        self.on_use("install_files")
         state = reader.read(_FILE)
         self._database.replace(reader.saved, state)
         self.take(state)
@@ -114,16 +143,19 @@ class DurableWatchedMachine(Watched):
 class _Captured:
     """A state that was saved."""
 
-    def __init__(self, state: bytes) -> None:
+    def __init__(self, state: bytes, on_use: Callable[[str], None]) -> None:
         self._state = state
+        self._on_use = on_use
 
     def write(self, writer: SnapshotWriter) -> None:
         """As Capture."""
+        self._on_use("Capture.write")
         with writer.open(_FILE) as file:
             file.write(self._state)
 
     def close(self) -> None:
         """As Capture."""
+        self._on_use("Capture.close")
 
 
 class _WithDigest(Watched):
@@ -131,6 +163,7 @@ class _WithDigest(Watched):
 
     def digest(self) -> bytes:
         """As HasDigest."""
+        self.on_use("digest")
         assert isinstance(self.inner, HasDigest)
         return self.inner.digest()
 

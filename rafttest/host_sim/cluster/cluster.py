@@ -1,12 +1,26 @@
-"""Cluster: all nodes of a simulation, including removed ones and those that join later."""
+"""Cluster: all nodes of a simulation, including removed ones and those that join later: the world of drawn calls."""
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from random import Random
+from typing import Final, TypeVar
+
+from rafttest.host_sim.calls import ROWS, Choices, SiteEndedError, World, play
 from rafttest.host_sim.cluster.node import Node, Start
-from rafttest.host_sim.simulation import Simulation
+from rafttest.host_sim.cluster.program import Program, leftovers, run_in
+from rafttest.host_sim.simulation import GROUP, Simulation
+from rafttest.host_sim.system.process import PROCESS, Process
+
+T = TypeVar("T")
+
+_OUTSIDE: Final = 1000
+"""The number of the machine that has clients and no node."""
 
 
-class Cluster:
+class Cluster(World):
     """See the module."""
 
     def __init__(self, sim: Simulation) -> None:
@@ -14,21 +28,18 @@ class Cluster:
         self.nodes: dict[int, Node] = {}
         self._places = 0
         founders = {id: self.new_address() for id in range(1, sim.options.founders + 1)}
+        super().__init__(sim.application, GROUP, founders)
+        self.histories = sim.histories
+        self.cancel_share = 0.3 if "cancel" in sim.options.faults else 0.0
+        self.staying = {1} if "move" in sim.options.faults else set()  # so that all find each other
+        self._playing: dict[asyncio.Future[None], None] = {}
         for id, address in founders.items():
-            self.nodes[id] = Node(sim, id, Start(address=address, founders=founders))
+            self.nodes[id] = Node(sim, self, id, Start(address=address, founders=founders))
 
     def new_address(self) -> str:
         """Return an address that nobody has had."""
         self._places += 1
         return f"10.0.{self._places // 250}.{self._places % 250 + 1}:7000"
-
-    def add(self, address: str = "") -> Node:
-        """Prepare a new node that is to join."""
-        id = max(self.nodes) + 1
-        members = [self.nodes[one].given.address for one in sorted(self.sim.members.ids) if one in self.nodes]
-        join = tuple(self.sim.random.sample(members, min(2, len(members))))
-        self.nodes[id] = Node(self.sim, id, Start(address=address or self.new_address(), founders={}, join=join))
-        return self.nodes[id]
 
     def up(self) -> list[Node]:
         """Return the nodes that run."""
@@ -42,8 +53,93 @@ class Cluster:
         """Return the members of the main group."""
         return [self.nodes[id] for id in sorted(self.sim.members.ids) if id in self.nodes]
 
+    def leader_of(self, name: str) -> Node | None:
+        """Return a node that believes that it leads a group."""
+        for node in self.serving():
+            if node.host is not None and name in node.host.groups and node.host.groups[name].leader == node.id:
+                return node
+        return None
+
     def can_spare_one(self) -> bool:
         """Tell whether a member may be lost for ever: the others are a quorum, in every configuration to come."""
-        members = self.sim.members
         lost = [node for node in self.nodes.values() if node.is_mistaken and not node.is_retired]
-        return members.goal is None and not members.is_joint and not lost and len(members.voters) >= 3
+        are_settled = self.allows_changes and all(facts.is_settled for facts in self.groups.values())
+        return are_settled and not lost and len(self.sim.members.voters) >= 3
+
+    def play(self, kind: str) -> asyncio.Future[None]:
+        """Begin a drawn row of this kind; the future is done when it has ended."""
+        sim, rows = self.sim, [row for row in ROWS if row.kind == kind]
+        (row,) = sim.random.choices(rows, [row.weight for row in rows])
+        choose = Choices.of(Random(sim.random.getrandbits(64)))
+        ended: asyncio.Future[None] = sim.loop.create_future()
+
+        async def run() -> None:
+            await play(self, row, choose)
+            del self._playing[ended]
+            ended.set_result(None)
+
+        self._playing[ended] = None
+        sim.begin(run())
+        return ended
+
+    async def close(self) -> None:
+        """Wait for the calls that are under way, and close all hosts."""
+        for ended in list(self._playing):
+            await ended
+        for node in self.nodes.values():
+            node.is_held = True
+        for site in self.sites():
+            with suppress(SiteEndedError):
+                closing = site.ask(site.close)
+                await asyncio.wait([closing], timeout=self.longest_seconds)
+                if not closing.done():
+                    self.report("H15", f"node {site.id} is not closed after {self.longest_seconds:g} s")
+                await closing
+
+    # -- as a World
+
+    def sites(self) -> list[Program]:
+        """As World."""
+        return [node.program for node in self.serving() if node.program is not None]
+
+    def new_node(self) -> tuple[int, str]:
+        """As World."""
+        id, others = max(self.nodes) + 1, sorted(self.needed())
+        known = {*self.sim.random.sample(others, min(2, len(others))), *self.staying}
+        join = tuple(self.nodes[one].given.address for one in sorted(known))
+        node = self.nodes[id] = Node(self.sim, self, id, Start(address=self.new_address(), founders={}, join=join))
+        self.sim.later(self.sim.soon(0.3), node.start)
+        return id, node.given.address
+
+    def retire(self, id: int) -> None:
+        """As World."""
+        self.nodes[id].retire()
+
+    def report(self, law: str, detail: str) -> None:
+        """As World. What a process does after its death is nothing."""
+        if (process := PROCESS.get()) is None or process.is_alive:
+            self.sim.report(law, detail)
+
+    def count(self, what: str, many: int = 1) -> None:
+        """As World."""
+        self.sim.count(what, many)
+
+    def note(self, text: str) -> None:
+        """As World."""
+        self.sim.note(text)
+
+    def now(self) -> float:
+        """As World."""
+        return self.sim.loop.now
+
+    def next_number(self) -> int:
+        """As World."""
+        return self.sim.next_number()
+
+    async def run_client(self, work: Callable[[], Awaitable[T]]) -> T:
+        """As World."""
+        process = Process(_OUTSIDE)
+        result = await run_in(self.sim, process, work)
+        if left := leftovers(self.sim, process):
+            self.report("H18", f"a client is closed, and has left {', '.join(left)}")
+        return result

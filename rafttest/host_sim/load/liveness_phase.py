@@ -1,28 +1,36 @@
-"""Liveness phase: after the faults each group of which a quorum runs must find a leader, though nobody asks it.
-Then every member must serve again, and all must have the same state.
+"""Liveness phase: the faults end, and each group of which a quorum runs must serve.
+
+    a minority stays down ─> check ─> all nodes start ─> check ─> all members have the same state
+    check:   a leader, though nobody asks ─> a write and a read through a Client ─> the same on each member
+
+The order matters, because a local call wakes a group that rests, and so may hide that it would never wake by itself.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
-from pyraft.host import HasDigest
-from rafttest.host_sim.checker.watched_machine import Watched
+from pyraft.host import HasDigest, Members
+from rafttest.host_sim.calls import serves
 from rafttest.host_sim.cluster.cluster import Cluster
 from rafttest.host_sim.cluster.node import Node
 from rafttest.host_sim.load.clients import Clients
 from rafttest.host_sim.load.operator import Operator
-from rafttest.host_sim.simulation import GROUP, SIDE
+from rafttest.host_sim.simulation import GROUP
 
 _SECONDS: Final = 40.0
-"""The time that a cluster has for all of it."""
+"""The time that a group has for each step."""
 _LOOK_SECONDS: Final = 0.05
 
 
-def _digest(machine: Watched | None) -> bytes:
-    """Return the digest of a state; empty if the application has none."""
-    return machine.inner.digest() if machine is not None and isinstance(machine.inner, HasDigest) else b""
+def _majorities(members: Members) -> list[tuple[int, ...]]:
+    """Return the sets of voters of which a majority is needed, now or on the way to the goal."""
+    state = members.conf_state
+    sets = [state.voters, state.voters_outgoing, members.goal.voters if members.goal is not None else ()]
+    return [tuple(voters) for voters in sets if voters]
 
 
 class LivenessPhase:
@@ -31,14 +39,37 @@ class LivenessPhase:
     def __init__(self, cluster: Cluster, clients: Clients, operator: Operator) -> None:
         self._cluster = cluster
         self._clients = clients
-        self._operator = operator
         self._sim = cluster.sim
+        self._law = "H10"
 
     async def run(self) -> None:
         """End all faults, and see what follows."""
-        sim = self._sim
+        sim, nodes = self._sim, self._cluster.nodes
         sim.note("heal")
         sim.is_calm = True
+        down = self._hold_minority() if "minority" in sim.options.faults else []
+        self._heal()
+        if down:
+            self._law = "H16"
+            sim.count("groups that served beside a minority that was down", await self._check_service())
+            self._law = "H10"
+            sim.note("all start")
+            for node in down:
+                node.is_held = False
+                node.start()
+        await self._until(GROUP, "has a lost member", lambda: not any(map(self._is_lost, sim.members.ids)))
+        sim.count("second groups that served at the end", max(0, await self._check_service() - 1))
+        for name in self._cluster.groups:
+            await self._until(name, "has members that lag, or a change that does not end", partial(self._agree, name))
+            machines = {id: nodes[id].machine(name) for id in self._members_of(name)}
+            digests = {
+                id: one.inner.digest() for id, one in machines.items() if one and isinstance(one.inner, HasDigest)
+            }
+            if self._is_owed(name) and len(set(digests.values())) > 1:
+                sim.report("H7", f"all members of {name} have applied the same, and their states differ: {digests}")
+
+    def _heal(self) -> None:
+        sim = self._sim
         sim.network.open(set(sim.network.cut))
         sim.network.no_descriptors = 0.0
         for node in self._cluster.nodes.values():
@@ -49,84 +80,116 @@ class LivenessPhase:
                 node.files.is_full = False
             if node.process is not None:
                 sim.loop.resume(node.process)
+            if not node.has_workable_options:
+                node.kill()
             node.start()
-        end = sim.loop.now + _SECONDS
-        while leaderless := [name for name in (GROUP, SIDE) if not self._has_leader(name)]:
-            if sim.loop.now > end:
-                sim.report("H10", f"group {leaderless[0]} has a quorum and no leader: {self._describe(leaderless[0])}")
-                return
-            await asyncio.sleep(_LOOK_SECONDS)
-        served: set[int] = set()
-        while not (self._are_settled() and served >= sim.members.ids and self._are_equal()):
-            if sim.loop.now > end:
-                sim.report("H10", f"{_SECONDS} s after the last fault, served by {sorted(served)}: {self._describe()}")
-                return
-            await self._ask_others(served)
-            await asyncio.sleep(_LOOK_SECONDS)
-        digests = {node.id: _digest(node.machine(GROUP)) for node in self._cluster.members()}
-        if len(set(digests.values())) > 1:
-            sim.report("H7", f"all members have applied the same, and their states differ: {digests}")
-        await self._ask_second_group(end)
 
-    def _quorum_of(self, name: str) -> list[Node]:
-        """Return the voters of a group that have it open; none if they are no quorum."""
-        opened = [node for node in self._cluster.serving() if node.machine(name) is not None]
-        voters = self._sim.members.voters if name == GROUP else {id for node in opened for id in node.groups[name]}
-        running = [node for node in opened if node.id in voters]
-        return running if 2 * len(running) > len(voters) else []
+    def _hold_minority(self) -> list[Node]:
+        """Switch off as many nodes as the groups can spare, a leader first."""
+        cluster, random = self._cluster, self._sim.random
+        owed = [name for name in cluster.groups if self._has_quorum(name)]
+        nodes = [cluster.nodes[id] for id in sorted(cluster.needed() - cluster.staying)]
+        random.shuffle(nodes)
+        leader = cluster.leader_of(random.choice(list(cluster.groups)))
+        for node in sorted(nodes, key=lambda node: node is not leader):
+            node.is_held = True
+            node.is_held = all(map(self._has_quorum, owed))
+        down = [node for node in nodes if node.is_held]
+        for node in down:
+            self._sim.note(f"hold {node.id}")
+            node.kill(loses_power=random.random() < 0.5)
+        return down
+
+    # -- who has to serve
+
+    def _is_lost(self, id: int) -> bool:
+        return self._cluster.nodes[id].is_mistaken or self._cluster.nodes[id].is_retired
+
+    def _able(self, name: str) -> set[int]:
+        """Return the nodes that run, or start soon, and have not destroyed the group."""
+        ids = {id for id, node in self._cluster.nodes.items() if not (node.is_held or self._is_lost(id))}
+        return ids - self._cluster.groups[name].destroyed
+
+    def _members_of(self, name: str) -> list[int]:
+        return sorted(self._able(name) & self._cluster.groups[name].members.ids)
+
+    def _has_quorum(self, name: str) -> bool:
+        """Tell whether a quorum is able in the newest configuration, and in each that an able member still has."""
+        facts, able = self._cluster.groups[name], self._able(name)
+        sets = _majorities(facts.members) if facts.members.version > len(facts.founders) else [facts.founders]
+        for id in self._members_of(name):
+            if (host := self._cluster.nodes[id].host) is not None and name in host.groups:
+                members = host.groups[name].members
+                sets += _majorities(members) if members.version > len(facts.founders) else [facts.founders]
+        return all(2 * len(able.intersection(voters)) > len(voters) for voters in sets)
+
+    def _is_whole(self, name: str) -> bool:
+        """Tell whether all nodes are able that the group may need."""
+        return self._cluster.groups[name].needed <= self._able(name)
+
+    def _is_owed(self, name: str) -> bool:
+        return self._is_whole(name) or self._has_quorum(name)
+
+    # -- the steps
+
+    async def _check_service(self) -> int:
+        """Return how many groups have served."""
+        cluster = self._cluster
+        for name in list(cluster.groups):
+            await self._until(name, "has a quorum and no leader", partial(self._has_leader, name))
+        for name in list(cluster.groups):
+            await self._retry(name, "serves no Client", partial(serves, cluster, name, None))
+        for name in list(cluster.groups):
+            for id in self._members_of(name):
+                await self._retry(name, f"is not served by node {id}", partial(self._is_served_by, name, id))
+        return sum(map(self._is_owed, cluster.groups))
 
     def _has_leader(self, name: str) -> bool:
-        """Tell whether some node leads the group, or none can."""
-        hosts = [node.host for node in self._cluster.serving() if node.host is not None and name in node.host.groups]
-        return not self._quorum_of(name) or any(host.groups[name].leader == host.node for host in hosts)
+        return self._cluster.leader_of(name) is not None
 
-    async def _ask_second_group(self, end: float) -> None:
-        """Ask each of its members for a write and a read, if they are a quorum."""
-        sim = self._sim
-        served: set[int] = set()
-        while waiting := [node for node in self._quorum_of(SIDE) if node.id not in served]:
-            if sim.loop.now > end:
-                sim.report("H10", f"group {SIDE} is served by {sorted(served)} alone: {self._describe(SIDE)}")
-                return
-            if await self._clients.propose(waiting[0], SIDE) and await self._clients.read(waiting[0], SIDE):
-                served.add(waiting[0].id)
-            await asyncio.sleep(_LOOK_SECONDS)
-        sim.count("second groups that served at the end", int(bool(served)))
+    async def _is_served_by(self, name: str, id: int) -> bool:
+        node = self._cluster.nodes[id]
+        if id not in self._members_of(name):
+            return True
+        return await self._clients.propose(node, name) and await self._clients.read(node, name)
 
-    async def _ask_others(self, served: set[int]) -> None:
-        """Ask each member that has not served yet for a write and a read."""
-        for node in self._cluster.members():
-            if node.id not in served and await self._clients.propose(node) and await self._clients.read(node):
-                served.add(node.id)
-
-    def _are_settled(self) -> bool:
-        members = self._sim.members
-        return (
-            bool(members.ids)
-            and members.goal is None
-            and not members.is_joint
-            and not any(node.is_mistaken or node.is_retired for node in self._cluster.members())
-            and all(node.is_ready for node in self._cluster.members())
-        )
-
-    def _are_equal(self) -> bool:
-        applied = len(self._sim.history(GROUP).applied)
-        machines = [node.machine(GROUP) for node in self._cluster.members()]
+    def _agree(self, name: str) -> bool:
+        members, applied = self._cluster.groups[name].members, len(self._sim.history(name).applied)
+        if self._is_whole(name) and (members.goal is not None or members.is_joint):
+            return False
+        machines = [self._cluster.nodes[id].machine(name) for id in self._members_of(name)]
         return all(machine is not None and machine.place == applied for machine in machines)
 
-    def _describe(self, name: str = GROUP) -> str:
-        """Say where the nodes are, for people."""
+    async def _until(self, name: str, complaint: str, holds: Callable[[], bool]) -> None:
+        async def attempt() -> bool:
+            return holds()
+
+        await self._retry(name, complaint, attempt)
+
+    async def _retry(self, name: str, complaint: str, attempt: Callable[[], Awaitable[bool]]) -> None:
+        """Return once an attempt succeeds, or the group has no quorum."""
         sim = self._sim
-        parts = [f"{len(sim.history(name).applied)} requests applied, members {sim.members}"]
+        end = sim.loop.now + _SECONDS
+        while self._is_owed(name) and not await attempt():
+            if sim.loop.now > end:
+                sim.report(self._law, f"after {_SECONDS:g} s, group {name} {complaint}: {self._describe(name)}")
+            await asyncio.sleep(_LOOK_SECONDS)
+
+    def _describe(self, name: str) -> str:
+        """Say where the nodes are, for people."""
+        parts = [f"{len(self._sim.history(name).applied)} requests applied, {self._cluster.groups[name].members}"]
         for node in self._cluster.nodes.values():
             if node.host is None or name not in node.host.groups:
-                parts.append(f"node {node.id}: {'retired' if node.is_retired else 'not open'}")
+                parts.append(
+                    f"node {node.id}: {'retired' if node.is_retired else 'down' if node.is_held else 'closed'}"
+                )
                 continue
-            group = node.host.groups[name]
-            status = group.status()
+            status = node.host.groups[name].status()
             peers = {id: peer.problem for id, peer in node.host.peers().items() if peer.problem}
             parts.append(
                 f"node {node.id}: leader {status.leader}, term {status.term}, applied {status.applied}, "
-                f"commit {status.core.hard_state.commit}, waits because {status.why_waiting!r}, peers {peers}"
+                f"commit {status.core.hard_state.commit}, members of version {status.members.version}, "
+                f"{'removed, ' * status.is_removed}{'at rest, ' * status.is_resting}"
+                f"waits because {status.why_waiting!r}, peers {peers}"
             )
         return "\n    ".join(parts)

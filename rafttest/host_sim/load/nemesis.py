@@ -6,15 +6,23 @@ import asyncio
 import json
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from random import Random
+from typing import Final
 
-from pyraft.host import GroupError, HostError, LogError
+from rafttest.host_sim.calls import GroupFacts
 from rafttest.host_sim.cluster.cluster import Cluster
-from rafttest.host_sim.cluster.node import Node, NotUpError, ProcessDiedError
-from rafttest.host_sim.load.clients import Clients
+from rafttest.host_sim.cluster.node import Node
 from rafttest.host_sim.load.operator import Operator
-from rafttest.host_sim.options import draw_timing
-from rafttest.host_sim.simulation import GROUP, SIDE
+from rafttest.host_sim.simulation import SIDE
+
+_KINDS_OF_CALLS: Final = ("change", "transfer", "snapshot", "group", "stop")
+_EVENTS: Final = (
+    *("leader_started", "leader_stopped", "following_started", "members_changed"),
+    *("snapshot_made", "snapshot_installed", "failed", "closed"),
+)
+_AIM_PAUSE_SECONDS: Final = 0.3
+"""The least time between two faults that aim at events."""
 
 
 class Nemesis:
@@ -25,8 +33,9 @@ class Nemesis:
         self._operator = operator
         self._sim = cluster.sim
         self._random = cluster.sim.random
-        self._side: tuple[int, ...] = ()
-        """The founders of the second group."""
+        self._targets: list[str] = []
+        """The events at which faults aim."""
+        self._aimed_at = 0.0
         self._causes: dict[str, Callable[[], None]] = {
             "crash": self._crash,
             "interrupt": self._interrupt,
@@ -39,13 +48,9 @@ class Nemesis:
             "no-space": self._fill_disk,
             "pause": self._pause,
             "move": self._move,
-            "change": lambda: self._sim.begin(self._operator.change()),
-            "transfer": lambda: self._sim.begin(self._transfer()),
-            "snapshot": lambda: self._sim.begin(self._make_snapshot()),
-            "group": lambda: self._sim.begin(self._change_groups()),
             "lose": self._lose,
-            "timings": lambda: self._sim.begin(self._outlast_lease()),
-            "stop": lambda: self._sim.begin(self._stop()),
+            "raise": self._raise,
+            **{kind: partial(self._call, kind) for kind in _KINDS_OF_CALLS},
         }
 
     def begin(self) -> None:
@@ -53,9 +58,10 @@ class Nemesis:
         if "mistake" in self._sim.options.faults and len(self._cluster.nodes) >= 3:
             self._mistake_founders()
         elif "notes" in self._sim.options.faults:  # most notes are about groups that share their hosts
-            self._side = tuple(self._cluster.nodes)
-            for node in self._cluster.nodes.values():
-                node.groups[SIDE] = self._side
+            self._cluster.groups[SIDE] = GroupFacts(self._cluster.nodes)
+        if "aim" in self._sim.options.faults:
+            self._targets = self._random.sample(_EVENTS, self._random.choice((2, 4, len(_EVENTS))))
+            self._sim.on_event = self._aim
         for name, mean in self._sim.options.faults.items():
             if name in self._causes:
                 self._sim.begin(self._go_on(name, mean))
@@ -71,7 +77,34 @@ class Nemesis:
         up = self._cluster.up()
         return self._random.choice(up) if up else None
 
+    def _call(self, kind: str) -> None:
+        self._cluster.play(kind)
+
+    def _aim(self, id: int, group: str, event: str) -> None:
+        """Let a fault follow an event closely, on its node or on the leader of its group."""
+        sim, random = self._sim, self._random
+        if sim.is_calm or event not in self._targets or sim.loop.now < self._aimed_at + _AIM_PAUSE_SECONDS:
+            return
+        node = random.choice((self._cluster.nodes[id], self._cluster.leader_of(group)))
+        if node is None or node.process is None or random.random() < 0.6:
+            return
+        self._aimed_at = sim.loop.now
+        sim.count("faults aimed at events")
+        sim.note(f"aim {node.id} after {event} on {id} group={group}")
+        what = random.random()
+        if what < 0.6:
+            node.process.loses_power = random.random() < 0.4
+            node.process.doom_after_steps(random.randint(1, 8))
+        else:
+            sim.later(random.choice((0.0, sim.soon(0.2))), partial(self._cut if what < 0.9 else self._pause, node))
+
     # -- processes
+
+    def _raise(self) -> None:
+        """Let the next `apply` on some node raise, once."""
+        node = self._some_node()
+        if node is not None and node.program is not None:
+            node.program.raises_in_apply = True
 
     def _crash(self) -> None:
         """Kill a process: now, between two of its next steps, or in the midst of one."""
@@ -106,9 +139,9 @@ class Nemesis:
         for node in self._cluster.up():
             node.kill(loses_power=True)
 
-    def _pause(self) -> None:
+    def _pause(self, node: Node | None = None) -> None:
         """Let a process stand still for a while, as a virtual machine that is moved."""
-        node = self._some_node()
+        node = node or self._some_node()
         if node is not None and (process := node.process) is not None:
             self._sim.note(f"pause {node.id}")
             self._sim.count("processes paused")
@@ -117,13 +150,14 @@ class Nemesis:
 
     # -- the network
 
-    def _cut(self) -> None:
-        """Let nothing through in some directions for a while."""
+    def _cut(self, node: Node | None = None) -> None:
+        """Let nothing through in some directions for a while: around `node`, a leader, or any nodes."""
         sim, random = self._sim, self._random
         ids = [node.id for node in self._cluster.up()]
-        if len(ids) < 2:
+        if len(ids) < 2 or sim.is_calm:
             return
-        some = set(random.sample(ids, random.randint(1, max(1, len(ids) // 2))))
+        node = node or random.choice((None, self._cluster.leader_of(random.choice(list(self._cluster.groups)))))
+        some = {node.id} if node else set(random.sample(ids, random.randint(1, max(1, len(ids) // 2))))
         outwards = {(one, other) for one in some for other in ids if other not in some}
         inwards = {(other, one) for one, other in outwards}
         directions = random.choice((outwards | inwards, outwards, inwards))
@@ -131,34 +165,6 @@ class Nemesis:
         sim.note(f"cut {sorted(directions)}")
         sim.network.cut |= directions
         sim.later(sim.soon(0.8), lambda: sim.network.open(directions))
-
-    async def _outlast_lease(self) -> None:
-        """Let the voter with the longest lease lead, cut it off, write elsewhere, and read on it."""
-        sim, clients = self._sim, Clients(self._cluster)
-
-        def timeout_of(node: Node) -> float:
-            tick_seconds, options = draw_timing(sim.options, node.id, node.lives)
-            return tick_seconds * options.election_ticks
-
-        voters = sorted((node for node in self._cluster.serving() if node.id in sim.members.voters), key=timeout_of)
-        if len(voters) < 3:
-            return
-        fastest, slowest = voters[0], voters[-1]
-        try:
-            await slowest.ask(lambda host: host.groups[GROUP].transfer(slowest.id))
-        except (HostError, NotUpError, ProcessDiedError, KeyError):
-            return
-        await asyncio.sleep(sim.soon(0.4))
-        if sim.is_calm:
-            return
-        others = sorted(self._cluster.nodes.keys() - {slowest.id})
-        directions = {pair for id in others for pair in ((id, slowest.id), (slowest.id, id))}
-        sim.note(f"cut {sorted(directions)}")
-        sim.count("leaders with the longest lease cut off")
-        sim.network.cut |= directions
-        sim.later(timeout_of(slowest), lambda: sim.network.open(directions))
-        if await clients.propose(fastest):
-            await clients.read(slowest)
 
     def _break(self) -> None:
         broken = self._sim.network.break_some(self._random.choice((0.2, 1.0)))
@@ -206,21 +212,6 @@ class Nemesis:
             self._sim.count("addresses changed")
             node.kill()
 
-    async def _stop(self) -> None:
-        """Stop a node in good order; it is started again."""
-        node = self._random.choice(self._cluster.serving() or [None])
-        if node is None:
-            return
-        try:
-            await node.ask(lambda host: host.close())
-        except (LogError, NotUpError, ProcessDiedError):
-            return
-        except RuntimeError:
-            self._note_refused_state(node)
-            return
-        self._sim.count("nodes stopped in good order")
-        node.kill()
-
     def _mistake_founders(self) -> None:
         """Start a founder with a list that is not that of the others; later, empty its directory and correct it."""
         sim, node = self._sim, self._random.choice(list(self._cluster.nodes.values()))
@@ -243,82 +234,14 @@ class Nemesis:
 
         sim.later(sim.soon(1.0), correct)
 
-    async def _transfer(self) -> None:
-        node = self._random.choice(self._cluster.serving() or [None])
-        voters = sorted(self._sim.members.voters)
-        if node is None or not voters:
-            return
-        to = self._random.choice(voters)
-        try:
-            await node.ask(lambda host: host.groups[GROUP].transfer(to))
-        except (HostError, NotUpError, ProcessDiedError, KeyError):
-            return
-        self._sim.count("leadership transferred")
-
-    async def _make_snapshot(self) -> None:
-        node = self._random.choice(self._cluster.serving() or [None])
-        if node is None:
-            return
-        try:
-            await node.ask(lambda host: host.groups[GROUP].snapshot(seconds=1.0))
-        except (HostError, NotUpError, ProcessDiedError, KeyError):
-            return
-        self._sim.count("snapshots on demand")
-
-    async def _change_groups(self) -> None:
-        """Close a group on a node and open it again, or the same with a second one that comes and goes."""
-        node = self._random.choice(self._cluster.serving() or [None])
-        if node is None:
-            return
-        name = self._random.choice((GROUP, SIDE))
-        is_destroyed = name == SIDE and name in node.groups and self._random.random() < 0.3
-        if name == SIDE and name not in node.groups:
-            self._side = self._side or tuple(sorted(self._sim.members.voters))
-            if node.id not in self._side:
-                return
-            node.groups[name] = self._side
-            self._sim.count("groups founded at run time")
-
-        async def close_and_open(host: object) -> None:
-            assert node.host is not None
-            if is_destroyed:
-                del node.groups[name]
-                await node.host.destroy_group(name)
-                self._sim.count("groups destroyed")
-                return
-            if name in node.host.groups:
-                await node.close_group(name)
-                self._sim.count("groups closed")
-                await asyncio.sleep(self._sim.soon(0.2))
-            await node.open_group(name)
-
-        try:
-            await node.ask(close_and_open)
-        except (GroupError, NotUpError, ProcessDiedError, KeyError):  # KeyError: another call has ended it meanwhile
-            return
-        except RuntimeError:
-            self._note_refused_state(node)
-
-    def _note_refused_state(self, node: Node) -> None:
-        """End a process whose durable state machine could not commit when it was closed: the next one applies the rest
-        again. To be called for a RuntimeError, which is raised if the disk is not the reason.
-        """
-        if not node.disk.has_refused:
-            raise RuntimeError("it has failed, and its disk has not")
-        node.kill()
-
     def _lose(self) -> None:
         """Start a member with an empty directory, or with an old copy of its own: all others have to refuse it."""
         node = self._some_node()
         if node is None or node.id not in self._sim.members.voters or not self._cluster.can_spare_one():
             return
-        if self._operator.may_change_something:  # with one less, the others may be no quorum
+        if node.id in self._cluster.staying:
             return
-        if "move" in self._sim.options.faults and node.id == 1:
-            return
-        if self._side == (node.id,):  # nobody else has the second group, and could refuse to found it again
-            return
-        others = [other for other in self._cluster.members() if other is not node]
+        others = [self._cluster.nodes[id] for id in sorted(self._cluster.needed() - {node.id})]
         if any(_known(other, node.id)[0] != node.disk.directory for other in others):
             return
         for other in others:
@@ -335,6 +258,7 @@ class Nemesis:
             node.disk = node.make_disk()
             self._sim.count("directories emptied")
         self._sim.logs.forget(node.id)
+        self._cluster.allows_changes = False  # with one node less, the others may be no quorum of other members
         self._sim.begin(self._operator.replace(node))
 
 

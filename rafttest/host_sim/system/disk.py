@@ -51,6 +51,8 @@ class VirtualDisk:
         """The number of commits after which one fails; None: none does."""
         self.has_failed = False
         """A commit has failed since `open`."""
+        self.is_locked = False
+        """A store is open."""
         self.refuses_state = False
         """The next commit of a durable state machine fails, for want of space, and the one after it does not."""
         self.has_refused = False
@@ -82,6 +84,7 @@ class VirtualDisk:
         self.sync()
         self.fails_after = None
         self.has_failed = self.refuses_state = self.has_refused = False
+        self.is_locked = True
         return _Store(self, self._store)
 
     @property
@@ -208,4 +211,5 @@ class _Store:
         self._store.maintain()
 
     def close(self) -> None:
+        self._disk.is_locked = False
         self._store.close()

@@ -162,6 +162,8 @@ class FilesOfProcess:
         """The process dies at the call after so many; None: at none."""
         self.is_full = False
         """The disk has no space for more."""
+        self.on_use: Callable[[str], None] = lambda _: None
+        """Is called with the name of each call."""
         self._files = files
         self._process = process
 
@@ -176,6 +178,7 @@ class FilesOfProcess:
                     self._process.die()
             if not self._process.is_alive:
                 raise ProcessEndedError
+            self.on_use(name)
             if self.is_full and name in _NEED_SPACE:
                 raise OSError(errno.ENOSPC, "the virtual disk is full")
             return call(*arguments)

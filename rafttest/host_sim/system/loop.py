@@ -16,6 +16,7 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Executor
 from contextlib import suppress
 from contextvars import Context, copy_context
+from functools import partial
 from heapq import heappop, heappush
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, cast
 
@@ -115,18 +116,33 @@ class _Task(asyncio.Task[Any]):
         return self._serial
 
 
-class _Thread:
-    """The threads of one executor, as one that does everything in turn."""
+class Job:
+    """Work for a thread. It has its effect at one moment, and keeps the thread for some time before and after."""
 
-    def __init__(self) -> None:
-        self.jobs: deque[Callable[[], None]] = deque()
-        self.is_busy = False
+    def __init__(self, work: Callable[[], object], done: asyncio.Future[Any]) -> None:
+        self.work = work
+        self.done = done
+        self.context = copy_context()
+        self.has_ended = False
+
+
+class _Threads:
+    """The threads of one executor in one process."""
+
+    def __init__(self, count: int) -> None:
+        self.count = count
+        self.waiting: deque[Job] = deque()
+        self.running: list[Job] = []
 
 
 class VirtualLoop(_Loop):
     """See the module. `thread_seconds` returns how long something takes in a thread, each time."""
 
     network: Network
+    runs_jobs_in_parallel = False
+    """True: an executor has as many threads as it was made with, so its jobs may overtake each other."""
+    job: Job | None = None
+    """The job whose work is being done."""
 
     def __init__(self, thread_seconds: Callable[[], float] = lambda: 0.0) -> None:
         self.steps = 0
@@ -140,7 +156,7 @@ class VirtualLoop(_Loop):
         self._timers_made = 0
         self._tasks: list[_Task] = []
         self._tasks_made = 0
-        self._threads: dict[Executor | None, _Thread] = {}
+        self._threads: dict[tuple[Process | None, Executor | None], _Threads] = {}
         self._is_running = False
         self._has_ended = False
 
@@ -306,38 +322,56 @@ class VirtualLoop(_Loop):
     def run_in_executor(  # type: ignore[override]
         self, executor: Executor | None, func: Callable[..., T], *args: Any
     ) -> asyncio.Future[T]:
-        """Do it soon, in this thread, and give the result later; what one executor was given, in order."""
-        done: asyncio.Future[T] = self.create_future()
-        thread = self._threads.setdefault(executor, _Thread())
-
-        def work() -> None:
-            result: Any = None
-            failure: Exception | None = None
-            self._spent = self._thread_seconds()
-            try:
-                result = func(*args)
-            except Exception as error:
-                failure = error
-            self.call_later(self._spent, end, result, failure)
-
-        def end(result: T, failure: Exception | None) -> None:
-            if thread.jobs:
-                self.call_soon(thread.jobs.popleft())
-            else:
-                thread.is_busy = False
-            if done.cancelled():
-                return
-            if failure is not None:
-                done.set_exception(failure)
-            else:
-                done.set_result(result)
-
-        if thread.is_busy:
-            thread.jobs.append(work)
+        """Do it soon, in this thread, and give the result later; what one executor was given begins in order."""
+        key = (PROCESS.get(), executor)
+        if key not in self._threads:
+            self._threads[key] = _Threads(getattr(executor, "_max_workers", 1) if self.runs_jobs_in_parallel else 1)
+        threads, job = self._threads[key], Job(partial(func, *args), self.create_future())
+        if len(threads.running) < threads.count:
+            threads.running.append(job)
+            self.call_later(self._thread_seconds(), self._work, threads, job)
         else:
-            thread.is_busy = True
-            self.call_later(self._thread_seconds(), work)
-        return done
+            threads.waiting.append(job)
+        return job.done
+
+    def _work(self, threads: _Threads, job: Job) -> None:
+        result: object = None
+        failure: Exception | None = None
+        self._spent, self.job = self._thread_seconds(), job
+        try:
+            result = job.work()
+        except Exception as error:
+            failure = error
+        finally:
+            self.job = None
+        self.call_later(self._spent, self._end_job, threads, job, result, failure)
+
+    def _end_job(self, threads: _Threads, job: Job, result: object, failure: Exception | None) -> None:
+        job.has_ended = True
+        threads.running.remove(job)
+        if threads.waiting:
+            threads.running.append(following := threads.waiting.popleft())
+            self.call_soon(self._work, threads, following, context=following.context)
+        if job.done.cancelled():
+            return
+        if failure is not None:
+            job.done.set_exception(failure)
+        else:
+            job.done.set_result(result)
+
+    def tasks_of(self, process: Process) -> list[asyncio.Task[Any]]:
+        """Return the tasks of a process that have not ended."""
+        return [task for task in self._tasks if task._process is process and not task.done()]
+
+    def threads_of(self, process: Process) -> list[str]:
+        """Describe the jobs of a process that have not ended, and its executors that were not shut down."""
+        found = []
+        for (owner, executor), threads in self._threads.items():
+            if owner is process:
+                found += [f"the job {job.work!r:.300}" for job in (*threads.running, *threads.waiting)]
+                if not getattr(executor, "_shutdown", True):
+                    found.append(f"the threads for {getattr(executor, '_thread_name_prefix', '')}")
+        return found
 
     # -- the network
 

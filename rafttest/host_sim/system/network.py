@@ -378,6 +378,12 @@ class VirtualNetwork:
         if sock.end is None:
             raise ConnectionRefusedError(errno.ECONNREFUSED, f"nobody listens at {place[0]}:{place[1]}")
 
+    def sockets_of(self, process: Process) -> list[str]:
+        """Describe the ports and connections that a process has open."""
+        ports = [f"port {place[1]}" for place, sock in self._listening.items() if sock.process is process]
+        ends = [end for end in self._ends if end.process is process and end.protocol is not None]
+        return ports + [f"a connection to machine {end.other.machine}" for end in ends if not end.is_closing()]
+
     # -- what is on its way
 
     def _later(self, sender: int, to: int, call: Callable[[], None], at: float = 0.0) -> float:

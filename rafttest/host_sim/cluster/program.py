@@ -1,0 +1,237 @@
+"""Program: the application in one simulated process. It keeps its groups open, and closes a host that has failed."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from pyraft.host import Host, LogError, Members
+from rafttest.host_sim.calls import Settings, Site, SiteEndedError, World
+from rafttest.host_sim.calls.lifecycle import DrawnFailureError
+from rafttest.host_sim.calls.world import OWN_TASK
+from rafttest.host_sim.checker.history import History
+from rafttest.host_sim.checker.watched_machine import Watched, watch
+from rafttest.host_sim.simulation import GROUP, Simulation
+from rafttest.host_sim.system.database import Database
+from rafttest.host_sim.system.disk import VirtualDisk
+from rafttest.host_sim.system.files import FilesOfProcess
+from rafttest.host_sim.system.loop import Job
+from rafttest.host_sim.system.process import Process
+
+T = TypeVar("T")
+
+_REOPEN_SECONDS: Final = 0.3
+_LINGER_SECONDS: Final = 5.0
+"""After `close`, the calls that were under way have so long to end."""
+_EXCLUSIVE: Final = frozenset({"install", "install_files", "save"})
+"""While a thread does one of these, nothing is applied."""
+
+
+class Program(Site):
+    """See the module."""
+
+    def __init__(
+        self,
+        sim: Simulation,
+        world: World,
+        host: Host,
+        settings: Settings,
+        process: Process,
+        disk: VirtualDisk,
+        files: FilesOfProcess,
+    ) -> None:
+        super().__init__(world, host, settings, host.options.client_address)
+        self.is_ready = False
+        """It has opened its groups, and has not closed its host."""
+        self.raises_in_apply = False
+        """The next `apply` raises."""
+        self._sim = sim
+        self._process = process
+        self._disk = disk
+        self._files = files
+        self._jobs: dict[Watched, list[tuple[str, Job]]] = {}
+        """For each state machine that is not released, the jobs of threads that have called it, and the call."""
+
+    @property
+    def _is_mistaken(self) -> bool:
+        return self.id in self._sim.mistaken
+
+    async def live(self) -> None:
+        """Serve until the host is closed, or has failed."""
+        self.host.failure.add_done_callback(lambda failed: self._fail(failed.result()))
+        self._sim.count("processes with unworkable options", int(not self.settings.is_workable))
+        await self.start()
+        if not self.is_closing:
+            self.is_ready = True
+            self._sim.note(f"serve {self.id}")
+        while not self.is_closing:
+            await asyncio.sleep(_REOPEN_SECONDS)
+            await self.reopen()
+
+    def _fail(self, error: BaseException) -> None:
+        if not isinstance(error, DrawnFailureError):
+            if not self.is_disk_failure(error):
+                self._sim.report("H8", f"node {self.id} has failed, and its disk has not: {error!r}")
+            self._sim.count("hosts that failed with their disk")
+        self._sim.count("failed hosts closed")
+        self._sim.begin(self.close(), self._process)
+
+    def is_disk_failure(self, error: BaseException) -> bool:
+        """As Site."""
+        is_broken = self._disk.has_failed or self._disk.has_refused
+        return is_broken and isinstance(error, LogError | OSError | RuntimeError)
+
+    def founders_of(self, name: str) -> Collection[int] | None:
+        """As Site; a founder with a wrong list believes it."""
+        return None if name == GROUP and self.host.options.founders else super().founders_of(name)
+
+    # -- calls from outside
+
+    def ask(self, work: Callable[[], Awaitable[T]]) -> asyncio.Future[T]:
+        """Have the process do something; the future is done when it has, or when it has died."""
+        return run_in(self._sim, self._process, work)
+
+    async def run(self, work: Callable[[], Awaitable[T]]) -> T:
+        """As Site."""
+        return await self.ask(work)
+
+    # -- state machines
+
+    def make_machine(self, name: str) -> Watched:
+        """As Site."""
+        sim = self._sim
+        history = History(lambda *_: None) if self._is_mistaken else sim.history(name)
+        database = None
+        if "durable" in sim.options.faults:
+            database = Database(self._disk, name, self._process, partial(self._report, "H14"))
+        machine = watch(sim.application.make_machine(), history, self._process, database)
+        machine.on_use = partial(self._note_use, machine, name)
+        self._jobs[machine] = []
+        return machine
+
+    def _note_use(self, machine: Watched, name: str, call: str) -> None:
+        if machine not in self._jobs:
+            self._report("H17", f"{call} is called on the state machine of group {name}, which is closed")
+            return
+        jobs = self._jobs[machine] = [one for one in self._jobs[machine] if not one[1].has_ended]
+        if (job := self._sim.loop.job) is not None:
+            jobs.append((call, job))
+        elif call == "apply" and (busy := _EXCLUSIVE & {other for other, _ in jobs}):
+            self._report("H14", f"group {name} applies while a thread is in {min(busy)}")
+        elif call == "apply" and self.raises_in_apply and not self._sim.is_calm:
+            self.raises_in_apply = False
+            self._sim.count("exceptions in apply")
+            raise DrawnFailureError("apply fails this once")
+
+    def look(self, machine: Watched, query: bytes) -> tuple[int, bytes]:
+        """As Site."""
+        return machine.place, self._sim.application.answer(machine.inner, query)
+
+    def release(self, machine: Watched) -> None:
+        """As Site."""
+        for call, job in self._jobs.pop(machine):
+            if not job.has_ended:
+                self._report("H17", f"a group is closed, and a thread is still in {call} of its state machine")
+
+    def _report(self, law: str, what: str) -> None:
+        self.world.report(law, f"node {self.id}: {what}")
+
+    # -- events
+
+    def heard(self, name: str, event: str, *arguments: Any) -> None:
+        """As Site."""
+        if not self._process.is_alive:
+            return
+        sim = self._sim
+        if event == "leader_started":
+            self._follow(name, self.id, *arguments)
+        elif event == "following_started":
+            self._follow(name, *arguments)
+        if self._is_mistaken:
+            return
+        if event == "members_changed":
+            self._note_members(name, *arguments)
+        sim.count("snapshots made", int(event == "snapshot_made"))
+        sim.count("snapshots installed", int(event == "snapshot_installed"))
+        super().heard(name, event, *arguments)
+        sim.on_event(self.id, name, event)
+
+    def _follow(self, group: str, leader: int, term: int) -> None:
+        sim = self._sim
+        is_news = (group, term) not in sim.leaders  # what a node said before it was lost may still arrive
+        if leader != self.id and (self._is_mistaken or (is_news and leader in sim.mistaken)):
+            sim.report("H12", f"node {self.id} follows node {leader}; there by mistake: {sorted(sim.mistaken)}")
+        if not self._is_mistaken:
+            sim.note(f"follow {self.id} leader={leader} term={term} group={group}")
+            sim.lead(group, term, leader)
+            sim.count("elections", int(leader == self.id))
+
+    def _note_members(self, group: str, members: Members) -> None:
+        sim = self._sim
+        sim.count("joint configurations", int(members.is_joint))
+        if members.version > self.world.groups[group].members.version:
+            state = members.conf_state
+            sim.note(
+                f"members {sorted(state.voters)} outgoing={sorted(state.voters_outgoing)} "
+                f"learners={sorted(members.learners)} version={members.version} group={group}"
+            )
+            if group == GROUP:
+                sim.members = members
+
+    # -- the end
+
+    def ended(self) -> None:
+        """As Site."""
+        self.is_ready = False
+        self._sim.note(f"closed {self.id}")
+        self._sim.count("nodes stopped in good order")
+        self._files.on_use = lambda call: self._report("H18", f"its host is closed, and calls {call} on a file")
+        if self._disk.is_locked:
+            self._report("H18", "its host is closed, and its log is still open")
+        if left := leftovers(self._sim, self._process):
+            self._report("H18", f"its host is closed, and has left {', '.join(left)}")
+        self._sim.begin(self._exit(), self._process)
+
+    async def _exit(self) -> None:
+        """End the process, once the calls that were under way have ended."""
+        for _ in range(round(_LINGER_SECONDS / 0.05)):
+            await asyncio.sleep(0.05)
+            if len(self._sim.loop.tasks_of(self._process)) == 1:
+                break
+        else:
+            self._report("H15", f"{_LINGER_SECONDS:g} s after its host was closed, a call has not ended")
+        self._process.die()
+
+
+def leftovers(sim: Simulation, process: Process) -> list[str]:
+    """Describe the tasks, threads and sockets that the library has in a process."""
+    tasks = [task for task in sim.loop.tasks_of(process) if task.get_name() != OWN_TASK]
+    names = [f"the task {getattr(task.get_coro(), '__qualname__', '')}" for task in tasks]
+    return names + sim.loop.threads_of(process) + sim.network.sockets_of(process)
+
+
+def run_in(sim: Simulation, process: Process, work: Callable[[], Awaitable[T]]) -> asyncio.Future[T]:
+    """Run `work` in `process`. The future raises SiteEndedError if that dies first."""
+    answer: asyncio.Future[T] = sim.loop.create_future()
+
+    def fail(error: Exception) -> None:
+        if not answer.done():
+            answer.set_exception(error)
+
+    async def run() -> None:
+        try:
+            result = await work()
+        except Exception as error:
+            fail(error)
+        else:
+            if not answer.done():
+                answer.set_result(result)
+
+    if process.is_alive:
+        process.when_dead(lambda: fail(SiteEndedError()))
+        sim.begin(run(), process)
+    else:
+        fail(SiteEndedError())
+    return answer
