@@ -34,6 +34,7 @@ nav:
   - Start: index.md
   - Installing: install.md
   - Guides:
+      - A replicated service: service.md
       - Your first service: guide/first-service.md
       - The host: host.md
       - Large and durable state: guide/state.md
@@ -76,6 +77,7 @@ nav:
       - pyraft.aio: api/aio.md
       - pyraft.host: api/host.md
       - pyraft.admin: api/admin.md
+      - pyraft.service: api/service.md
       - Tools for commands and tests: api/tools.md
       - raftpb: api/raftpb.md
       - rafttest: api/rafttest.md

@@ -109,7 +109,7 @@ class Machine:
         self._codecs = {
             name: _Own(cls) if has_own_snapshot(cls) else _Fields(cls) for name, cls in schema.classes.items()
         }
-        self._contents = _Contents("", 0, 1, {name: cls() for name, cls in schema.classes.items()})
+        self._contents = _Contents("", 0, 1, {name: self._load(name, None) for name in schema.classes})
 
     @property
     def version(self) -> int:
@@ -226,9 +226,10 @@ class Machine:
         self._contents = _Contents(cluster, epoch, version, states)
 
     def _load(self, name: str, data: bytes | None) -> State:
-        cls = self.schema.classes[name]
+        """Return a state from its snapshot, or a new one. That is decoded too, so a default of 0 becomes 0.0."""
+        cls, codec = self.schema.classes[name], self._codecs[name]
         try:
-            state: State = cls() if data is None else self._codecs[name].load(data)
+            state: State = codec.load(codec.capture(cls())() if data is None else data)
         except NOT_ENCODED as error:
             raise ValueError(
                 f"the snapshot does not fit {cls.__name__} ({error}): start the program that has made it. A field must "

@@ -11,9 +11,9 @@ from contextlib import AsyncExitStack, suppress
 from contextvars import ContextVar, copy_context
 from typing import Any, Concatenate, Final
 
-from pyraft.host import Group, Host, HostError, Listener, Members, NotServedError, VersionError, serve_clients
+from pyraft.host import ClientLimits, Group, Host, HostError, Listener, NotServedError, VersionError, serve_clients
 from pyraft.service.callers import P, R, S, Tasks
-from pyraft.service.joining import add_joiners
+from pyraft.service.joining import add_joiners, become_voter
 from pyraft.service.machine import Machine, begin
 from pyraft.service.method import Method
 from pyraft.service.parts import AsyncParts
@@ -34,7 +34,7 @@ FORKED: Final = f"the service was started before this process was forked. {ONE_P
 
 _RESTART_SECONDS: Final = 1.0
 _CANCEL_SECONDS: Final = 10.0
-_TRANSFER_SECONDS: Final = 1.0
+_DRAIN_SECONDS: Final = 2.0
 
 
 class Node(AsyncParts):
@@ -188,6 +188,7 @@ class Node(AsyncParts):
                 query=port.query,
                 check=port.check,
                 tls=settings.tls,
+                limits=ClientLimits(connections=settings.max_clients),
                 system=self.host.system,
             )
             self._ports.push_async_callback(clients.close)
@@ -197,6 +198,8 @@ class Node(AsyncParts):
         self._is_serving = True
         if settings.accept_joiners:
             self._spawn(add_joiners(self.host, self.group))
+            if settings.join:
+                self._spawn(become_voter(self.host, self.group))
         for task in self.tasks.running_tasks:
             self._spawn(_keep_running(task, self))
         self._start_leading_tasks()
@@ -224,8 +227,8 @@ class Node(AsyncParts):
             if self._running and (await asyncio.wait(self._running, timeout=_CANCEL_SECONDS))[1]:
                 logger.warning("a task goes on %g s after it was cancelled; the node stops without it", _CANCEL_SECONDS)
             if self._term:
-                with suppress(HostError):  # there is no other voter, or none that answers
-                    await self.group.transfer(seconds=_TRANSFER_SECONDS)
+                with suppress(HostError):  # no other voter answers
+                    await self.host.drain(seconds=_DRAIN_SECONDS)
 
     # -- tasks
 
@@ -286,12 +289,6 @@ async def _keep_running(task: Callable[..., Awaitable[object]], *arguments: obje
 class _Events(Listener):
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._is_voter = False
-
-    def members_changed(self, members: Members) -> None:
-        was_voter, self._is_voter = self._is_voter, self._node.id in members.voters and members.goal is None
-        if self._is_voter and not was_voter and self._node.settings.join:
-            logger.info("this node is a voter; the voters are %s", sorted(members.voters))
 
     def leader_started(self, term: int) -> None:
         self._node._lead(term)

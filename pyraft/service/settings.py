@@ -44,7 +44,8 @@ class Settings:
     node: int = 1
     """This node's id. Never use it with another data directory."""
     data_dir: StrPath = ""
-    """The directory of the log and the snapshots. Empty: `pyraft-data-ID` in the working directory."""
+    """The directory of the log and the snapshots. Empty: `pyraft-data-ID` in the working directory; `pyraft-data`
+    without `founders` and `join`, so that a first try does not pass for a founder of a later cluster."""
     log: str = "sqlite"
     """The kind of log, as in `HostOptions`."""
     founders: Mapping[int, str] = field(default_factory=dict)
@@ -52,7 +53,7 @@ class Settings:
     join: Sequence[str] = ()
     """Addresses of members of a running cluster, which then add this node."""
     accept_joiners: bool = True
-    """Add the nodes that ask this one with `join`. If not, an operator adds them."""
+    """Add the nodes that ask this one with `join`, and become a voter after joining. If not, an operator does that."""
     listen: str = ""
     """The address to listen at for other nodes. Empty: `advertise`."""
     advertise: str = ""
@@ -61,6 +62,8 @@ class Settings:
     """The address to listen at for clients. Empty: none, or 127.0.0.1:8021 if no address at all is set."""
     client_advertise: str = ""
     """The address at which clients reach this node. Empty: `client_listen`, with this node's host for 0.0.0.0."""
+    max_clients: int = 256
+    """Clients that may be connected at the same time. Each process of a worker is one, and all use the leader."""
     admin_listen: str = ""
     """The address to listen at for the commands of `pyraft`, metrics and the dashboard. Empty: none."""
     admin_token: str = field(default="", repr=False)
@@ -102,6 +105,8 @@ class Settings:
         """Return the options of the node's host. Raises SettingsError."""
         if not (type(self.epoch) is int and 0 <= self.epoch <= _MOST_EPOCH):
             raise SettingsError(f"PYRAFT_EPOCH: expected a number from 0 to 2^40, got {self.epoch!r}")
+        if self.max_clients < 1:
+            raise SettingsError(f"PYRAFT_MAX_CLIENTS: expected at least 1, got {self.max_clients}")
         if self.join and not (self.advertise or self.listen):
             raise SettingsError("PYRAFT_JOIN needs this node's own address: set PYRAFT_LISTEN or PYRAFT_ADVERTISE")
         if self.node != 1 and not (self.founders or self.join):
@@ -114,7 +119,7 @@ class Settings:
             return HostOptions(
                 cluster=self.cluster,
                 node=self.node,
-                data_dir=self.data_dir or f"pyraft-data-{self.node}",
+                data_dir=self.data_dir or (f"pyraft-data-{self.node}" if self.founders or self.join else "pyraft-data"),
                 log=self.log,
                 founders=self.founders or ({} if self.join else {self.node: own}),
                 join=self.join,
@@ -209,6 +214,7 @@ _READERS: Final[dict[str, Callable[[str], Any]]] = {
     "ADVERTISE": typed_text,
     "CLIENT_LISTEN": typed_text,
     "CLIENT_ADVERTISE": typed_text,
+    "MAX_CLIENTS": _whole,
     "ADMIN_LISTEN": typed_text,
     "ADMIN_TOKEN": typed_text,
     "ADMIN_TOKENS": typed_path,

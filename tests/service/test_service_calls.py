@@ -180,6 +180,17 @@ async def test_a_rolling_upgrade(raft_cluster):
         await nodes[3].run(nodes[3].node.group.snapshot())
 
 
+async def test_a_joiner_that_cannot_apply_the_log_gets_no_vote(raft_cluster):
+    nodes = await raft_cluster(app2, size=1)
+    with pytest.raises(TimeoutError) as caught:
+        await nodes.add(app)
+    assert isinstance(caught.value.__cause__, NewerVersionError)
+    assert await nodes[1].call(Shop2.double, "tea") == 2
+    assert nodes[1].node.group.members.learners == {2}
+    await nodes[2].restart(app2)
+    await nodes.until(lambda: nodes[1].node.group.members.voters == {1, 2})
+
+
 async def test_a_new_cluster_begins_at_its_newest_version(raft_cluster):
     nodes = await raft_cluster(app2)
     assert await nodes.client().call(Shop2.double, "tea") == 2

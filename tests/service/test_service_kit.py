@@ -4,10 +4,12 @@
 import asyncio
 import os
 import random
+import re
 import subprocess
 import sys
 import time
 from datetime import UTC, datetime
+from pathlib import Path
 
 import pytest
 from shops import Shop, app
@@ -146,10 +148,22 @@ class TestOwn:
 """
 
 
-@pytest.mark.long
-def test_the_plugin_disturbs_no_other_project(tmp_path):
-    (tmp_path / "test_other.py").write_text(OTHER_PROJECT)
+def run_pytest(folder, text):
+    (folder / "test_other.py").write_text(text)
     environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
     line = [sys.executable, "-m", "pytest", "-p", "pytest_pyraft", "-W", "error"]
-    done = subprocess.run(line, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
-    assert "4 passed" in done.stdout, done.stdout + done.stderr
+    done = subprocess.run(line, cwd=folder, env=environment, capture_output=True, text=True, check=False)
+    return done.stdout + done.stderr
+
+
+@pytest.mark.long
+def test_the_plugin_disturbs_no_other_project(tmp_path):
+    assert "4 passed" in (said := run_pytest(tmp_path, OTHER_PROJECT)), said
+
+
+@pytest.mark.long
+def test_the_test_in_the_manual_passes(tmp_path):
+    page = (Path(__file__).parents[2] / "docs" / "service.md").read_text()
+    blocks = re.findall(r"^```py(?:thon)?\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
+    (tmp_path / "shop.py").write_text(blocks[0])
+    assert "1 passed" in (said := run_pytest(tmp_path, blocks[-1])), said

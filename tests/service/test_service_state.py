@@ -210,7 +210,7 @@ def test_the_epoch_rises_once_in_each_cluster_whatever_the_clock_says():
 
 def test_without_settings_a_node_is_local_and_alone():
     options = Settings.from_env({"PYRAFT_NODE": "", "PYRAFT_COMPILE": "1"}).host_options()
-    assert (options.founders, options.data_dir) == ({1: "127.0.0.1:9021"}, Path("pyraft-data-1"))
+    assert (options.founders, options.data_dir) == ({1: "127.0.0.1:9021"}, Path("pyraft-data"))
     assert options.client_address == "127.0.0.1:8021"
 
 
