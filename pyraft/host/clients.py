@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
@@ -18,16 +19,20 @@ from pyraft.host.connected_client import Check, ClientPort, ConnectedClient, Que
 from pyraft.host.group import Group
 from pyraft.host.machine_checks import check_plain
 from pyraft.host.net.acceptor import Acceptor
-from pyraft.host.net.client_frames import ClientKind, decode_client_hello
+from pyraft.host.net.client_frames import MAX_ANSWER_BYTES, Ask, ClientKind, Code, decode_client_hello, encode_leader
 from pyraft.host.net.connection import Connection
-from pyraft.host.net.frames import FrameError
+from pyraft.host.net.frames import TEXT_BYTES, FrameError
 from pyraft.host.net.handshake import name_stranger
+from pyraft.host.net.local_client import Answer, LocalClient
 from pyraft.host.net.nodes import Refusal
 from pyraft.host.net.tcp import TcpStreams
 from pyraft.host.net.tls import TlsFiles
-from pyraft.host.options import ClientLimits
+from pyraft.host.options import ClientLimits, GroupOptions
 
 _GOODBYE_SECONDS: Final = 1.0
+_LONGEST_QUERY: Final = 64 << 10
+_LONGEST_REDIRECTED: Final = GroupOptions().max_request_bytes
+"""The longest request of a client that is redirected, unless a group here takes longer ones."""
 
 
 async def serve_clients(
@@ -68,6 +73,9 @@ class ClientServer(ClientPort):
         """The groups that are served, by name."""
         self.address = ""
         """The address at which it listens: host:port."""
+        self._local: dict[str, Query] = {}
+        self._where: Callable[[str], str | None] = lambda _: None
+        self._local_clients: set[Connection] = set()
         self._connections: dict[Connection, None] = {}
         self._closing: asyncio.Task[None] | None = None
         self._system = system
@@ -81,6 +89,22 @@ class ClientServer(ClientPort):
         if group.versions is not None:
             check = partial(_check_no_upgrade, group.versions.prefix, check)
         self.groups[group.name] = Served(group, query, check)
+
+    def add_local(self, name: str, query: Query) -> None:
+        """Answer the reads of clients of `name` on this node, without a group and so without a quorum: for what the
+        node says about itself. Proposals are refused.
+        """
+        forks.check(self)
+        check_plain(query, "query")
+        self._local[name] = query
+
+    def redirect(self, where: Callable[[str], str | None]) -> None:
+        """Send the clients of a group that is not served here to the client address `where(name)`. Empty: they ask
+        their next node. None: the name is wrong, and they are refused.
+        """
+        forks.check(self)
+        check_plain(where, "where")
+        self._where = where
 
     def remove(self, name: str) -> None:
         """Serve the group `name` no more, and hang up on its clients: each would keep its state in memory."""
@@ -105,7 +129,7 @@ class ClientServer(ClientPort):
                 kind, body = await connection.read()
             if kind != ClientKind.HELLO:
                 raise FrameError(f"expected the hello of a client, got a frame of kind {kind}")
-            served = self._find(decode_client_hello(body))
+            serve = self._find(decode_client_hello(body))
         except FrameError as error:
             stranger = name_stranger(connection.peek())
             text = f"expected a client, got {stranger}" if stranger is not None else str(error)
@@ -116,20 +140,47 @@ class ClientServer(ClientPort):
             connection.end(ConnectionResetError("hung up"))
             raise
         else:
-            if self.served >= self.limits.connections:
+            if self.served + len(self._local_clients) >= self.limits.connections:
                 text = f"{self.limits.connections} clients are connected, the most there can be"
                 self.refuse(connection, Refusal.BUSY, text)
             elif not connection.has_ended:
-                ConnectedClient(self, connection, served)
+                serve(connection)
 
-    def _find(self, name: str) -> Served:
-        """Return the group that a client wants; the only one for a client without a wish. Raises FrameError."""
-        if name in self.groups:
-            return self.groups[name]
+    def _find(self, name: str) -> Callable[[Connection], object]:
+        """Return what serves a client of `name`; without a name, the only group does. Raises FrameError."""
         if not name and len(self.groups) == 1:
-            return next(iter(self.groups.values()))
+            name = next(iter(self.groups))
+        if name in self.groups:
+            return partial(ConnectedClient, self, served=self.groups[name])
+        if name in self._local:
+            return partial(self._serve_locally, partial(self._read_locally, self._local[name]), _LONGEST_QUERY)
+        if (address := self._where(name)) is not None:
+            answer = (Code.NOT_LEADER, encode_leader(0, address))
+            longest = max([_LONGEST_REDIRECTED, *(one.group.options.max_request_bytes for one in self.groups.values())])
+            return partial(self._serve_locally, lambda _kind, _data: answer, longest)
         served = f"group {next(iter(self.groups))}" if len(self.groups) == 1 else f"one of {len(self.groups)} groups"
         raise FrameError(f"expected a client of {served}, got one of {name[:60]!a}")
+
+    def _serve_locally(self, answer: Answer, longest: int, connection: Connection) -> None:
+        self._local_clients.add(connection)
+        connection.when_ended(lambda _: self._local_clients.discard(connection))
+        LocalClient(connection, answer, longest)
+
+    def _read_locally(self, query: Query, kind: int, data: bytes) -> tuple[Code, bytes]:
+        if kind == Ask.REGISTER:  # the client needs a session before it can hear that its proposal is refused
+            return Code.DONE, (1).to_bytes(8)
+        try:
+            if kind != Ask.READ:
+                raise ValueError("this service takes no proposals")
+            answer = query(data)
+            if not isinstance(answer, bytes) or len(answer) > MAX_ANSWER_BYTES:
+                raise TypeError(f"expected at most {MAX_ANSWER_BYTES} bytes as an answer, got {answer!r:.60}")
+        except ValueError as error:
+            return Code.REFUSED, str(error).encode(errors="replace")[:TEXT_BYTES]
+        except Exception as error:  # bytes of a stranger must not end the node
+            self.log.warn(0, f"a query of a client has failed: {error!r}")
+            return Code.REFUSED, b"the query has failed; the node's log says why"
+        return Code.DONE, answer
 
     async def __aenter__(self) -> ClientServer:
         return self

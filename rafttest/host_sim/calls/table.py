@@ -104,6 +104,7 @@ REASONS: Final[Mapping[str, str]] = {
     ),
     "Group.begin_request(done data client kind) Group.begin_registration(done) Group.forget_request(pending) "
     "ClientServer.refuse(connection code text)": "the port for clients calls them for each `Client`",
+    "ClientServer.add_local(name query) ClientServer.redirect(where)": "no group has a part; shardkv's seeds use them",
     "HostOptions(cluster node founders join listen advertise client_address)": "they say which node it is, and where",
     "HostOptions(data_dir log tls)": "real disks and TLS: the world of real hosts draws them",
     "HostOptions(limits) ClientLimits(network)": "each of their fields is drawn",
