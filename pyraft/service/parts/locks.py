@@ -69,10 +69,16 @@ class Locks:
                 async with _interrupted(held, renewal):
                     yield held
             finally:
-                patience = min(_RELEASE_SECONDS, held.until - now())
-                release = self._give_up(held, renewal)
-                if patience > 0:
-                    await asyncio.wait([release], timeout=patience)
+                await self._leave(held, renewal)
+
+    async def _leave(self, held: Held, renewal: asyncio.Task[None]) -> None:
+        """Release the lock at the end of its block. A holder that has lost it does not wait for the answer."""
+        if renewal.get_loop().is_closed():  # the block's coroutine is being destroyed
+            return
+        patience = min(_RELEASE_SECONDS, held.until - now())
+        release = self._give_up(held, renewal)
+        if patience > 0:
+            await asyncio.wait([release], timeout=patience)
 
     @asynccontextmanager
     async def _pass_gate(self, name: str, owner: object, waits: bool) -> AsyncIterator[None]:
@@ -105,7 +111,7 @@ class Locks:
             try:
                 if await self._becomes_first(held, place):
                     return held, renewal
-            except BaseException:
+            except (Exception, asyncio.CancelledError):
                 self._give_up(held, renewal)
                 raise
             await asyncio.wait([self._give_up(held, renewal)])
