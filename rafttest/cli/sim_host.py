@@ -9,6 +9,7 @@ did, or if a run of --minutes with at least 1,000 seeds has missed an event that
 from __future__ import annotations
 
 import argparse
+from collections.abc import Callable
 from dataclasses import replace
 from itertools import count
 from typing import Final
@@ -28,24 +29,31 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
     add_arguments(parser, "the hosts")
     parser.add_argument(
         "--without",
-        type=names(lambda faults: SeededRun(1, faults).options()),
+        type=names(lambda _: None),
         default=(),
         metavar="NAMES",
         help="kinds of faults to leave out: crash,cut,...",
     )
     parser.add_argument("--until", type=positive, metavar="TICK", help="end faults at this tick at the latest")
-    parser.add_argument(
+    what = parser.add_mutually_exclusive_group()
+    what.add_argument(
+        "--parts", action="store_true", help="the keys, locks and jobs of pyraft.service, with their laws"
+    )
+    what.add_argument(
         "--machine",
         type=_machine,
         default="",
         metavar="MODULE:NAME",
         help="your own Application: a state machine and its clients",
     )
-    parser.set_defaults(run=run_command)
+    parser.set_defaults(run=run_command, error=parser.error)
 
 
 def run_command(options: argparse.Namespace) -> int:
     """Simulate what the command line asks for; return the exit code."""
+    if options.parts:
+        return _run_parts(options)
+    _check_faults(options, SeededRun(0, options.without).options)
     simulator = Simulator(
         command="python -m rafttest sim-host",
         simulate=simulate,
@@ -58,6 +66,34 @@ def run_command(options: argparse.Namespace) -> int:
     pattern = SeededRun(0, options.without, options.until, options.machine)
     first: int = options.seed if options.seed is not None else 1
     return Campaign(simulator, options).run(replace(pattern, seed=one) for one in count(first))
+
+
+def _run_parts(options: argparse.Namespace) -> int:
+    try:
+        from rafttest.parts_sim import laws, run  # it needs an extra
+    except ModuleNotFoundError as error:
+        options.error(f"--parts: {error}")
+
+    pattern = run.PartsRun(0, options.without, options.until)
+    _check_faults(options, pattern.options)
+    simulator = Simulator(
+        command="python -m rafttest sim-host --parts",
+        simulate=run.simulate,
+        shrink=run.shrink,
+        coverage_points=laws.COVERAGE_POINTS,
+        shown=("crashes", "locks held", "turns", "keys written"),
+        corpus=[],
+        enough=_ENOUGH,
+    )
+    first: int = options.seed if options.seed is not None else 1
+    return Campaign(simulator, options).run(replace(pattern, seed=one) for one in count(first))
+
+
+def _check_faults(options: argparse.Namespace, draw: Callable[[], object]) -> None:
+    try:
+        draw()
+    except ValueError as error:
+        options.error(f"argument --without: {error}")
 
 
 def _machine(text: str) -> str:

@@ -19,7 +19,7 @@ FAULTS: Final = ("crash", "stop", "pause", "cut", "transfer", "snapshot", "clien
 """`clients`: they are paused and killed. `clocks`: each machine's has a rate of its own. `upgrade`: restarts bring
 version 2, and an operator tries to put it into force. `rollback`: restarts bring either version, and nobody upgrades.
 """
-_MEAN_SECONDS: Final = 2.5
+_MEAN_SECONDS: Final = 2.0
 _FIRST_CLIENT: Final = 1001
 
 

@@ -54,7 +54,7 @@ class PartsRun:
             raise ValueError(f"expected some of {', '.join(FAULTS)}; got {', '.join(unknown)}")
         random = Random(f"{self.seed} options")
         faults = [name for name in FAULTS if random.random() < (0.25 if name == "rollback" else 0.6)]
-        seconds = random.uniform(8.0, 14.0)
+        seconds = random.uniform(6.0, 10.0)
         return Options(
             nodes=random.choice((1, 3, 3, 3, 3)),
             clients=random.choice((0, 1, 2)),
