@@ -20,6 +20,8 @@ from rafttest.determinism.worker import Job, Source, Step
 
 _SETTINGS: Final = (("1", "WEST+11", 0), ("2", "EAST-13", 400 * 86400 + 18433))
 """The hash seed, the time zone and the seconds by which the clocks are ahead."""
+WORKER: Final = "RAFTTEST_REPLAYS"
+"""The variable that is set in these processes."""
 
 
 class DeterminismError(AssertionError):
@@ -91,6 +93,8 @@ def check_replay(
     request into words. `snapshots`: one of the two also goes on from a snapshot after each request. Raises
     NotImportableError if the class is not at the top of a file.
     """
+    if WORKER in os.environ:  # the user's module runs its test when it is imported
+        return
     file = getattr(sys.modules.get(cls.__module__), "__file__", None)
     try:
         if file is None or not os.path.isfile(file):
@@ -129,7 +133,7 @@ def _not_importable(cls: type, why: object) -> NotImportableError:
 
 
 def _start(hash_seed: str, zone: str, ahead: int) -> subprocess.Popen[bytes]:
-    environment = {**os.environ, "PYTHONHASHSEED": hash_seed, "TZ": zone}
+    environment = {**os.environ, "PYTHONHASHSEED": hash_seed, "TZ": zone, WORKER: "1"}
     root = str(Path(worker.__file__).parents[2])
     program = f"import sys; sys.path.append({root!r}); from {worker.__name__} import main; main({ahead})"
     return subprocess.Popen(

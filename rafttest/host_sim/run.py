@@ -10,6 +10,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final, Protocol
 
+from pyraft.host import Request
+from rafttest.determinism import DeterminismError, NotImportableError, check_replay
 from rafttest.host_sim.application import Application, Ledger
 from rafttest.host_sim.cluster.cluster import Cluster
 from rafttest.host_sim.load.clients import Clients
@@ -22,6 +24,8 @@ from rafttest.host_sim.simulation import Simulation
 from rafttest.sim.checker.violation import Violation
 
 _LOOK_SECONDS: Final = 1.0
+_NOT_REPLAYED: Final[set[type]] = set()
+"""The applications of which it was said that no other process can import them."""
 
 
 class RunObserver(HostObserver, Protocol):
@@ -88,8 +92,28 @@ def _run(options: Options, application: Application, keeps_all: bool, observer: 
         sim.count("reads checked", history.reads)
         if sim.violation is None and (problem := sim.application.judge(history.calls())):
             sim.report("H11", f"group {name}: {problem}")
+    if sim.violation is None and type(application) is not Ledger:
+        _replay_elsewhere(sim)
     counts = {name: count for name, count in sorted(sim.counts.items()) if count}
     return HostResult(sim.options, sim.events, trace_hash, counts, sim.violation, tuple(sim.recent))
+
+
+def _replay_elsewhere(sim: Simulation) -> None:
+    """Apply the clients' requests in processes with other hash seeds and clocks: simulated nodes share this one's."""
+    cls = type(sim.application)
+    for name, history in sim.histories.items():
+        commands = [call.data for call in history.calls() if not call.is_query]
+        requests = [Request(index, 1, data) for index, data in enumerate(commands, 1)]
+        try:
+            if requests:
+                check_replay(sim.application.make_machine, cls, requests)
+        except DeterminismError as error:
+            sim.report("H1", f"group {name}: {error}")
+            return
+        except NotImportableError as error:
+            if cls not in _NOT_REPLAYED:
+                _NOT_REPLAYED.add(cls)
+                logging.getLogger(__name__).warning("%s", error)
 
 
 async def _play(cluster: Cluster) -> None:

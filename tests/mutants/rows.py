@@ -45,6 +45,7 @@ FILES: Final = (
     "input.toml",
     "stored.toml",
     "calls.toml",
+    "service.toml",
 )
 
 

@@ -15,6 +15,7 @@ import pytest
 from shops import Shop, app
 
 from pyraft.service import NotServedError, Service, State, command
+from rafttest import host_sim
 from rafttest.service import DeterminismError, run, start_cluster
 
 
@@ -76,6 +77,30 @@ def test_the_replay_names_the_first_command_that_differs(calls, text):
 
     with pytest.raises(DeterminismError, match=f"differs first at {text}"):
         run(main())
+
+
+class Chooser:
+    def apply(self, requests):
+        return [b" ".join(set(request.data.split())) for request in requests]
+
+    def capture(self):
+        return bytes
+
+    def install(self, data):
+        pass
+
+
+class Choosing(host_sim.Application):
+    def make_machine(self):
+        return Chooser()
+
+    def make_request(self, random, number):
+        return b"a b c d %d" % number
+
+
+def test_the_host_simulator_replays_a_plain_state_machine_elsewhere():
+    violation = host_sim.run(1, application=Choosing()).violation
+    assert re.search(r"H1.*the replay differs first at b'a b c d", str(violation))
 
 
 def test_a_class_that_others_cannot_import_is_not_passed_in_silence():
