@@ -9,6 +9,10 @@ PORTABLE := raftpb pyraft/*.py pyraft/aio rafttest/__main__.py rafttest/cli/repl
 TRACES ?= tests/traces
 MINUTES ?= 10
 SIM_MINUTES ?= 5
+# Of `make test-long`. With `sample` it leaves out the random tests that `make test` has run with that profile.
+PROFILE ?= fast
+LONG_fast := long or histories or hypothesis
+LONG_sample := long
 JOBS ?= $(shell nproc 2>/dev/null || echo 1)
 # Many tests wait for processes and timers, so there is one process more than processors. The tests of a file stay together,
 # because they share what it sets up; tests/conftest.py has the order.
@@ -46,7 +50,7 @@ test: $(VENV)/.ready  ## the quick tests of every part, in about three minutes
 	@$(PY) -m pytest $(PARALLEL) --hypothesis-profile=sample -m 'not long'
 
 test-long: $(VENV)/.ready  ## the long tests, all random histories, and each simulator for SIM_MINUTES
-	@$(PY) -m pytest $(PARALLEL) -m 'long or histories or hypothesis'
+	@$(PY) -m pytest $(PARALLEL) --hypothesis-profile=$(PROFILE) -m '$(LONG_$(PROFILE))'
 	@$(PY) -m rafttest sim --minutes $(SIM_MINUTES) --jobs $(JOBS)
 	@$(PY) -m rafttest sim-host --minutes $(SIM_MINUTES) --jobs $(JOBS)
 	@$(PY) -m rafttest lease-search --states 700 --jobs $(JOBS)
@@ -93,7 +97,7 @@ docs: requirements-docs.txt  ## the guides and the API as a site, in build/site
 wheel: $(VENV)/.ready  ## build the wheel into dist/, compiled unless PYRAFT_COMPILE=0
 	@$(PY) -m build --no-isolation --wheel --outdir dist .
 
-compiled: $(VENV)/.ready  ## install as the README says; then the traces, the quick tests and the long ones of core and host
+compiled: $(VENV)/.ready  ## install as the README says; then the traces, the quick tests and a rolling upgrade
 	@.ci/compiled
 
 interpreters:  ## all tests on the oldest and the newest Python that is installed, interpreted and compiled

@@ -12,7 +12,7 @@ permissions:
 jobs:
   everything:
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    timeout-minutes: 150
     steps:
       - uses: actions/checkout@v4
         with:
@@ -26,6 +26,8 @@ jobs:
           go-version: stable
           cache-dependency-path: rafttest/reference/go.sum
       - run: .ci/run
+      - run: .ci/extended
+        if: github.event_name == 'schedule'
 
   interpreters:
     strategy:
