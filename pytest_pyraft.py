@@ -16,6 +16,14 @@ if TYPE_CHECKING:
     from rafttest.service import Cluster
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_load_initial_conftests(early_config: Any) -> None:
+    """Spare the library pytest's rewriting of asserts, which it does to all packages that come with a plugin."""
+    marked = getattr(getattr(early_config.pluginmanager, "rewrite_hook", None), "_must_rewrite", None)
+    if isinstance(marked, set):
+        marked -= {"pyraft", "raftpb", "rafttest"}
+
+
 def pytest_configure(config: Any) -> None:
     """Register the marker."""
     config.addinivalue_line(

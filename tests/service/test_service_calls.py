@@ -95,6 +95,7 @@ async def test_arguments_and_results_share_nothing_with_the_state(raft_cluster):
     assert nodes[1].state(Shop) == Shop({"tea": 1}, [Order("tea", 1)])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", ["kill", "power", "partition", "stop"])
 async def test_a_command_is_applied_once_while_leaders_fail(raft_cluster, fault):
     nodes = await raft_cluster(app)
@@ -180,6 +181,7 @@ async def test_a_rolling_upgrade(raft_cluster):
         await nodes[3].run(nodes[3].node.group.snapshot())
 
 
+@pytest.mark.long
 async def test_a_joiner_that_cannot_apply_the_log_gets_no_vote(raft_cluster):
     nodes = await raft_cluster(app2, size=1)
     with pytest.raises(TimeoutError) as caught:

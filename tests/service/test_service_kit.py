@@ -98,6 +98,7 @@ class Choosing(host_sim.Application):
         return b"a b c d %d" % number
 
 
+@pytest.mark.long
 def test_the_host_simulator_replays_a_plain_state_machine_elsewhere():
     violation = host_sim.run(1, application=Choosing()).violation
     assert re.search(r"H1.*the replay differs first at b'a b c d", str(violation))

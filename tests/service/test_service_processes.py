@@ -68,6 +68,7 @@ def test_a_service_keeps_its_state_and_belongs_to_one_process(tmp_path):
     asyncio.run(main(2))
 
 
+@pytest.mark.long
 def test_a_start_that_fails_leaves_nothing_open(tmp_path):
     async def main():
         async with Service(Shop, settings=local(tmp_path / "other")) as other:
@@ -99,6 +100,7 @@ def test_a_backup_is_restored_by_the_command_and_begins_a_higher_epoch(tmp_path)
     assert asyncio.run(main(replace(settings, data_dir=tmp_path / "new", epoch=5), 4)) == first + 1
 
 
+@pytest.mark.long
 def test_all_ports_have_tls_and_the_admin_port_upgrades(tmp_path):
     from pyraft.admin import AdminClient
 
