@@ -51,7 +51,8 @@ class IdleHosts:
 
     name: Final = "idle"
 
-    def __init__(self, modules: Raftexample, groups: int) -> None:
+    def __init__(self, modules: Raftexample, groups: int, node: Path = _NODE) -> None:
+        self._node = node
         self.title = f"{groups:,} idle groups"
         self.groups = groups
         self._modules = modules
@@ -68,7 +69,7 @@ class IdleHosts:
     def command(self, place: Place) -> Command:
         """See System."""
         peers = [f"{host}:{port}" for host, port in place.peers.values()]
-        return self._modules.python(str(_NODE), str(place.id), str(self.groups), *peers)
+        return self._modules.python(str(self._node), str(place.id), str(self.groups), *peers)
 
     def leader(self, place: Place) -> int:
         """See System. Each group has its own; this is 1 once nearly all of them have one."""

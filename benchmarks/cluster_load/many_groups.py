@@ -1,0 +1,176 @@
+"""Many groups: what it takes three hosts with default options to serve thousands of groups.
+
+    python -m benchmarks.cluster_load.many_groups [--groups 10000] [--interpreted]
+
+Each step lasts until a write to every group is applied: the first start, a kill of one host, its return, and a kill and
+restart of all. It runs with a tenth of the groups first, to compare with. The exit code is 1 if a target is missed.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final, cast
+
+from benchmarks.builds import ROOT, NotBuiltError
+from benchmarks.cluster_load.idle_groups import IdleHosts
+from benchmarks.cluster_load.systems import SYSTEMS
+from benchmarks.cluster_load.systems.base import Cluster, ClusterError
+from benchmarks.cluster_load.systems.raftexample import Raftexample
+from benchmarks.cluster_load.usage import of_process
+
+_NODE: Final = ROOT / "benchmarks" / "cluster_load" / "nodes" / "many_node.py"
+_MOST_SECONDS: Final = 120.0
+_MOST_TIMES: Final = 15.0
+_MOST_KIB: Final = 40.0
+_MOST_SHARE: Final = 0.65
+_PROGRESS_SECONDS: Final = 10.0
+_IDLE_SECONDS: Final = 5.0
+
+
+@dataclass(frozen=True)
+class Step:
+    """The time until all groups have served, and the processor time of all hosts until they rest again."""
+
+    seconds: float
+    cpu_seconds: float
+
+
+@dataclass(frozen=True)
+class Result:
+    """One run. `share`: the largest part of the killed host's groups that one survivor took."""
+
+    steps: Mapping[str, Step]
+    share: float
+    resident_bytes: int
+    """The most that a host had at the end of a step."""
+
+
+class Run:
+    """Three hosts with so many groups, on their way through the steps."""
+
+    def __init__(self, cluster: Cluster[IdleHosts], groups: int, patience: float) -> None:
+        self._cluster = cluster
+        self._groups = groups
+        self._patience = patience
+        self._question = 0
+        self._resident_bytes = 0
+
+    def measure(self) -> Result:
+        """Go through the steps. Raises ClusterError."""
+        cluster = self._cluster
+        steps = {"start": self._step("start", (1, 2, 3))}
+        before = {id: self._figure(id, "leads") for id in cluster.nodes}
+        victim = max(before, key=before.__getitem__)
+        survivors = [id for id in cluster.nodes if id != victim]
+        cluster.kill(victim)
+        steps["kill"] = self._step("kill", survivors[:1], dead=victim)  # the worst case for the spread
+        share = max(self._figure(id, "leads") - before[id] for id in survivors) / before[victim]
+        steps["return"] = self._step("return", (victim,))
+        for id in cluster.nodes:
+            cluster.kill(id)
+        steps["restart"] = self._step("restart", (1, 2, 3))
+        used = self._cpu_seconds()
+        time.sleep(_IDLE_SECONDS)
+        cores = max(now - used[id] for id, now in self._cpu_seconds().items()) / _IDLE_SECONDS
+        logs = (place.directory / "log" for place in cluster.places.values())
+        warnings = sum(log.read_text(encoding="utf-8").count(" WARNING ") for log in logs)
+        self._say(f"at rest {cores:.3f} processors a host; {warnings} warnings in all")
+        return Result(steps, share, self._resident_bytes)
+
+    def _step(self, name: str, writers: Sequence[int], dead: int = 0) -> Step:
+        """Start the hosts that do not run, except `dead`, and have `writers` share the writes to all groups."""
+        self._question += 1
+        used, began = self._cpu_seconds(), time.monotonic()
+        for id, place in self._cluster.places.items():
+            first = writers.index(id) if id in writers else self._groups
+            (place.directory / "ask.part").write_text(f"{self._question} {first} {len(writers)}", encoding="utf-8")
+            (place.directory / "ask.part").replace(place.directory / "ask")
+        for id in self._cluster.nodes.keys() - {dead, *self._cluster.running()}:
+            (self._cluster.places[id].directory / "figures.json").unlink()
+            self._cluster.start(id)
+        self._until(name, began, lambda one: self._figure(one, "served") == self._question)
+        seconds = time.monotonic() - began
+        self._until(f"{name}, served", began, lambda one: self._figure(one, "awake") == 0)
+        cpu_seconds = sum(now - used.get(id, 0.0) for id, now in self._cpu_seconds().items())
+        resident = max(of_process(self._cluster.process(id))[1] for id in self._cluster.running())
+        self._resident_bytes = max(self._resident_bytes, resident)
+        self._say(f"{name}: served after {seconds:.1f} s; {cpu_seconds:.1f} s of processor, {resident >> 20} MiB")
+        return Step(seconds, cpu_seconds)
+
+    def _until(self, name: str, began: float, holds: Callable[[int], bool]) -> None:
+        said = time.monotonic()
+        while not all(map(holds, self._cluster.running())):
+            self._cluster.check()
+            now = time.monotonic()
+            if now - began > self._patience:
+                raise ClusterError(f"{name}: not done after {self._patience:.0f} s\n{self._cluster.tail(1)}")
+            if now - said > _PROGRESS_SECONDS:
+                said, hosts = now, self._cluster.running()
+                leads, awake = ([self._figure(id, figure) for id in hosts] for figure in ("leads", "awake"))
+                self._say(f"  {name}, {now - began:.0f} s: they lead {leads}, and {awake} do not rest")
+            time.sleep(0.2)
+
+    def _figure(self, id: int, name: str) -> int:
+        """Return a figure of a host; -1 while it opens its groups."""
+        try:
+            return int(self._cluster.system.figures(self._cluster.places[id])[name])
+        except FileNotFoundError:
+            return -1
+
+    def _cpu_seconds(self) -> dict[int, float]:
+        return {id: of_process(self._cluster.process(id))[0] for id in self._cluster.running()}
+
+    def _say(self, text: str) -> None:
+        print(f"{self._groups:>6,} groups  {text}", flush=True)
+
+
+def measure(modules: Raftexample, groups: int, patience: float) -> Result:
+    """Start three hosts, and go through the steps. Raises ClusterError, OSError."""
+    system = IdleHosts(modules, groups, _NODE)
+    with tempfile.TemporaryDirectory(prefix="many_groups-") as folder, Cluster(system, Path(folder)) as cluster:
+        return Run(cluster, groups, patience).measure()
+
+
+def judge(few: Result, many: Result, more_groups: int) -> bool:
+    """Print each target with what was measured; return True if all are met."""
+    rows = []
+    for name in ("start", "restart"):
+        times = many.steps[name].cpu_seconds / few.steps[name].cpu_seconds
+        rows.append((f"seconds until all serve, {name}", many.steps[name].seconds, _MOST_SECONDS))
+        rows.append((f"times the processor time of a tenth of the groups, {name}", times, _MOST_TIMES))
+    rows.append(
+        ("KiB for each further group", (many.resident_bytes - few.resident_bytes) / more_groups / 1024, _MOST_KIB)
+    )
+    rows.append(("share of the killed host's groups that one survivor took", many.share, _MOST_SHARE))
+    for text, value, most in rows:
+        print(f"{'ok    ' if value <= most else 'MISSED'} {value:7.2f}  at most {most:<5g} {text}")
+    return all(value <= most for _, value, most in rows)
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run the command; return its exit code."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--groups", type=int, default=10_000, metavar="N", help="default: %(default)s")
+    parser.add_argument("--interpreted", action="store_true", help="do not compile, and do not build uvloop")
+    parser.add_argument("--patience", type=float, default=600.0, metavar="SECONDS", help="for a step (%(default)s)")
+    options = parser.parse_args(arguments)
+    if options.groups < 100:
+        parser.error("expected at least 100 groups")
+    modules = cast(Raftexample, SYSTEMS["P" if options.interpreted else "I"])
+    try:
+        modules.build()
+        few, many = (measure(modules, groups, options.patience) for groups in (options.groups // 10, options.groups))
+    except (NotBuiltError, ClusterError, OSError) as error:
+        print(error, file=sys.stderr)
+        return 2
+    return 0 if judge(few, many, options.groups - options.groups // 10) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
