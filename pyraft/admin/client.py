@@ -16,7 +16,7 @@ from pyraft.admin.addresses import is_loopback, is_wildcard, join, split
 from pyraft.admin.channel import Channel, make_context, no_context
 from pyraft.admin.errors import AdminError, RefusedError, UnavailableError
 from pyraft.admin.state import Change, Changed, NodeState
-from pyraft.admin.status import ClusterStatus, GroupSummary, name_groups, summarize
+from pyraft.admin.status import ClusterStatus, GroupSummary, NodeSummary, name_groups, summarize
 from pyraft.host.backup import ArchiveError, Backup, save_archive
 from pyraft.user_input import StrPath, as_path, quoted, typed_list, typed_text
 
@@ -142,6 +142,7 @@ class AdminClient:
         add: Mapping[int, str] | None = None,
         learners: Mapping[int, str] | None = None,
         remove: Collection[int] = (),
+        priorities: Mapping[int, int] | None = None,
         group: str | GroupSummary | None = None,
         version: int | None = None,
         force: bool = False,
@@ -161,7 +162,7 @@ class AdminClient:
                 now = (
                     version if version is not None else (await self._ask(url, "GET /-/members", Changed, query)).version
                 )
-                body = Change(now, dict(add or {}), dict(learners or {}), list(remove))
+                body = Change(now, dict(add or {}), dict(learners or {}), list(remove), dict(priorities or {}))
                 try:
                     return await self._ask(
                         url, "PATCH /-/members", Changed, query | {"force": force, "wait": wait}, body
@@ -185,6 +186,33 @@ class AdminClient:
         followers = [one.node for one in found.replicas if one.node != found.leader]
         answer = await _at_any(found, lambda url: self._ask(url, "POST /-/transfer", dict[str, Any], query), followers)
         return int(answer["leader"])
+
+    async def drain(self, node: int | NodeSummary = 0) -> list[str]:
+        """Have `node` hand over all its leaderships, as `Host.drain` does; 0: the node at the only address that was
+        given. Return the groups that it keeps, because they have no other voter.
+        """
+        url = await self._port_of(node)
+        return list((await self._ask(url, "POST /-/drain", dict[str, Any], {"seconds": self._seconds}))["kept"])
+
+    async def end_drain(self, node: int | NodeSummary = 0) -> None:
+        """Let `node` lead again."""
+        await self._ask(await self._port_of(node), "DELETE /-/drain", dict[str, Any], {})
+
+    async def _port_of(self, node: int | NodeSummary) -> str:
+        found = node if isinstance(node, NodeSummary) else self.find_node(await self.status(), node)
+        if not found.admin:
+            way_out = "" if found.state == "down" else "; give the address of its own admin port"
+            raise UnavailableError(f"node {found.id} cannot be asked: {found.problem}{way_out}", "unreachable")
+        return found.admin
+
+    def find_node(self, status: ClusterStatus, id: int = 0) -> NodeSummary:
+        """Return node `id` of `status`; 0: the node at the only address that was given. Raises RefusedError."""
+        if not id and len(self._urls) > 1:
+            raise RefusedError("several addresses are given: name the node by its id", "several_nodes")
+        for node in status.nodes:
+            if node.id == (id or status.asked[0]):
+                return node
+        raise RefusedError(f"node {id} is no member of any group", "no_node")
 
     async def snapshot(self, *, group: str | GroupSummary | None = None, node: int = 0) -> tuple[int, int]:
         """Write a snapshot on `node`; 0: on the first that has the group. Return that node and the snapshot's index."""
@@ -264,8 +292,16 @@ async def _at_any(group: GroupSummary, ask: Callable[[str], Awaitable[T]], last:
         except UnavailableError as error:
             errors.append(error)
             if not group.has_quorum and error.code == "not_served":
-                break  # the others would take as long to say the same
+                raise _without_quorum(group, error) from None  # the others would take as long to say the same
     raise next((error for error in errors if error.code == "not_served"), errors[0])
+
+
+def _without_quorum(group: GroupSummary, error: UnavailableError) -> UnavailableError:
+    down = [str(id) for id in group.down if id in group.voters]
+    if not down:
+        return error
+    reason = f"no quorum, because these of its {len(group.voters)} voters are down: {', '.join(down)}"
+    return UnavailableError(f"{reason}; start them, or see `pyraft recover`", "no_quorum")
 
 
 def _url(address: str, uses_tls: bool) -> str:

@@ -54,6 +54,8 @@ class Health:
             return await self._read(self._group)
         if self._host.failure.done():
             return "this node has failed"
+        if self._host.is_draining:
+            return "this node is draining"
         groups = [group for group in self._host.groups.values() if not group.is_removed]
         if not groups:
             return "this node is a member of no open group"

@@ -103,6 +103,7 @@ _GROUP_COUNTERS: Final[tuple[Row[GroupStatus], ...]] = (
 
 _SUMS: Final[tuple[Row[_Moment], ...]] = (
     ("groups", "Open groups, without those that have removed this node.", (), lambda at: at.count(lambda _: True)),
+    ("draining", "1 if this node gives its leaderships away.", (), lambda at: at.host.is_draining),
     ("groups_led", "Groups that this node leads.", (), lambda at: at.count(lambda of: of.leader == of.core.id)),
     ("groups_without_leader", "Groups with no known leader.", (), lambda at: at.count(lambda of: not of.leader)),
     ("groups_resting", "Groups that send no heartbeats now.", (), lambda at: at.count(lambda of: of.is_resting)),

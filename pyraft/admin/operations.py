@@ -72,9 +72,11 @@ class Operations:
         self._check_addresses(members, {**change.add, **change.learners})
         goal = members.goal
         is_wanted = goal is not None and _holds(change, goal.voters, goal.learners)
-        if goal is None or is_wanted:
+        has_priorities = all(members.priorities.get(id, 0) == one for id, one in change.priorities.items())
+        if has_priorities and (goal is None or is_wanted):
             known = members.ids | members.removed
             is_done = _holds(change, members.voters, members.learners) and known.issuperset(change.remove)
+            is_done = is_done and members.ids.issuperset(change.priorities)
             if (is_done and not members.is_joint) or (is_wanted and not query.wait):
                 return _members(members, changed=False)
         try:
@@ -82,7 +84,8 @@ class Operations:
                 add=change.add,
                 learners=change.learners,
                 remove=change.remove,
-                version=None if is_wanted else change.version,  # the steps towards a goal raise the version too
+                priorities=change.priorities,
+                version=None if is_wanted and has_priorities else change.version,  # each step of a goal raises it
                 force=query.force,
                 wait=query.wait,
                 seconds=query.seconds,
@@ -116,6 +119,15 @@ class Operations:
         leader = await group.transfer(to, seconds=min(query.seconds, _TRANSFER_SECONDS))
         return answer_json({"leader": leader})
 
+    async def drain(self, _: web.Request, query: Query) -> web.Response:
+        """Hand over all leaderships; answer with the groups that have no other voter."""
+        return answer_json({"kept": await self._host.drain(seconds=query.seconds)})
+
+    async def end_drain(self, _: web.Request, query: Query) -> web.Response:
+        """Let this node lead again."""
+        self._host.end_drain()
+        return answer_json({"kept": []})
+
     async def snapshot(self, _: web.Request, query: Query) -> web.Response:
         """Write a snapshot on this node."""
         return answer_json({"index": await self.group(query).snapshot(seconds=query.seconds)})
@@ -134,7 +146,7 @@ class Operations:
         """Answer with an archive. If it cannot be finished, the connection is cut."""
         group = self.group(query)
         if not query.stale:
-            await _read(group, query, "; a stale backup (--stale) needs no quorum, but may lack acknowledged writes")
+            await _read(group, query)
         async with aclosing(group.backup(max_age=math.inf)) as pieces:
             first = await anext(pieces)
             response = web.StreamResponse(headers={**HEADERS, "Content-Type": "application/octet-stream"})
@@ -145,14 +157,17 @@ class Operations:
         return response
 
 
-async def _read(group: Group, query: Query, way_out: str = "") -> None:
+async def _read(group: Group, query: Query) -> None:
     """Wait until the state here is up to date. Raises NotServedError, RemovedError."""
+    if not group.members.ids and not group.leader:
+        reason = "this node has received nothing of the group; if it waits to be added, ask a member"
+        raise NotServedError(reason, may_still_happen=False)
     try:
         async with asyncio.timeout(query.seconds):
             await group.read()
     except (TimeoutError, NotServedError) as error:
         reason = str(error) or ("no quorum answers" if group.leader else "no leader is known")
-        raise NotServedError(reason + way_out, may_still_happen=False) from None
+        raise NotServedError(reason, may_still_happen=False) from None
 
 
 def _holds(change: Change, voters: frozenset[int], learners: frozenset[int]) -> bool:

@@ -22,9 +22,9 @@ _PROGRESS_SECONDS: Final = 2.0
 
 @dataclass
 class Result:
-    """What became of one group. `outcome`: done, unchanged, refused, unavailable or unknown."""
+    """What became of one group, or of a node. `outcome`: done, unchanged, refused, unavailable or unknown."""
 
-    group: str
+    group: str | None
     outcome: str
     text: str
     fields: Mapping[str, object] = field(default_factory=dict)
@@ -67,7 +67,7 @@ def print_results(outcome: str, results: list[Result], *, is_json: bool) -> None
     failures: defaultdict[str, list[str]] = defaultdict(list)
     for one in results:
         if one.has_failed:
-            failures[one.text].append(one.group)
+            failures[one.text].append(one.group or "")
     for text, names in failures.items():
         complain(f"{name_groups(names)}: {text}")
     if is_json:
@@ -76,12 +76,14 @@ def print_results(outcome: str, results: list[Result], *, is_json: bool) -> None
         counts = Counter(one.outcome for one in results)
         _say([f"{len(results)} groups: " + ", ".join(f"{count} {outcome}" for outcome, count in counts.items())])
     else:
-        _say(f"group {one.group}: {one.text}" for one in results if not one.has_failed)
+        done = [one for one in results if not one.has_failed]
+        _say(one.text if one.group is None else f"group {one.group}: {one.text}" for one in done)
 
 
 def _as_json(result: Result) -> Mapping[str, object]:
     error = {"error": result.text, "code": result.code} if result.has_failed else {}
-    return {"group": result.group, "outcome": result.outcome, **result.fields, **error}
+    group = {} if result.group is None else {"group": result.group}
+    return {**group, "outcome": result.outcome, **result.fields, **error}
 
 
 def print_status(status: ClusterStatus, *, is_json: bool, lists_all: bool) -> None:
@@ -117,7 +119,11 @@ def _one_group(nodes: list[NodeSummary], group: GroupSummary) -> list[str]:
         rows.append((node.id, node.address, _state(node), *seen, node.release, supports))
     leader = f"node {group.leader} leads" if group.leader else "no leader"
     about = f"group {group.name}: {leader}, term {group.term}, commit {group.commit}, members' version {group.version}"
-    return [*_table(head, rows), "", about + (f", version {group.code.current} in force" if group.code else "")]
+    if group.code:
+        about += f", version {group.code.current} in force"
+    if group.priorities:
+        about += ", priorities " + " ".join(f"{id}={one}" for id, one in sorted(group.priorities.items()))
+    return [*_table(head, rows), "", about]
 
 
 def _groups(groups: list[GroupSummary]) -> list[str]:

@@ -20,7 +20,7 @@ from pyraft.admin.client import AdminClient, only_group
 from pyraft.admin.errors import AdminError, RefusedError, UnavailableError, UnknownOutcomeError
 from pyraft.admin.report import Progress, Result, complain, print_json, print_results, print_status
 from pyraft.admin.secret_files import read_secret
-from pyraft.admin.status import ClusterStatus, GroupSummary
+from pyraft.admin.status import ClusterStatus, GroupSummary, name_groups
 from pyraft.user_input import quoted, typed_list, typed_path, typed_text
 
 _EXIT_CODES: Final = {"unknown": 4, "unavailable": 3, "refused": 1}
@@ -46,7 +46,7 @@ def run(options: Namespace) -> int:
             sys.stdout.close()
         return 141
     except (AdminError, ValueError, OSError) as error:
-        result = _failed("", error)
+        result = _failed(None, error)
         if result.code in _HINTS:
             result.text += f"; {_HINTS[result.code]}"
         complain(result.text)
@@ -88,11 +88,10 @@ async def _run(client: AdminClient, options: Namespace) -> int:
             status = msgspec.structs.replace(status, groups=groups)
             print_status(status, is_json=options.json, lists_all=options.all or bool(names))
             return 1 if options.check and status.problems else 0
-        if options.all and groups:
-            groups = _concerned(status, options)
-        elif not names:
-            groups = [only_group(groups, "name some with --group NAME, or all with --all")]
-        results = await _for_each(client, groups, options)
+        if options.command == "drain":
+            results = [await _drain(client, status, options)]
+        else:
+            results = await _for_each(client, groups if names else _unnamed(status, options), options)
     outcome = next((one for one in _EXIT_CODES if any(result.outcome == one for result in results)), "done")
     print_results(outcome, results, is_json=options.json)
     return _EXIT_CODES.get(outcome, 0)
@@ -106,8 +105,10 @@ def _named(status: ClusterStatus, names: list[str]) -> list[GroupSummary]:
     return [groups[name] for name in names]
 
 
-def _concerned(status: ClusterStatus, options: Namespace) -> list[GroupSummary]:
-    """Return the groups that --all means: those which the command can be about."""
+def _unnamed(status: ClusterStatus, options: Namespace) -> list[GroupSummary]:
+    """Return the only group; with --all, those which the command can be about."""
+    if not options.all or not status.groups:
+        return [only_group(status.groups, "name some with --group NAME, or all with --all")]
     if unasked := [str(node.id) for node in status.nodes if not node.admin and node.state != "down"]:
         complain(f"the admin ports of nodes {', '.join(unasked)} were not reached; groups only they have are left out")
     groups = [group for group in status.groups if group.voters]
@@ -140,7 +141,7 @@ async def _for_each(client: AdminClient, groups: list[GroupSummary], options: Na
     return [results[group.name] for group in groups]
 
 
-def _failed(group: str, error: Exception) -> Result:
+def _failed(group: str | None, error: Exception) -> Result:
     if isinstance(error, UnknownOutcomeError):
         return Result(group, "unknown", f"the outcome is unknown: {error}; run the command again", code=error.code)
     if isinstance(error, UnavailableError):
@@ -161,11 +162,12 @@ async def _change(client: AdminClient, group: GroupSummary, options: Namespace) 
         raise RefusedError("a node is named twice, with different addresses", "bad_input")
     if options.all:
         leaving &= {*group.voters, *group.learners, *group.removed}
-    as_learners = getattr(options, "learner", False)
+    as_learners, priority = getattr(options, "learner", False), getattr(options, "priority", None)
     done = await client.change(
         add=None if as_learners else coming,
         learners=coming if as_learners else None,
         remove=sorted(leaving),
+        priorities=None if priority is None else dict.fromkeys(coming, priority),
         group=group,
         version=options.if_version,
         force=options.force,
@@ -183,6 +185,24 @@ async def _transfer(client: AdminClient, group: GroupSummary, options: Namespace
     return Result(group.name, outcome, f"node {leader} leads", {"leader": leader})
 
 
+async def _drain(client: AdminClient, status: ClusterStatus, options: Namespace) -> Result:
+    node = client.find_node(status, options.node)
+    outcome = "done" if node.is_draining == options.end else "unchanged"
+    if options.end:
+        await client.end_drain(node)
+        return Result(None, outcome, f"node {node.id} may lead again", {"node": node.id})
+    kept = await client.drain(node)
+    needed = [
+        group.name
+        for group in status.groups
+        if node.id in group.voters and 2 * len({*group.voters} - {*group.down, node.id}) <= len(group.voters)
+    ]
+    if needed:
+        complain(f"{name_groups(needed)} will have no quorum while node {node.id} is stopped")
+    leads = f"only {name_groups(kept)}, with no other voter" if kept else "nothing"
+    return Result(None, outcome, f"node {node.id} leads {leads}", {"node": node.id, "kept": kept, "needed_by": needed})
+
+
 async def _snapshot(client: AdminClient, group: GroupSummary, options: Namespace) -> Result:
     node, index = await client.snapshot(group=group, node=options.node)
     return Result(group.name, "done", f"node {node} has a snapshot at index {index}", {"node": node, "index": index})
@@ -193,7 +213,13 @@ async def _backup(client: AdminClient, group: GroupSummary, options: Namespace) 
     if options.all or len(set(options.groups or ())) > 1:
         path.mkdir(mode=0o700, exist_ok=True)
         path /= _file_name(group.name)
-    backup = await client.backup(path, group=group, stale=options.stale)
+    try:
+        backup = await client.backup(path, group=group, stale=options.stale)
+    except UnavailableError as error:
+        if options.stale or error.code not in ("not_served", "no_quorum", "removed"):
+            raise
+        way_out = "--stale takes what one node has, which may lack acknowledged writes"
+        raise UnavailableError(f"{error}. {way_out}", error.code) from None
     text = f"{path} has the state at index {backup.index}, {backup.size} bytes"
     return Result(group.name, "done", text, asdict(backup) | {"file": str(path)})
 

@@ -126,6 +126,8 @@ class AdminServer:
             ("GET", "/-/members"): operations.members,
             ("PATCH", "/-/members"): operations.change,
             ("POST", "/-/transfer"): operations.transfer,
+            ("POST", "/-/drain"): operations.drain,
+            ("DELETE", "/-/drain"): operations.end_drain,
             ("POST", "/-/snapshot"): operations.snapshot,
             ("POST", "/-/backup"): operations.backup,
             ("POST", "/-/upgrade"): operations.upgrade,

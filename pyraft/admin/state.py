@@ -18,6 +18,7 @@ class Change(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     add: dict[int, str] = {}
     learners: dict[int, str] = {}
     remove: list[int] = []
+    priorities: dict[int, int] = {}
 
 
 class Changed(msgspec.Struct, frozen=True):
@@ -59,6 +60,7 @@ class GroupState(msgspec.Struct, frozen=True):
     lags: dict[int, int]
     """On the leader: the entries that each follower which has answered has not confirmed."""
     code: CodeVersions | None = None
+    priorities: dict[int, int] = {}
 
 
 class PeerState(msgspec.Struct, frozen=True):
@@ -103,6 +105,7 @@ async def describe(host: Host, names: Collection[str]) -> NodeState:
         id=host.node,
         address=host.address,
         release=__version__,
+        is_draining=host.is_draining,
         failure=failure,
         peers=peers,
         groups=groups,
@@ -130,6 +133,7 @@ def _describe_group(group: Group) -> GroupState:
         why_waiting=status.why_waiting,
         differing=sorted(status.differing),
         lags=lags_of(status),
+        priorities=dict(members.priorities),
         code=CodeVersions(versions.current, versions.members) if versions else None,
     )
 

@@ -53,6 +53,7 @@ class GroupSummary(msgspec.Struct, frozen=True):
     voters: list[int]
     learners: list[int]
     removed: list[int]
+    priorities: dict[int, int]
     version: int
     is_changing: bool
     down: list[int]
@@ -110,6 +111,7 @@ def _group(views: Mapping[int, GroupState], urls: Mapping[int, str], up: set[int
         voters=newest.voters,
         learners=newest.learners,
         removed=newest.removed,
+        priorities=newest.priorities,
         version=newest.version,
         is_changing=newest.is_changing,
         down=sorted(set(members) - up),

@@ -121,6 +121,7 @@ def test_any_node_serves_though_it_knows_no_other_admin_port(tmp_path):
     run(scenario())
 
 
+@pytest.mark.long
 def test_many_groups_are_changed_wherever_they_are(tmp_path):
     """Node 1, which is asked, has only one of them."""
 
@@ -141,6 +142,26 @@ def test_many_groups_are_changed_wherever_they_are(tmp_path):
             assert (await nodes.at(1, "remove", 3, "--all")).out == "24 groups: 23 done, 1 unchanged\n"
             assert all(3 not in group.members.ids for group in nodes.hosts[2].groups.values())
             assert (await nodes.at(1, "remove", 9, "--all")).code == 1
+
+    run(scenario())
+
+
+def test_a_node_is_drained_by_way_of_another(tmp_path):
+    async def scenario():
+        async with operated(tmp_path, "main", size=2) as nodes:
+            assert (await nodes.at(1, "add", 2, "--priority=5")).code == 0
+            await until(lambda: nodes.group(2).leader == 2)
+            assert "nothing to do" in (await nodes.at(1, "add", 2, "--priority=5")).out
+            done = await nodes.at(1, "drain", 2)
+            assert (done.code, done.out) == (0, "node 2 leads nothing\n")
+            assert "group main will have no quorum while node 2 is stopped" in done.err
+            assert "draining" in (await nodes.at(1, "status")).out
+            assert (await http("GET", f"{nodes.servers[2].url}/-/ready"))[0] == 503
+            assert (await nodes.at(2, "drain", "--json")).json["results"][0]["outcome"] == "unchanged"
+            assert (await nodes.at(1, "drain", 9)).code == 1
+            assert (await nodes.at(1, "drain", "--admin", nodes.servers[2].url)).code == 1, "which of the two?"
+            assert (await nodes.at(2, "drain", "--end")).code == 0
+            assert not nodes.hosts[2].is_draining
 
     run(scenario())
 
@@ -226,4 +247,15 @@ def test_without_the_extra_help_lists_all_commands_and_a_command_names_the_extra
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     assert "pip install 'pyraft-core[admin]'" in done.stderr
     listed = {line.split()[0] for line in done.stdout.splitlines() if line.startswith("    ")}
-    assert listed >= {"status", "add", "remove", "transfer", "snapshot", "backup", "upgrade", "show", "restore"}
+    assert listed >= {
+        "status",
+        "add",
+        "remove",
+        "transfer",
+        "drain",
+        "snapshot",
+        "backup",
+        "upgrade",
+        "show",
+        "restore",
+    }

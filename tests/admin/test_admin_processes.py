@@ -1,0 +1,90 @@
+"""An operator with real processes and default settings, at the command line and in a browser."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import time
+from pathlib import Path
+
+import pytest
+from admin_cluster import pyraft
+from chromium import Browser
+
+from pyraft.processes import Child, Supervisor, free_ports
+from rafttest.cli.view import find_chromium
+
+pytestmark = pytest.mark.long
+
+
+class Nodes(Supervisor):
+    """Three founders with two groups, and a node that may join."""
+
+    def __init__(self, folder):
+        places = [f"127.0.0.1:{port}" for port in free_ports(8)]
+        self.own, self.admin = dict(enumerate(places[:4], 1)), dict(enumerate(places[4:], 1))
+        founders = ",".join(f"{id}={self.own[id]}" for id in (1, 2, 3))
+        program = [sys.executable, str(Path(__file__).with_name("admin_node.py"))]
+        lines = {id: [str(id), str(folder / str(id)), self.admin[id], self.own[id], founders, "2"] for id in self.own}
+        super().__init__({id: Child(program + line, log=folder / f"{id}.log") for id, line in lines.items()})
+
+    def at(self, id, *arguments):
+        self.check()
+        return asyncio.run(pyraft(*arguments, "--admin", self.admin[id]))
+
+    def until(self, condition):
+        deadline = time.monotonic() + 90
+        while not condition():
+            assert time.monotonic() < deadline, self.at(1, "status")
+            time.sleep(0.1)
+
+    def until_all_answer(self, count):
+        def answer():
+            status = self.at(1, "status", "--json").json
+            ports = [node["admin"] for node in status.get("nodes", ()) if node["admin"]]
+            return len(ports) == count and len(status["groups"]) == 2 and not status["problems"]
+
+        self.until(answer)
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory):
+    with Nodes(tmp_path_factory.mktemp("nodes")) as nodes:
+        for id in (1, 2, 3):
+            nodes.start(id)
+        nodes.until_all_answer(3)
+        yield nodes
+
+
+@pytest.mark.skipif(find_chromium() is None, reason="there is no Chromium on PATH to open the dashboard in")
+def test_the_dashboard_shows_and_changes_the_group_that_is_chosen(nodes, tmp_path):
+    def until_shown(selector, text):
+        nodes.until(lambda: page.run(f"document.querySelector({selector!r})?.textContent") == text)
+
+    with Browser(find_chromium(), tmp_path) as page:
+        page.call("Page.navigate", url=f"http://{nodes.admin[1]}/?group=g1")
+        until_shown("#members-title", "Members of group g1")
+        until_shown("#health", "All 3 members answer")
+        until_shown("#groups", "2")
+        page.click("tr[data-id='3'] .remove")
+        page.click("#confirm-go")
+        until_shown("#health", "All 2 members answer")
+        groups = nodes.at(1, "status", "--json").json["groups"]
+        assert [group["voters"] for group in groups] == [[1, 2, 3], [1, 2]]
+        page.run("document.querySelector('#group').focus()")
+        page.type("g0")
+        page.press("Enter")
+        until_shown("#members-title", "Members of group g0")
+        assert page.complaints == []
+
+
+def test_a_node_that_hangs_and_dies_is_named_and_replaced(nodes):
+    nodes.pause(3)
+    assert nodes.at(1, "status", "--json").json["nodes"][2]["state"] in ("silent", "down")
+    nodes.kill(3)
+    nodes.until(lambda: "node 3 is down" in nodes.at(2, "status").out)
+    nodes.start(4)
+    nodes.until(lambda: nodes.at(1, "add", f"4={nodes.own[4]}", "--replace=3", "--all").code == 0)
+    nodes.until_all_answer(3)
+    assert nodes.at(1, "drain", 2).code == 0
+    assert [group["voters"] for group in nodes.at(4, "status", "--json").json["groups"]] == [[1, 2, 4]] * 2
