@@ -12,6 +12,8 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Map
 from types import TracebackType
 from typing import Any, Final, TypeVar
 
+from msgspec.structs import replace
+
 from pyraft.admin.addresses import is_loopback, is_wildcard, join, split
 from pyraft.admin.channel import Channel, make_context, no_context
 from pyraft.admin.errors import AdminError, RefusedError, UnavailableError
@@ -84,16 +86,16 @@ class AdminClient:
 
     # -- looking
 
-    async def status(self, group: str | None = None) -> ClusterStatus:
-        """Return nodes, groups (or only `group`) and problems. One node that answers is enough."""
-        given = await asyncio.gather(*(self._state(url, group, _GIVEN_SECONDS) for url in self._urls))
+    async def status(self, *groups: str) -> ClusterStatus:
+        """Return nodes, groups (all, or those that are named) and problems. One node that answers is enough."""
+        given = await asyncio.gather(*(self._state(url, groups, _GIVEN_SECONDS) for url in self._urls))
         states = _one_cluster(dict(zip(self._urls, given, strict=True)))
         asked = [state.id for state in states.values()]
         tried = dict(zip(self._urls, given, strict=True))
         failures: dict[int, AdminError] = {}
         while others := self._others(states, failures):
             new = [url for url in others.values() if url not in tried]
-            found = await asyncio.gather(*(self._state(url, group, _LEARNED_SECONDS) for url in new))
+            found = await asyncio.gather(*(self._state(url, groups, _LEARNED_SECONDS) for url in new))
             tried |= zip(new, found, strict=True)
             for id, url in others.items():
                 state = tried[url]
@@ -104,22 +106,24 @@ class AdminClient:
                 else:
                     failures[id] = UnavailableError(f"another node answers at {url}")
         status = summarize(states, asked, failures)
-        if group is not None and not status.groups:
-            raise RefusedError(f"no node that answers has a group {quoted(group)}", "no_group")
+        if missing := set(groups) - {group.name for group in status.groups}:
+            raise RefusedError(f"no node that answers has a group {quoted(min(missing))}", "no_group")
         return status
 
-    async def _state(self, url: str, group: str | None, patience: float) -> NodeState | AdminError:
+    async def _state(self, url: str, groups: Sequence[str], patience: float) -> NodeState | AdminError:
         """Ask a node, which may need long for thousands of groups, but not to show that it is alive."""
+        patience = min(patience, max(self._seconds, _LEARNED_SECONDS))
         try:
             try:
-                await self._channel.ask(url, "GET /-/health", Any, min(patience, self._seconds), {})
+                await self._channel.ask(url, "GET /-/health", Any, patience, {})
             except AdminError as error:
                 if error.code != "protocol":  # a host that has failed says so in its status
                     raise
-            query = {} if group is None else {"group": group}
-            return await self._channel.ask(url, "GET /-/status", NodeState, self._seconds, query)
+            query = {"group": groups[0]} if len(groups) == 1 else {}
+            state = await self._channel.ask(url, "GET /-/status", NodeState, max(self._seconds, patience), query)
         except AdminError as error:
             return error
+        return replace(state, groups=[one for one in state.groups if not groups or one.name in groups])
 
     def _others(self, states: Mapping[str, NodeState], failures: Collection[int]) -> dict[int, str]:
         """Return the admin ports that nodes have named and that are still to be asked, by id.
@@ -269,7 +273,7 @@ class AdminClient:
     async def _find(self, group: str | GroupSummary | None) -> GroupSummary:
         if isinstance(group, GroupSummary):
             return group
-        return only_group((await self.status(group or None)).groups, "name one")
+        return only_group((await (self.status(group) if group else self.status())).groups, "name one")
 
 
 def only_group(groups: list[GroupSummary], way_out: str) -> GroupSummary:

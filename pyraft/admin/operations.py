@@ -38,8 +38,9 @@ class Query(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class Operations:
     """The handlers. Each raises ProblemError, or what the host raises."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Host, refuse_changes: str) -> None:
         self._host = host
+        self._refuse_changes = refuse_changes
 
     def group(self, query: Query) -> Group:
         """Return the group that a request is for."""
@@ -65,6 +66,8 @@ class Operations:
 
     async def change(self, request: web.Request, query: Query) -> web.Response:
         """Change the members, unless that is done already: then any version will do."""
+        if self._refuse_changes:
+            raise ChangeRefusedError(self._refuse_changes)
         group = self.group(query)
         change = msgspec.json.decode(await request.read(), type=Change)
         await _read(group, query)
@@ -72,20 +75,18 @@ class Operations:
         self._check_addresses(members, {**change.add, **change.learners})
         goal = members.goal
         is_wanted = goal is not None and _holds(change, goal.voters, goal.learners)
-        has_priorities = all(members.priorities.get(id, 0) == one for id, one in change.priorities.items())
-        if has_priorities and (goal is None or is_wanted):
-            known = members.ids | members.removed
-            is_done = _holds(change, members.voters, members.learners) and known.issuperset(change.remove)
-            is_done = is_done and members.ids.issuperset(change.priorities)
-            if (is_done and not members.is_joint) or (is_wanted and not query.wait):
-                return _members(members, changed=False)
+        is_reached = goal is None and not members.is_joint and _holds(change, members.voters, members.learners)
+        if not _has_nothing_else(change, members):
+            is_wanted = is_reached = False
+        if is_reached or (is_wanted and not query.wait):
+            return _members(members, changed=False)
         try:
             members = await group.change(
                 add=change.add,
                 learners=change.learners,
                 remove=change.remove,
                 priorities=change.priorities,
-                version=None if is_wanted and has_priorities else change.version,  # each step of a goal raises it
+                version=None if is_wanted else change.version,  # each step of a goal raises it
                 force=query.force,
                 wait=query.wait,
                 seconds=query.seconds,
@@ -173,6 +174,12 @@ async def _read(group: Group, query: Query) -> None:
 def _holds(change: Change, voters: frozenset[int], learners: frozenset[int]) -> bool:
     is_in = change.add.keys() <= voters and change.learners.keys() <= learners
     return is_in and (voters | learners).isdisjoint(change.remove)
+
+
+def _has_nothing_else(change: Change, members: Members) -> bool:
+    """Return True if the priorities are as asked for, and no stranger is named: `Group.change` refuses those."""
+    has_priorities = all(members.priorities.get(id, 0) == priority for id, priority in change.priorities.items())
+    return has_priorities and (members.ids | members.removed).issuperset([*change.remove, *change.priorities])
 
 
 def _members(members: Members, *, changed: bool) -> web.Response:

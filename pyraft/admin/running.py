@@ -21,12 +21,12 @@ from pyraft.admin.errors import AdminError, RefusedError, UnavailableError, Unkn
 from pyraft.admin.report import Progress, Result, complain, print_json, print_results, print_status
 from pyraft.admin.secret_files import read_secret
 from pyraft.admin.status import ClusterStatus, GroupSummary, name_groups
-from pyraft.user_input import quoted, typed_list, typed_path, typed_text
+from pyraft.user_input import typed_list, typed_path, typed_text
 
 _EXIT_CODES: Final = {"unknown": 4, "unavailable": 3, "refused": 1}
 """By outcome. Of several groups, the first of these that one has decides."""
 
-_AT_ONCE: Final = {"backup": 2, "snapshot": 4}
+_AT_ONCE: Final = {"backup": 2, "snapshot": 16}
 _MOST_AT_ONCE: Final = 32
 """Groups that are worked on at a time."""
 
@@ -80,29 +80,19 @@ def _client(options: Namespace) -> AdminClient:
 
 
 async def _run(client: AdminClient, options: Namespace) -> int:
-    names = list(dict.fromkeys(options.groups or ()))
+    names = options.groups or []
     async with client:
-        status = await client.status(names[0] if len(names) == 1 else None)
-        groups = _named(status, names) if names else status.groups
+        status = await client.status(*names)
         if options.command == "status":
-            status = msgspec.structs.replace(status, groups=groups)
             print_status(status, is_json=options.json, lists_all=options.all or bool(names))
             return 1 if options.check and status.problems else 0
         if options.command == "drain":
             results = [await _drain(client, status, options)]
         else:
-            results = await _for_each(client, groups if names else _unnamed(status, options), options)
+            results = await _for_each(client, status.groups if names else _unnamed(status, options), options)
     outcome = next((one for one in _EXIT_CODES if any(result.outcome == one for result in results)), "done")
     print_results(outcome, results, is_json=options.json)
     return _EXIT_CODES.get(outcome, 0)
-
-
-def _named(status: ClusterStatus, names: list[str]) -> list[GroupSummary]:
-    groups = {group.name: group for group in status.groups}
-    for name in names:
-        if name not in groups:
-            raise RefusedError(f"no node that answers has a group {quoted(name)}", "no_group")
-    return [groups[name] for name in names]
 
 
 def _unnamed(status: ClusterStatus, options: Namespace) -> list[GroupSummary]:
@@ -111,6 +101,8 @@ def _unnamed(status: ClusterStatus, options: Namespace) -> list[GroupSummary]:
         return [only_group(status.groups, "name some with --group NAME, or all with --all")]
     if unasked := [str(node.id) for node in status.nodes if not node.admin and node.state != "down"]:
         complain(f"the admin ports of nodes {', '.join(unasked)} were not reached; groups only they have are left out")
+    if unknown := [group.name for group in status.groups if not group.voters]:
+        complain(f"{name_groups(unknown)}: left out, because no members are known yet")
     groups = [group for group in status.groups if group.voters]
     if options.command == "upgrade":
         groups = [group for group in groups if group.code is not None]
@@ -128,13 +120,21 @@ def _unnamed(status: ClusterStatus, options: Namespace) -> list[GroupSummary]:
 async def _for_each(client: AdminClient, groups: list[GroupSummary], options: Namespace) -> list[Result]:
     work = _COMMANDS[options.command]
     waiting, results, progress = iter(groups), {}, Progress(len(groups))
+    lost: dict[tuple[int, ...], AdminError] = {}  # voters without a quorum: each of their groups would take seconds
+
+    async def attempt(group: GroupSummary) -> Result:
+        if tuple(group.voters) in lost:
+            return _failed(group.name, lost[tuple(group.voters)])
+        try:
+            return await work(client, group, options)
+        except (AdminError, OSError) as error:
+            if isinstance(error, AdminError) and error.code == "no_quorum":
+                lost[tuple(group.voters)] = error
+            return _failed(group.name, error)
 
     async def worker() -> None:
         for group in waiting:
-            try:
-                results[group.name] = await work(client, group, options)
-            except (AdminError, OSError) as error:
-                results[group.name] = _failed(group.name, error)
+            results[group.name] = await attempt(group)
             progress.step()
 
     await asyncio.gather(*(worker() for _ in range(_AT_ONCE.get(options.command, _MOST_AT_ONCE))))

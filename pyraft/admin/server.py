@@ -33,7 +33,7 @@ logger = logging.getLogger("pyraft.admin")
 logger.addFilter(escape_record)
 
 _MOST_CONNECTIONS: Final = 128
-"""Beyond that, the oldest idle one is closed: the node needs its file descriptors."""
+"""Beyond that, the oldest idle ones are closed: the node needs its file descriptors."""
 _HANDSHAKE_SECONDS: Final = 5.0
 _CLOSE_SECONDS: Final = 1.0
 _BODY_BYTES: Final = 1 << 16
@@ -50,6 +50,7 @@ async def serve_admin(
     tls: TlsFiles | None = None,
     administrators: Collection[str] = ("admin",),
     collectors: Iterable[Collector] = (),
+    refuse_changes: str = "",
 ) -> AdminServer:
     """Open a port for operators of `host` at `address` (host:port; port 0: any free port): the commands of `pyraft`,
     metrics, health and the dashboard, for all groups, also those that are opened later. Close it before the host.
@@ -58,6 +59,7 @@ async def serve_admin(
     administrator's. `tokens`: a file with a line `NAME ROLE TOKEN` for each; the role `read` may look, `admin` may
     change and take backups. `tls`: serve https, and take certificates of `tls.authority` that have one of the DNS names
     in `administrators`, and no node's name. Files that change are read again. `collectors`: more metrics.
+    `refuse_changes`: for an application that manages the members itself, the text with which changes are refused.
 
     Raises ValueError for an address or credentials that cannot be used; OSError if the port cannot be bound, or a file
     cannot be read.
@@ -70,7 +72,8 @@ async def serve_admin(
     guard = Guard(token, tokens, tls, administrators)
     listening = await _listen(name, port, guard)
     try:
-        server = AdminServer(host, join(name, listening.getsockname()[1]), guard, tls, collectors)
+        bound = join(name, listening.getsockname()[1])
+        server = AdminServer(host, bound, guard, tls, collectors, Operations(host, refuse_changes))
         await server._start(listening)
     except BaseException:
         listening.close()
@@ -99,14 +102,20 @@ class AdminServer:
     """An open admin port; `serve_admin` returns it. `address`: host:port, with the port that was bound."""
 
     def __init__(
-        self, host: Host, address: str, guard: Guard, tls: TlsFiles | None, collectors: Iterable[Collector]
+        self,
+        host: Host,
+        address: str,
+        guard: Guard,
+        tls: TlsFiles | None,
+        collectors: Iterable[Collector],
+        operations: Operations,
     ) -> None:
         """Use `serve_admin`."""
         self.address = address
         self.url = f"{'https' if tls else 'http'}://{address}"
         self._host = host
         self._guard = guard
-        self._operations = operations = Operations(host)
+        self._operations = operations
         self._overview = AdminOverview(host, tls)
         self._busy: set[object] = set()
         self._closing: asyncio.Task[None] | None = None
@@ -156,8 +165,9 @@ class AdminServer:
         server = self._runner.server
         assert server is not None
         connections = [one for one in server.connections if one.transport is not None]
-        if len(connections) >= _MOST_CONNECTIONS:
-            next((one for one in connections if one not in self._busy), connections[-1]).force_close()
+        idle = [one for one in connections if one not in self._busy]
+        for one in idle[: max(0, len(connections) + 1 - _MOST_CONNECTIONS)]:
+            one.force_close()
         return server()
 
     async def close(self) -> None:

@@ -9,12 +9,20 @@ from contextlib import asynccontextmanager, redirect_stderr, redirect_stdout
 from dataclasses import dataclass
 
 import aiohttp
+import pytest
 from real_hosts import Cluster, until
 
 from pyraft.__main__ import main
-from pyraft.admin import serve_admin
+from pyraft.admin import client, serve_admin
 from pyraft.admin.directory import admin_urls
 from pyraft.processes import free_ports
+
+
+@pytest.fixture(autouse=True)
+def patient(monkeypatch):
+    """On a busy machine a node may need longer to answer than an operator would wait."""
+    monkeypatch.setattr(client, "_GIVEN_SECONDS", 30)
+    monkeypatch.setattr(client, "_LEARNED_SECONDS", 30)
 
 
 @dataclass

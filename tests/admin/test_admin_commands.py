@@ -7,7 +7,7 @@ import subprocess
 import sys
 
 import pytest
-from admin_cluster import http, operated, pyraft
+from admin_cluster import http, operated, patient, pyraft  # noqa: F401
 from host_cluster import Notebook
 from real_hosts import QUICK, run, until
 
@@ -34,6 +34,7 @@ def test_status_needs_one_address_and_no_quorum(tmp_path):
 
             done = await nodes.at(2, "remove", 3, "--timeout=0.1", "--json")
             assert (done.code, done.json["outcome"]) == (3, "unavailable")
+            assert "voters are down: 1, 3" in done.err
             done = await nodes.at(2, "backup", tmp_path / "b", "--timeout=0.1")
             assert done.code == 3
             assert "--stale" in done.err
@@ -196,6 +197,16 @@ def test_an_upgrade_waits_for_the_node_that_is_asked_too(tmp_path):
     run(scenario())
 
 
+def test_an_application_may_keep_the_members_to_itself(tmp_path):
+    async def scenario():
+        async with operated(tmp_path, "main", size=1, serve=False) as nodes:
+            await nodes.serve(1, refuse_changes="the map decides")
+            done = await nodes.at(1, "add", "2=127.0.0.1:1", "--learner")
+            assert (done.code, done.err) == (1, "pyraft: group main: the map decides\n")
+
+    run(scenario())
+
+
 def test_wrong_ports_and_clusters_are_named(tmp_path, monkeypatch):
     async def scenario():
         async with operated(tmp_path / "a", "main", size=1) as one, operated(tmp_path / "b", size=1) as other:
@@ -237,6 +248,7 @@ def test_bad_arguments_are_refused_before_anybody_is_asked(line, code, words, mo
     assert words in done.err
 
 
+@pytest.mark.long
 def test_without_the_extra_help_lists_all_commands_and_a_command_names_the_extra():
     program = (
         "import sys; sys.modules.update(dict.fromkeys(['aiohttp', 'msgspec', 'prometheus_client']))\n"

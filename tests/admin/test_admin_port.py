@@ -11,13 +11,14 @@ from pathlib import Path
 
 import pytest
 import trustme
-from admin_cluster import http, operated, pyraft
+from admin_cluster import http, operated, patient, pyraft  # noqa: F401
 from certificates import files
+from host_cluster import Notebook
 from prometheus_client.parser import text_string_to_metric_families
 from real_hosts import run
 
 from pyraft.admin import AdminClient, RefusedError, UnavailableError, health, metrics, serve_admin, write_secret
-from pyraft.host import TlsFiles
+from pyraft.host import BlockingHost, HostOptions, TlsFiles
 from pyraft.processes import free_ports
 
 TOKEN = "0123456789abcdef"
@@ -39,6 +40,21 @@ def test_beyond_loopback_it_needs_credentials(tmp_path):
                 await serve_admin(host, host.address)
 
     run(scenario())
+
+
+def test_a_blocking_host_is_operated_too():
+    (port,) = free_ports(1)
+    with BlockingHost(HostOptions(cluster="test", node=1, founders={1: f"127.0.0.1:{port}"})) as blocking:
+        server = blocking.call(serve_admin(blocking.host, "localhost:0", token=TOKEN)).result()
+        blocking.open_group("main", Notebook()).propose(b"one").result()
+        assert asyncio.run(pyraft("snapshot", "--admin", server.address)).code == 1
+
+        async def snapshot():
+            async with AdminClient(server.address, token=TOKEN) as client:
+                return await client.snapshot()
+
+        assert asyncio.run(snapshot()) == (1, blocking.host.groups["main"].status().snapshot_index)
+        blocking.call(server.close()).result()
 
 
 def test_a_page_of_another_origin_changes_nothing(tmp_path):

@@ -8,9 +8,10 @@ import time
 from pathlib import Path
 
 import pytest
-from admin_cluster import pyraft
+from admin_cluster import patient, pyraft  # noqa: F401
 from chromium import Browser
 
+from pyraft.admin import client
 from pyraft.processes import Child, Supervisor, free_ports
 from rafttest.cli.view import find_chromium
 
@@ -78,9 +79,11 @@ def test_the_dashboard_shows_and_changes_the_group_that_is_chosen(nodes, tmp_pat
         assert page.complaints == []
 
 
-def test_a_node_that_hangs_and_dies_is_named_and_replaced(nodes):
+def test_a_node_that_hangs_and_dies_is_named_and_replaced(nodes, monkeypatch):
     nodes.pause(3)
-    assert nodes.at(1, "status", "--json").json["nodes"][2]["state"] in ("silent", "down")
+    with monkeypatch.context() as patch:
+        patch.setattr(client, "_LEARNED_SECONDS", 2)
+        assert nodes.at(1, "status", "--json").json["nodes"][2]["state"] in ("silent", "down")
     nodes.kill(3)
     nodes.until(lambda: "node 3 is down" in nodes.at(2, "status").out)
     nodes.start(4)
