@@ -40,6 +40,7 @@ nav:
       - Large and durable state: guide/state.md
       - Back up and restore: guide/backup.md
       - Operating a cluster: operating.md
+      - The admin port: admin.md
       - A network of your own: streams.md
       - The Ready contract: ready.md
       - Writing a Storage: storage.md
