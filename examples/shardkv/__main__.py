@@ -4,6 +4,7 @@
     shardkv ctl status                      everything else, from the shell
     shardkv chaos --seconds 60              proof that nothing is lost when nodes die and slots move
     shardkv load                            writes a second: one group, and all of them
+    shardkv fill                            1 GiB on three nodes: memory, a restart, a group that joins
     shardkv serve --id 1 ...                one node
 
 Each takes --help.
@@ -19,7 +20,7 @@ from pyraft.command import run_command
 
 def main(arguments: list[str]) -> int:
     """Do what the first word says; return the status to exit with."""
-    if not arguments or arguments[0] not in ("local", "ctl", "chaos", "load", "serve"):
+    if not arguments or arguments[0] not in ("local", "ctl", "chaos", "load", "fill", "serve"):
         print(__doc__)
         return 0 if arguments and arguments[0] in ("-h", "--help", "help") else 2
     code: int = importlib.import_module(f".{arguments[0]}", __package__).main(arguments[1:])

@@ -5,8 +5,8 @@ adds the new members and removes the others (`pyraft.host.Group.change`: new one
 the meta group. Only after that do the removed nodes delete their replicas. Each new leader continues the change, so any
 of these nodes may crash.
 
-A node keeps the last map on its disk. After a restart it opens the replicas in it, also while the meta group cannot be
-asked: other groups may need them for their quorum.
+The members of the meta group change in the same way. A founder opens its replica of it when it starts, and other
+nodes when the map says so.
 """
 
 from __future__ import annotations
@@ -15,22 +15,36 @@ import asyncio
 import logging
 from collections.abc import Mapping
 from contextlib import suppress
-from pathlib import Path
+from functools import partial
 from typing import Final
 
-from pyraft.host import ClientServer, Group, GroupBusyError, GroupError, GroupOptions, Host, HostError, NotServedError
+from pyraft.host import (
+    ClientServer,
+    Group,
+    GroupBusyError,
+    GroupError,
+    GroupOptions,
+    Host,
+    HostError,
+    Listener,
+    NotServedError,
+)
 
+from .levels import LEVEL
+from .map_file import MapFile
 from .meta import Meta
 from .meta.changes import RefusedError
 from .meta.cluster_map import ClusterMap, ShardGroup
-from .routes import Routes, group_name
-from .shard import Shard
+from .routes import META_NAME, Routes, group_name
+from .shard.machine import BaseShard
 from .shard.questions import answer
 from .slots import META
+from .states import StateOptions, States
 
 logger = logging.getLogger(__name__)
 
 _LOOK_SECONDS: Final = 0.2
+_SILENT: Final = "the meta group does not answer"
 _CHANGE_SECONDS: Final = 10.0
 """After so long the map is looked at again: the operator may want other members by then."""
 
@@ -45,12 +59,15 @@ class Agent:
         routes: Routes,
         options: GroupOptions,
         meta: Meta | None = None,
-        file: Path | None = None,
+        file: MapFile | None = None,
+        states: States | None = None,
+        listener: Listener | None = None,
     ) -> None:
-        """Follow `meta`, the map on this node, if it is a member of the meta group. Others ask for the map, and keep
-        the last one in `file`, if there is a disk.
+        """Follow `meta`, the map on this node, while it is a member of the meta group that has a leader; otherwise ask
+        for the map. Keep the last one in `file`, if there is a disk. Without `states` pairs are kept in memory.
+        `listener` is that of the meta group.
         """
-        self.shards: dict[int, Shard] = {}
+        self.shards: dict[int, BaseShard] = {}
         """The state machines of the open groups, by group."""
         self._host = host
         self._server = server
@@ -65,10 +82,12 @@ class Agent:
         """Changes of members that this node carries out, by group."""
         self._problem = ""
         """The reason why the map cannot be followed, as it was logged."""
-        self._file = file
-        self._saved = 0
-        """The version of the map in the file."""
-        self._load_map()
+        self._states = states or States(StateOptions())
+        self._file = file or MapFile(None)
+        self._listener = listener
+        self._is_replaced = False
+        if file is not None:
+            routes.learn(self._file.load())
 
     @property
     def map(self) -> ClusterMap:
@@ -78,7 +97,11 @@ class Agent:
     async def run(self) -> None:
         """Look at the map again and again."""
         try:
+            self._has_map()
+            with suppress(GroupError):  # the next map decides what becomes of it
+                await self._open_own(self.map)
             while True:
+                self._states.measure()
                 await self._look()
                 await asyncio.sleep(_LOOK_SECONDS)
         finally:
@@ -87,51 +110,54 @@ class Agent:
             await asyncio.gather(*self._changing.values(), return_exceptions=True)
             await self._stop_opening(list(self._opening))
 
+    def _has_map(self) -> bool:
+        """Take the map of the replica here, and serve it if it is a member; return True if it is kept up to date."""
+        if self._meta is None:
+            return False
+        self._routes.learn(self._meta.map)
+        group = self._host.groups.get(META_NAME)
+        if group is None:
+            return False
+        is_member = not group.is_removed and (self._host.node in group.members.ids or bool(self._host.options.founders))
+        if is_member and META_NAME not in self._server.groups:
+            self._server.add(group, self._meta.answer)
+        elif not is_member and META_NAME in self._server.groups:
+            self._server.remove(META_NAME)
+        return is_member and group.leader != 0
+
     async def _read_map(self) -> ClusterMap:
         """Return the map, perhaps as it was a little earlier. Raises NotServedError."""
-        if self._meta is None:
+        if not self._has_map():
             await self._routes.refresh()
-            found = self.map  # what is followed is on the disk, also if a later one is learned meanwhile
-            await self._save_map()
-            return found
-        self._routes.learn(self._meta.map)
-        return self.map
+        found = self.map  # what is followed is on the disk, also if a later one is learned meanwhile
+        await self._file.save(found)
+        return found
 
-    def _load_map(self) -> None:
-        """Begin with the map that this node had when it last stopped."""
-        if self._file is not None:
-            with suppress(OSError, ValueError):  # it is new here, or was cut short: the meta group has a better one
-                self._routes.learn(ClusterMap.decode(self._file.read_bytes()))
-                self._saved = self.map.version
-
-    async def _save_map(self) -> None:
-        """Keep a new map for the next start. Losing it does no harm."""
-        file, found = self._file, self.map
-        if file is None or found.version == self._saved:
-            return
-
-        def write() -> None:
-            part = file.with_suffix(".part")
-            part.write_bytes(found.encode())
-            part.replace(file)
-
-        try:
-            await asyncio.to_thread(write)
-            self._saved = found.version
-        except OSError as error:
-            logger.warning("the map of slots was not saved: %s", error)
+    async def _report(self, found: ClusterMap) -> None:
+        """Tell the meta group where this node is, unless the map has that. Raises NotServedError, RefusedError."""
+        node, here = self._host.node, [self._server.address, self._host.address]
+        known = [found.nodes.get(node), found.peers.get(node)]
+        if found.level >= LEVEL:
+            here.append(str(LEVEL))
+            known.append(str(found.levels.get(node)))
+        if node in found.replaced and node not in found.nodes:
+            if not self._is_replaced:
+                logger.warning("this node was replaced, and only redirects clients; it can be switched off")
+            self._is_replaced = True
+        elif known != here:
+            await self._routes.change(f"node {node} {' '.join(here)}")
 
     async def _look(self) -> None:
         try:
             found = await self._read_map()
-            node, here = self._host.node, (self._server.address, self._host.address)
-            if (found.nodes.get(node), found.peers.get(node)) != here:
-                await self._routes.change(f"node {node} {' '.join(here)}")
+            await self._report(found)
             self._change_members(found)
             await self._follow(found)
             self._problem = ""
         except NotServedError as error:
-            logger.info("the meta group does not answer: %s", error)
+            if self._problem != _SILENT and self.map.version:  # a new cluster elects its first leader
+                self._problem = _SILENT
+                logger.info("%s: %s", _SILENT, error)
             with suppress(GroupError):  # the next map decides what becomes of it
                 await self._open_own(self.map)
         except (HostError, RefusedError) as error:
@@ -143,11 +169,10 @@ class Agent:
         """Open what is new, and destroy what is gone. Raises GroupError if the others of a group are not known yet, and
         whatever else an opening raised.
         """
-        node = self._host.node
-        for number in range(META + 1, found.last_group + 1):
-            group = found.groups.get(number)
-            has_left = group is not None and node in group.former and node not in group.parting
-            if (group is None or has_left) and number not in self._ended:
+        node, groups = self._host.node, found.all_groups()
+        for number in range(META, found.last_group + 1):
+            is_gone = groups[number].has_left(node) if number in groups else number != META
+            if is_gone and number not in self._ended:
                 await self._destroy(number)
         await self._open_own(found)
 
@@ -156,10 +181,12 @@ class Agent:
         node = self._host.node
         for id, address in found.peers.items():  # a group may begin with nodes that are in no other
             self._host.add_node(id, address)
-        own = [number for number, group in found.groups.items() if node in group.members()]
+        own = [number for number, group in found.all_groups().items() if node in group.members()]
         for number in own:
-            if number not in self.shards and number not in self._opening:
-                self._opening[number] = asyncio.create_task(self._open(number, found))
+            is_open = number in self.shards if number != META else META_NAME in self._host.groups
+            if not is_open and number not in self._opening:
+                work = self._open(number, found) if number != META else self.open_meta()
+                self._opening[number] = asyncio.create_task(work)
         if self._opening:  # most are open at once
             await asyncio.wait(self._opening.values(), timeout=_LOOK_SECONDS)
         for number, opening in list(self._opening.items()):
@@ -174,18 +201,29 @@ class Agent:
             opening.cancel()
         await asyncio.gather(*openings, return_exceptions=True)
 
+    async def open_meta(self) -> None:
+        """Open the replica of the meta group, unless this node has left that."""
+        if self._meta is None:
+            return
+        try:
+            await self._host.open_group(META_NAME, self._meta, options=self._options, listener=self._listener)
+        except GroupError as error:
+            if "was destroyed here" not in str(error):
+                raise
+        self._has_map()
+
     async def _open(self, number: int, found: ClusterMap) -> None:
-        shard = Shard()
+        shard = await self._states.open(number)
         founders = found.groups[number].founders or found.groups[number].nodes
         group = await self._host.open_group(group_name(number), shard, founders=founders, options=self._options)
-        self._server.add(group, lambda question: answer(shard, question))
+        self._server.add(group, partial(answer, shard), partial(self._states.check, shard))
         self.shards[number] = shard
         logger.info("group %d is open here", number)
 
     def _change_members(self, found: ClusterMap) -> None:
         """Carry out the changes of members of the groups that this node leads."""
         self._changing = {number: task for number, task in self._changing.items() if not task.done()}
-        for number, wanted in found.groups.items():
+        for number, wanted in found.all_groups().items():
             group = self._host.groups.get(group_name(number))
             if wanted.change and number not in self._changing and group is not None and group.leader == self._host.node:
                 self._changing[number] = asyncio.create_task(self._change(number, wanted, group, found.peers))
@@ -199,7 +237,7 @@ class Agent:
             # A later change may have ended by now, and its nodes cannot come back once they are removed: so the change
             # has to be the last one after its members were read, and is refused if they have changed since.
             version, gone = members.version, (members.ids | coming) - nodes
-            if (await self._routes.refresh()).groups.get(number) != wanted:
+            if (await self._routes.refresh()).all_groups().get(number) != wanted:
                 return
             await group.change(add=new, remove=gone, version=version, seconds=_CHANGE_SECONDS)
             # Who is not wanted deletes its replica after the next command. One of them does not know whether the others
@@ -207,9 +245,9 @@ class Agent:
             if group.is_removed or group.members.ids != nodes:
                 return
             await self._routes.change(f"settled {number} {wanted.change}")
-            logger.info("group %d has the members %s now", number, ", ".join(map(str, wanted.nodes)))
+            logger.info("group %s has the members %s now", number or META_NAME, ", ".join(map(str, wanted.nodes)))
         except (HostError, RefusedError) as error:
-            logger.info("group %d waits for its new members: %s", number, error)
+            logger.info("group %s waits for its new members: %s", number or META_NAME, error)
 
     async def _destroy(self, number: int) -> None:
         """Delete a group, also one that was open when this node last stopped."""
@@ -218,7 +256,8 @@ class Agent:
         self.shards.pop(number, None)
         try:
             await self._host.destroy_group(group_name(number))
-            logger.info("group %d is gone from here; its data is deleted", number)
+            await self._states.delete(number)
+            logger.info("group %s is gone from here; its data is deleted", number or META_NAME)
         except GroupBusyError:  # a thread still loads it: the next look will do
             return
         except GroupError:  # this node never had it

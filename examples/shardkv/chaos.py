@@ -21,14 +21,16 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from pyraft.host import Client, NotServedError, new_event_loop
+from pyraft.host import NotServedError, new_event_loop
 from pyraft.user_input import argument, typed_path
 
+from . import ctl, settings
 from .client import ShardClient
 from .meta.changes import RefusedError
 from .processes import Processes, found_groups
-from .routes import Routes, group_name
-from .slots import META, slot_of
+from .routes import Routes
+from .slots import slot_of
+from .survey import survey
 
 COUNTERS: Final = 32
 _REST_SECONDS: Final = 120.0
@@ -89,6 +91,8 @@ def main(arguments: list[str]) -> int:
         default=Path("shardkv-chaos"),
         help="its nodes are deleted first (%(default)s)",
     )
+    add("--replace", action="store_true", help="instead of kills: replace all founders, one after the other")
+    settings.add_kinds(parser)
     given = parser.parse_args(arguments)
     if given.hosts < 1 or given.groups < 2:
         parser.error(f"expected 1 host and 2 groups at least, got {given.hosts} and {given.groups}")
@@ -97,12 +101,20 @@ def main(arguments: list[str]) -> int:
 
 
 async def _run(given: Namespace) -> int:
-    processes = Processes(given.data_dir, given.hosts, given.port, given.peer_port)
+    processes = Processes(
+        given.data_dir,
+        given.hosts,
+        given.port,
+        given.peer_port,
+        options=settings.kinds(given),
+        spares=given.hosts if given.replace else 0,
+    )
     processes.delete_data()
     report = Report({b"counter %d" % number: Counted() for number in range(COUNTERS)})
     try:
-        processes.start_all()
-        async with Routes([*processes.servers.values()]) as routes:
+        for id in processes.founders:
+            processes.start(id)
+        async with Routes([processes.servers[id] for id in processes.founders]) as routes:
             await found_groups(routes, given.hosts, given.groups)
             problems = await _suffer(given, processes, routes, report)
     finally:
@@ -128,13 +140,13 @@ async def _suffer(given: Namespace, processes: Processes, routes: Routes, report
     """Let clients count while faults happen; then wait for rest, and return what is wrong."""
     stop = asyncio.Event()
     faults = [asyncio.create_task(_move(routes, report, stop, given.move_every, Random(given.seed)))]
-    if given.kill_every:
+    if given.kill_every and not given.replace:
         faults.append(asyncio.create_task(_kill(processes, routes, report, stop, given)))
     clients = [
         asyncio.create_task(_count(routes, report, stop, Random(f"{given.seed} {number}")))
         for number in range(given.clients)
     ]
-    await asyncio.sleep(given.seconds)
+    await asyncio.gather(asyncio.sleep(given.seconds), *([_replace(processes, report, given)] if given.replace else []))
     stop.set()
     await asyncio.gather(*faults, *clients)
     async with asyncio.timeout(_REST_SECONDS):
@@ -207,12 +219,32 @@ async def _kill(processes: Processes, routes: Routes, report: Report, stop: asyn
         await wait_for_node(routes, processes.servers[id])
 
 
+async def _replace(processes: Processes, report: Report, given: Namespace) -> None:
+    """Replace each founder with `ctl`, which is given only the founders' addresses. With three or more, the first one
+    is lost before; the others are killed afterwards.
+    """
+    servers = ",".join(processes.servers[id] for id in processes.founders)
+    for id in processes.founders:
+        await asyncio.sleep(given.seconds / (given.hosts + 1))
+        processes.start(id + given.hosts)
+        if id == 1 and given.hosts > 2:
+            processes.kill(id)
+        async with asyncio.timeout(_REST_SECONDS):
+            if await ctl.run(["--servers", servers, "replace", str(id), str(id + given.hosts)]):
+                raise RuntimeError(f"node {id} was not replaced")
+        if id in processes.running():
+            processes.kill(id)
+        report.kills += 1
+
+
 async def wait_for_node(routes: Routes, address: str) -> None:
     """Return once a node has opened its groups: if another one were killed before, they would have no quorum."""
-    for group in (META, *routes.map.groups):
-        async with Client([address], group=group_name(group)) as client:
-            with suppress(NotServedError, ValueError):  # any answer will do, also that the question makes no sense
-                await client.read()
+    (node,) = (id for id, known in routes.map.nodes.items() if known == address)
+    while True:
+        own = {number for number, group in routes.map.all_groups().items() if node in group.nodes}
+        if own <= (await survey(routes.map, routes.tls, [node])).reports[node].groups.keys():
+            return
+        await asyncio.sleep(0.1)
 
 
 async def _serve(routes: Routes, report: Report, key: bytes) -> None:

@@ -20,7 +20,7 @@ from typing import Final
 from pyraft.host import NotServedError, SessionExpiredError
 
 from .routes import Routes
-from .shard.commands import Code, Kind, Operation, Reply
+from .shard.commands import NO_SPACE, Code, Kind, Operation, Reply
 from .shard.machine import Found
 from .shard.questions import ask_scan, ask_value, decode_found
 from .shard.sessions import MAX_REPLIES
@@ -34,6 +34,10 @@ _PATIENCE_SECONDS: Final = 0.25
 
 class KeyValueError(Exception):
     """The store refuses an operation. Another attempt would be refused, too, as long as nothing else changes."""
+
+
+class NoSpaceError(KeyValueError):
+    """The leader has refused a write, because its disk or the group is full. Who acts: the operator."""
 
 
 @dataclass(eq=False)
@@ -138,10 +142,11 @@ class ShardClient:
         """
         try:
             reply, _ = await self._find(slot_of(operation.key), partial(self._propose, operation.encode()))
-        except NotServedError as error:
+        except (NotServedError, NoSpaceError) as error:
             if not operation.session:
                 raise
-            raise NotServedError(error.reason, may_still_happen=True) from None  # an earlier attempt may have been done
+            reason = error.reason if isinstance(error, NotServedError) else str(error)
+            raise NotServedError(reason, may_still_happen=True) from None  # an earlier attempt may have been done
         if reply.code in (Code.SESSION_EXPIRED, Code.REPLY_FORGOTTEN):
             raise NotServedError(f"an earlier attempt may have been done: {reply.code.name}", may_still_happen=True)
         if reply.code is not Code.DONE:
@@ -235,6 +240,12 @@ class ShardClient:
             except (NotServedError, SessionExpiredError) as error:
                 is_doubtful |= not isinstance(error, NotServedError) or error.may_still_happen
                 problem, is_known = str(error), False
+            except ValueError as error:
+                if is_doubtful:
+                    raise NotServedError(
+                        f"an earlier attempt may have been done; {error}", may_still_happen=True
+                    ) from None
+                raise NoSpaceError(str(error)) if str(error).startswith(NO_SPACE) else error from None
             if loop.time() + delay > deadline:
                 raise NotServedError(f"not served in {self._seconds} s; {problem}", may_still_happen=is_doubtful)
             if not is_known:

@@ -9,22 +9,24 @@ from argparse import ArgumentParser, ArgumentTypeError, Namespace
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from itertools import groupby
 from typing import Final
 
 from pyraft.host import NotServedError
 from pyraft.user_input import for_terminal, printable, quoted, typed_list, typed_text
 
-from . import certificates
+from . import certificates, guards
 from .client import KeyValueError, ShardClient
 from .meta.changes import RefusedError
-from .meta.cluster_map import ClusterMap
+from .meta.cluster_map import ClusterMap, ShardGroup
 from .routes import Routes
 from .serve import SERVERS
 from .slots import META, slot_of
+from .survey import Survey, survey
 
 _LOOK_SECONDS: Final = 0.1
-_CONNECT_SECONDS: Final = 2.0
+_PROGRESS_SECONDS: Final = 10.0
 
 
 def main(arguments: list[str]) -> int:
@@ -51,19 +53,29 @@ def _parser() -> ArgumentParser:
     parser.add_argument("--seconds", type=float, default=30.0, help="how long to try (%(default)s)")
     certificates.add_arguments(parser)
     add = parser.add_subparsers(dest="command", required=True).add_parser
-    for name, text in (("status", "nodes, groups, moves"), ("groups", "all groups"), ("slots", "who has which slots")):
+    for name, text in (
+        ("status", "nodes, groups, leaders, moves"),
+        ("groups", "all groups"),
+        ("slots", "who has which slots"),
+    ):
         add(name, help=text)
-    join = add("join", help="add groups, and give them their share of the slots")
+    changes = ArgumentParser(add_help=False)
+    changes.add_argument("--version", type=int, default=0, help="refuse the change unless the map has this version")
+    change = partial(add, parents=[changes])
+    join = change("join", help="add groups, and give them their share of the slots")
     join.add_argument("groups", nargs="+", type=_nodes, metavar="NODE,NODE,NODE", help="the members of a group")
-    members = add("members", help="give a group these members: new ones learn first, others leave for good")
-    members.add_argument("group", type=int)
+    members = change("members", help="give a group these members: new ones learn first, others leave for good")
+    members.add_argument("group", type=_group, help="its number, or meta")
     members.add_argument("nodes", type=_nodes, metavar="NODE,NODE,NODE")
-    add("leave", help="have a group give its slots away, and end").add_argument("group", type=int)
-    move = add("move", help="move slots to a group")
+    replace = change("replace", help="let a new node take the place of an old one in all its groups, and wait for that")
+    replace.add_argument("old", type=int)
+    replace.add_argument("new", type=int)
+    change("leave", help="have a group give its slots away, and end").add_argument("group", type=int)
+    move = change("move", help="move slots to a group")
     move.add_argument("slots", type=typed_text, metavar="SLOT[-SLOT]")
     move.add_argument("group", type=int)
-    add("cancel", help="undo the move of a slot").add_argument("slot", type=int)
-    add("rebalance", help="give each group about as many slots")
+    change("cancel", help="undo the move of a slot").add_argument("slot", type=int)
+    change("rebalance", help="give each group about as many slots")
     add("wait", help="wait until no slot is on its way, and each group has its members")
     for name in ("get", "del", "put", "add", "append"):
         command = add(name, help=f"{name.upper()} of one key")
@@ -83,43 +95,71 @@ async def _run(given: Namespace) -> int:
             return await _KEY_COMMANDS[given.command](ShardClient(routes, given.seconds), given)
         if given.command in _VIEWS:
             print(_VIEWS[given.command](routes.map))
-            return 0
-        if given.command == "wait":
-            while (found := await routes.refresh()).moves or any(group.change for group in found.groups.values()):
+        elif given.command == "status":
+            print(show_status(routes.map, await survey(routes.map, routes.tls)))
+        elif given.command == "wait":
+            while (found := await routes.refresh()).moves or found.is_changing():
                 await asyncio.sleep(_LOOK_SECONDS)
-            return 0
-        if given.command == "join":
-            await _check_quorums(routes.map, given.groups)
-        if given.command == "members":
-            await _check_new(routes.map, given.group, given.nodes)
-        done = 0
-        try:
-            for command in _commands(given, routes.map):
-                await routes.change(command)
-                done += 1
-            found = await routes.refresh()
-        except (NotServedError, RefusedError) as error:
-            if not done:
-                raise
-            raise NotServedError(f"the first {done} changes were made; {error}", may_still_happen=True) from None
-        print(f"version {found.version}; {len(found.moves)} slots are on their way")
+        else:
+            await _change(routes, given)
         return 0
 
 
-async def _check_quorums(found: ClusterMap, groups: list[str]) -> None:
-    """Raise RefusedError if a new group would have no quorum: it could never take its slots, nor give them back."""
-    for group in groups:
-        nodes = _numbers(group)
-        dead = await _silent(found, nodes)
-        if dead and 2 * len(dead) >= len(nodes):
-            raise _not_running(found, dead[0])
+async def _change(routes: Routes, given: Namespace) -> None:
+    if given.command == "join":
+        await guards.check_join(routes, [_numbers(nodes) for nodes in given.groups])
+    elif given.command == "members":
+        await guards.check_members(routes, given.group, _numbers(given.nodes))
+    elif given.command == "replace":
+        await _wait_for_node(routes, given.new, given.seconds)
+        await guards.check_replace(routes, given.new)
+    done = 0
+    try:
+        for command in _commands(given, routes.map):
+            await routes.change(command, 0 if done else given.version)
+            done += 1
+        found = await routes.refresh()
+    except (NotServedError, RefusedError) as error:
+        if not done:
+            raise
+        raise NotServedError(f"the first {done} changes were made; {error}", may_still_happen=True) from None
+    if given.command == "replace":
+        await _wait_until_replaced(routes, given.old)
+    else:
+        print(f"version {found.version}; {len(found.moves)} slots are on their way")
 
 
-async def _check_new(found: ClusterMap, group: int, nodes: str) -> None:
-    """Raise RefusedError if a new member does not run: the change could not end, and who is left out cannot return."""
-    known = found.groups[group].nodes if group in found.groups else ()
-    if dead := await _silent(found, [node for node in _numbers(nodes) if node not in known]):
-        raise _not_running(found, dead[0])
+async def _wait_for_node(routes: Routes, node: int, seconds: float) -> None:
+    """Give a node that was started just now the time to report to the meta group."""
+    deadline = asyncio.get_running_loop().time() + min(seconds, _PROGRESS_SECONDS)
+    while node not in (await routes.refresh()).levels and asyncio.get_running_loop().time() < deadline:
+        await asyncio.sleep(_LOOK_SECONDS)
+
+
+async def _wait_until_replaced(routes: Routes, node: int) -> None:
+    now = asyncio.get_running_loop().time
+    said = now()
+    while node in routes.map.nodes or (routes.map.meta is not None and node in routes.map.meta.parting):
+        await asyncio.sleep(_LOOK_SECONDS)
+        with suppress(NotServedError):  # the meta group gets another leader
+            await routes.refresh()
+        if now() - said >= _PROGRESS_SECONDS:
+            said = now()
+            left = [_name(number) for number, group in routes.map.all_groups().items() if node in group.members()]
+            print(f"groups {', '.join(left)} still need a copy, or a quorum; this goes on after Ctrl-C", flush=True)
+    print(f"version {routes.map.version}; node {node} is in no group any more, and can be switched off")
+    print(f"export SHARDKV_SERVERS={printable(','.join(address for _, address in sorted(routes.map.nodes.items())))}")
+
+
+def _group(text: str) -> int:
+    try:
+        return META if typed_text(text) == "meta" else int(text)
+    except ValueError:
+        raise ArgumentTypeError(f"expected the number of a group, or meta, got {quoted(text)}") from None
+
+
+def _name(group: int) -> str:
+    return "meta" if group == META else str(group)
 
 
 def _nodes(text: str) -> str:
@@ -133,26 +173,6 @@ def _numbers(nodes: str) -> list[int]:
     return [int(node) for node in nodes.split(",") if node.isdigit()]
 
 
-async def _silent(found: ClusterMap, nodes: list[int]) -> list[int]:
-    """Return the nodes that do not answer where the map has them."""
-    return [node for node in nodes if node in found.nodes and not await _answers(found.nodes[node])]
-
-
-def _not_running(found: ClusterMap, node: int) -> RefusedError:
-    return RefusedError(f"node {node} does not answer at {found.nodes[node]}: start it first")
-
-
-async def _answers(address: str) -> bool:
-    """Tell whether somebody listens at `address`."""
-    host, _, port = address.rpartition(":")
-    with suppress(OSError):
-        async with asyncio.timeout(_CONNECT_SECONDS):
-            _, writer = await asyncio.open_connection(host.strip("[]"), int(port))
-        writer.close()
-        return True
-    return False
-
-
 def _commands(given: Namespace, found: ClusterMap) -> list[str]:
     """Return what the meta group is to do. Raises ValueError."""
     match given.command:
@@ -160,6 +180,8 @@ def _commands(given: Namespace, found: ClusterMap) -> list[str]:
             return [f"join {' '.join(given.groups)}"]
         case "members":
             return [f"members {given.group} {given.nodes}"]
+        case "replace":
+            return [f"replace {given.old} {given.new}"]
         case "leave":
             return [f"leave {given.group}"]
         case "cancel":
@@ -181,11 +203,15 @@ def show_groups(found: ClusterMap) -> str:
     counts = Counter(found.owners)
     lines = [f"{'group':>5}  {'slots':>5}  nodes"]
     for number, group in found.groups.items():
-        note = "  leaving" if group.is_leaving else ""
-        note += f"  until now also {','.join(map(str, group.parting))}" if group.parting else ""
-        note += "  changing" if group.change else ""
-        lines.append(f"{number:>5}  {counts[number]:>5}  {','.join(map(str, group.nodes))}{note}")
+        lines.append(f"{number:>5}  {counts[number]:>5}  {_members(group)}")
     return "\n".join(lines)
+
+
+def _members(group: ShardGroup) -> str:
+    note = "  leaving" if group.is_leaving else ""
+    note += f"  until now also {','.join(map(str, group.parting))}" if group.parting else ""
+    note += "  changing" if group.change else ""
+    return ",".join(map(str, group.nodes)) + note
 
 
 def show_slots(found: ClusterMap) -> str:
@@ -201,14 +227,24 @@ def show_slots(found: ClusterMap) -> str:
     return "\n".join(lines)
 
 
-def show_status(found: ClusterMap) -> str:
-    """Return nodes, groups and the number of moves."""
-    nodes = "\n".join(f"node {id} at {printable(address)}" for id, address in sorted(found.nodes.items()))
-    moves = f"{len(found.moves)} of {len(found.owners)} slots are on their way"
-    return f"version {found.version}\n{nodes}\n{show_groups(found)}\n{moves}"
+def show_status(found: ClusterMap, seen: Survey) -> str:
+    """Return the nodes as up or down, the groups with their leaders, and the number of moves."""
+    counts = Counter(found.owners)
+    lines = [f"version {found.version}"]
+    lines += [printable(f"node {id} at {address} is {seen.state(id)}") for id, address in sorted(found.nodes.items())]
+    lines.append(f"{'group':>5}  {'slots':>5}  {'leader':>6}  {'level':>5}  {'state':<7}  {'bytes':>12}  nodes")
+    for number in (META, *found.groups):
+        group, replica = found.all_groups().get(number), seen.replica(number)
+        slots, size = ("", "") if number == META else (counts[number], replica.size if replica else "?")
+        lines.append(
+            f"{_name(number):>5}  {slots:>5}  {seen.leader(number) or 'none':>6}  "
+            f"{replica.level if replica else '?':>5}  {printable(replica.kind) if replica else '?':<7}  {size:>12}  "
+            f"{_members(group) if group else 'the founders'}"
+        )
+    return "\n".join([*lines, f"{len(found.moves)} of {len(found.owners)} slots are on their way"])
 
 
-_VIEWS: Final = {"groups": show_groups, "slots": show_slots, "status": show_status}
+_VIEWS: Final = {"groups": show_groups, "slots": show_slots}
 
 # -- keys
 

@@ -2,7 +2,7 @@
 
 Clients write one value after the other. In each round all keys are first in the slots of one group, and then in those
 of all groups. So other work on the machine affects both in the same way. The medians of the rounds and their ratio are
-printed.
+printed. With `--against-memory`, the rounds alternate between two clusters instead, both with all groups.
 
 On Linux, the processor time of a write in each process is printed, too. On a machine with many cores, the longest of
 these times is the limit. On a machine with few cores, their sum is the limit.
@@ -13,14 +13,17 @@ from __future__ import annotations
 import asyncio
 import os
 from argparse import ArgumentParser, Namespace
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from statistics import median
 
 from pyraft.host import new_event_loop
 from pyraft.user_input import argument, typed_path
 
+from . import settings
 from .client import ShardClient
 from .processes import Processes, found_groups
 from .routes import Routes
@@ -47,6 +50,8 @@ def main(arguments: list[str]) -> int:
         default=Path("shardkv-load"),
         help="its nodes are deleted first (%(default)s)",
     )
+    settings.add_kinds(parser)
+    add("--against-memory", action="store_true", help="compare --state with pairs in memory, in two clusters")
     given = parser.parse_args(arguments)
     if given.hosts < 1 or given.groups < 2 or given.rounds < 1:
         parser.error("expected 1 host, 2 groups and 1 round at least")
@@ -54,10 +59,15 @@ def main(arguments: list[str]) -> int:
         return runner.run(_run(given))
 
 
-async def _run(given: Namespace) -> int:
-    processes = Processes(given.data_dir, given.hosts, given.port, given.peer_port)
+@asynccontextmanager
+async def _cluster(
+    given: Namespace, state: str, place: int
+) -> AsyncIterator[tuple[Callable[[], Awaitable[Rate]], Callable[[], Awaitable[Rate]]]]:
+    """Run a cluster at the ports after `place` others; yield what measures one of its groups, and all of them."""
+    options = [*settings.kinds(given), "--state", state]
+    directory, shift = given.data_dir / state if place else given.data_dir, place * given.hosts
+    processes = Processes(directory, given.hosts, given.port + shift, given.peer_port + shift, options=options)
     processes.delete_data()
-    rates: dict[str, list[Rate]] = {"one group": [], f"{given.groups} groups": []}
     try:
         processes.start_all()
         async with Routes([*processes.servers.values()], 30.0) as routes:
@@ -66,11 +76,22 @@ async def _run(given: Namespace) -> int:
             keys = [b"key %d" % number for number in range(_KEYS * given.groups)]
             first = [key for key in keys if routes.map.owners[slot_of(key)] == min(routes.map.groups)]
             await asyncio.gather(*(client.put(key, _VALUE) for key in keys))  # opens the sessions
-            for name, some in [*zip(rates, (first, keys), strict=True)] * given.rounds:
-                pids = [os.getpid(), *(processes.process(id).pid for id in processes.running())]
-                rates[name].append(await measure(client, some, given, pids))
+            pids = [os.getpid(), *(processes.process(id).pid for id in processes.running())]
+            yield partial(measure, client, first, given, pids), partial(measure, client, keys, given, pids)
     finally:
         processes.stop_all()
+
+
+async def _run(given: Namespace) -> int:
+    async with AsyncExitStack() as stack:
+        base, compared = await stack.enter_async_context(_cluster(given, given.state, 0))
+        names = ("one group", f"{given.groups} groups")
+        if given.against_memory:
+            _, base = await stack.enter_async_context(_cluster(given, "memory", 1))
+            names = ("in memory", f"with --state {given.state}")
+        rates: dict[str, list[Rate]] = {name: [] for name in names}
+        for name, work in [*zip(names, (base, compared), strict=True)] * given.rounds:
+            rates[name].append(await work())
     one, all_groups = (median(rate.writes for rate in rounds) for rounds in rates.values())
     for name, rounds in rates.items():
         writes = [rate.writes for rate in rounds]

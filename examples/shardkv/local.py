@@ -15,6 +15,7 @@ from pyraft.command import command_line, what_is_missing
 from pyraft.host import new_event_loop
 from pyraft.user_input import argument, typed_path
 
+from . import settings
 from .processes import Processes, found_groups
 from .routes import Routes
 
@@ -31,6 +32,7 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--peer-port", type=int, default=9301, help="of node 1 for the other nodes, likewise")
     parser.add_argument("--http", type=int, help=f"port of a page with the map; 0 for none ({_PAGE_PORT})")
     parser.add_argument("--data-dir", type=argument(typed_path), default=Path("shardkv-local"))
+    settings.add_kinds(parser)
     given = parser.parse_args(arguments)
     if not 1 <= given.hosts <= MOST_HOSTS or given.groups < 1:
         parser.error(f"expected 1 to {MOST_HOSTS} hosts and 1 group at least, got {given.hosts} and {given.groups}")
@@ -54,7 +56,7 @@ def _default_page_port() -> int:
 
 async def _run(given: Namespace) -> int:
     page = f"127.0.0.1:{given.http}" if given.http else ""
-    processes = Processes(given.data_dir, given.hosts, given.port, given.peer_port, page)
+    processes = Processes(given.data_dir, given.hosts, given.port, given.peer_port, page, options=settings.kinds(given))
     return await processes.run(lambda: _greet(processes, given.groups, page))
 
 

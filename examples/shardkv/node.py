@@ -1,8 +1,9 @@
-"""Node: one process of the store. It runs any number of replicas of shard groups. Founding members of the cluster also
-run a replica of the meta group.
+"""Node: one process of the store. It runs any number of replicas of shard groups, and may be a member of the meta
+group.
 
-    Host ── groups ──> ClientServer, one port for the clients of them all
-      ├── Agent: the replicas that the map wants here
+    Host ── groups ──> ClientServer, one port for the clients of them all; others are redirected
+      ├── Agent: the replicas that the map wants here, with their States
+      ├── Upkeep: levels, and what else the groups need without a client
       └── Mover: the moves in the map, while this node leads the meta group
 """
 
@@ -10,17 +11,30 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from itertools import count
 from types import TracebackType
 from typing import Final
 
-from pyraft.host import ClientLimits, ClientServer, GroupOptions, Host, HostOptions, normalize_address
+from pyraft.host import (
+    ClientLimits,
+    ClientServer,
+    GroupOptions,
+    Host,
+    HostOptions,
+    LogError,
+    normalize_address,
+)
 from pyraft.host.support import has_log, refuse_traces
 
 from .agent import Agent
+from .map_file import MapFile
 from .meta import Meta
 from .moves.mover import Mover
-from .routes import META_NAME, Routes
-from .slots import SLOTS
+from .routes import Routes, group_name, group_number
+from .slots import META, SLOTS
+from .states import StateOptions, States, database_of
+from .survey import REPORT_NAME, Replica, Report
+from .upkeep import Upkeep
 
 MAX_CONNECTIONS: Final = 800
 """Each client program, mover and agent has one for each group that this node leads. A process may usually open 1,024
@@ -31,20 +45,30 @@ _MAP_FILE: Final = "shardkv-map"
 class Node:
     """One process of the store; close it, or use it as a context."""
 
-    def __init__(self, host: Host, servers: Sequence[str], options: GroupOptions, slots: int, connections: int) -> None:
+    def __init__(
+        self,
+        host: Host,
+        servers: Sequence[str],
+        options: GroupOptions,
+        slots: int,
+        connections: int,
+        state: StateOptions,
+        file: MapFile | None,
+    ) -> None:
         """Use `Node.open`."""
         self.host = host
         self.server = ClientServer(ClientLimits(connections=connections), host.system)
         self.meta = Meta(slots)
-        """The map here; an empty one on a node that is no founder."""
+        """The map here; an empty one on a node that was never a member of the meta group."""
         self._routes = [Routes(servers, tls=host.options.tls) for _ in range(2)]
         self.mover = Mover(self.meta, self._routes[0], host.fail)
-        meta = self.meta if host.options.founders else None
         directory = host.options.data_dir
-        file = directory / _MAP_FILE if directory is not None and meta is None else None
-        self.agent = Agent(host, self.server, self._routes[1], options, meta, file)
+        self.states = States(state, host.node, directory)
+        file = file or MapFile(directory / _MAP_FILE if directory is not None else None)
+        self.agent = Agent(host, self.server, self._routes[1], options, self.meta, file, self.states, self.mover)
         self._options = options
-        self._task: asyncio.Task[None] | None = None
+        self._tasks: list[asyncio.Task[None]] = []
+        self._redirections = count()
 
     @classmethod
     async def open(
@@ -56,19 +80,27 @@ class Node:
         open_host: Callable[[HostOptions], Awaitable[Host]] = Host.open,
         slots: int = SLOTS,
         connections: int = MAX_CONNECTIONS,
+        state: StateOptions | None = None,
+        map_file: MapFile | None = None,
     ) -> Node:
-        """Start a node. `HostOptions.client_address` is where it serves clients; `servers`: where the founders do.
-        `HostOptions.tls` is for clients too. `connections`: the most that clients may have.
+        """Start a node. `HostOptions.client_address` is where it serves clients; `servers`: where other nodes do.
+        `HostOptions.tls` is for clients too. `connections`: the most that clients may have. `state`: where pairs are
+        kept.
 
         Raises as `Host.open`, also for an address where no client could reach it, and OSError if that port is taken.
 
-        A simulation has its own way to open a host, and fewer slots: its keys all lie in the first ones.
+        A simulation has its own way to open a host and to keep the map, and fewer slots: its keys all lie in the first
+        ones.
         """
         normalize_address(options.client_address)  # it goes into the map, for everybody
         ClientLimits(connections=connections)  # raises before anything is open
+        state = state or StateOptions()
+        database_of(state.kind)
         if options.data_dir is not None and (options.data_dir / _MAP_FILE).exists() and not has_log(options.data_dir):
             refuse_traces(options.data_dir, [_MAP_FILE])
-        node = cls(await open_host(options), servers, group_options or GroupOptions(), slots, connections)
+        node = cls(
+            await open_host(options), servers, group_options or GroupOptions(), slots, connections, state, map_file
+        )
         try:
             await node._start()
         except BaseException:
@@ -78,12 +110,46 @@ class Node:
 
     async def _start(self) -> None:
         host = self.host
+        self.server.add_local(REPORT_NAME, lambda _: self.report().encode())
+        self.server.redirect(self._where)
         await self.server.start(host.options.client_address, host.options.tls)
         if host.options.founders:
-            group = await host.open_group(META_NAME, self.meta, options=self._options, listener=self.mover)
-            self.server.add(group, self.meta.answer)
-        self._task = asyncio.create_task(self.agent.run())
-        self._task.add_done_callback(self._note_end)
+            await self.agent.open_meta()
+        for work in (self.agent.run(), Upkeep(host, self.agent, self.meta).run()):
+            self._tasks.append(asyncio.create_task(work))
+            self._tasks[-1].add_done_callback(self._note_end)
+
+    def _where(self, name: str) -> str | None:
+        """Return a node for the clients of a group that is not open here; each member in turn, as some may be down."""
+        number, found = group_number(name), self.agent.map
+        if number is None:
+            return None
+        group = found.all_groups().get(number)
+        others = [node for node in group.members() if node != self.host.node and node in found.nodes] if group else []
+        return found.nodes[others[next(self._redirections) % len(others)]] if others else ""
+
+    def report(self) -> Report:
+        """Return what this node says of itself."""
+        host, groups, problem = self.host, dict[int, Replica](), ""
+        for number, shard in [(META, None), *self.agent.shards.items()]:
+            if (group := host.groups.get(group_name(number))) is None:
+                continue
+            status = group.status()
+            if not status.waiting_requests and not status.waiting_reads:  # then it is why the node takes none
+                problem = problem or status.why_waiting
+            if shard is not None:
+                kind = self.states.kinds.get(number, "")
+                groups[number] = Replica(status.leader, status.term, shard.version, kind, shard.size())
+            elif host.node in status.members.ids:
+                groups[number] = Replica(status.leader, status.term, self.meta.version)
+        if host.options.data_dir is not None and not has_log(host.options.data_dir):
+            problem = f"its data directory {host.options.data_dir} is missing"
+        if host.failure.done():
+            problem = f"it has failed: {host.failure.result()}"
+        own = [number for number, group in self.agent.map.groups.items() if host.node in group.members()]
+        notes = [self.states.shortage, *(f"group {number} is not open" for number in own if number not in groups)]
+        refusals = {id: "" if peer.connected else peer.problem or "no connection" for id, peer in host.peers().items()}
+        return Report(host.node, problem, "; ".join(filter(None, notes)), groups, refusals)
 
     def _note_end(self, task: asyncio.Task[None]) -> None:
         """Fail as a whole if the agent has failed: a node that does not follow the map would look well."""
@@ -101,8 +167,14 @@ class Node:
     async def close(self) -> None:
         """Stop in good order. Raises as `Host.close`."""
         self.mover.close()
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.wait([self._task])
+        for task in self._tasks:
+            task.cancel()
+        if self._tasks:
+            await asyncio.wait(self._tasks)
         await asyncio.gather(self.server.close(), *(routes.close() for routes in self._routes))
-        await self.host.close()
+        try:
+            await self.host.close()
+        except LogError:  # unlike after a timeout, no thread uses the states any more
+            self.states.close()
+            raise
+        self.states.close()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 import sys
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -29,19 +30,32 @@ class Processes(Supervisor[Child]):
     id.
     """
 
-    def __init__(self, directory: Path, hosts: int, port: int, peer_port: int, http: str = "") -> None:
+    def __init__(
+        self,
+        directory: Path,
+        hosts: int,
+        port: int,
+        peer_port: int,
+        http: str = "",
+        *,
+        options: Sequence[str] = (),
+        spares: int = 0,
+    ) -> None:
         """Use `port` and those that follow for clients, `peer_port` and those that follow between nodes. `http`: where
-        node 1 shows the map, if it is to.
+        node 1 shows the map, if it is to. `options`: more arguments of `serve`. `spares`: nodes with the next ids,
+        which are no founders.
         """
         self.directory = directory.absolute()
-        self.servers = {id: f"127.0.0.1:{port + id - 1}" for id in range(1, hosts + 1)}
-        cluster = ",".join(f"{id}=127.0.0.1:{peer_port + id - 1}" for id in self.servers)
-        common = ("--cluster", cluster, "--servers", ",".join(self.servers.values()))
+        self.servers = {id: f"127.0.0.1:{port + id - 1}" for id in range(1, hosts + spares + 1)}
+        self.founders = list(range(1, hosts + 1))
+        cluster = ",".join(f"{id}=127.0.0.1:{peer_port + id - 1}" for id in self.founders)
+        common = ("--cluster", cluster, "--servers", ",".join(self.servers[id] for id in self.founders), *options)
         nodes = {}
         for id, server in self.servers.items():
-            own = ("--id", str(id), "--listen", server, "--data-dir", str(self.directory / f"node-{id}"))
-            page = ("--http", http) if http and id == 1 else ()
-            nodes[id] = Child((sys.executable, "-m", __package__, "serve", *own, *common, *page), cwd=_SOURCE)
+            own = ["--id", str(id), "--listen", server, "--data-dir", str(self.directory / f"node-{id}")]
+            own += ("--advertise", f"127.0.0.1:{peer_port + id - 1}") if id > hosts else ()
+            own += ("--http", http) if http and id == 1 else ()
+            nodes[id] = Child((sys.executable, "-m", __package__, "serve", *own, *common), cwd=_SOURCE)
         super().__init__(nodes)
 
     def delete_data(self) -> None:

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Awaitable, Sequence
 from types import TracebackType
+from typing import Final
 
 from pyraft.host import Client, NotServedError, SessionExpiredError, TlsFiles
 from pyraft.host.support import outlive
+from pyraft.user_input import typed_list
 
 from .meta.cluster_map import ClusterMap
 from .meta.machine import decode_reply
@@ -16,25 +19,38 @@ from .slots import META
 META_NAME = "meta"
 """The name of the meta group among the host's."""
 
+_WATCH_SECONDS: Final = 3.0
+"""The map is read so often even if no request needs it: all nodes that are known here may be replaced."""
+
 
 def group_name(group: int) -> str:
     """Return the name of a shard group among the host's groups."""
     return f"shard-{group}" if group != META else META_NAME
 
 
+def group_number(name: str) -> int | None:
+    """Return the group that has this name among the host's; None if none can have it."""
+    found = re.fullmatch(r"shard-([1-9][0-9]{0,18})", name)
+    return int(found[1]) if found else META if name == META_NAME else None
+
+
 class Routes:
     """Connections to groups, each made when it is first used (`moves.carry.Groups`)."""
 
     def __init__(self, servers: Sequence[str], seconds: float = 2.0, tls: TlsFiles | None = None) -> None:
-        """Connect with the first request. `servers`: addresses for clients, one at least that of a member of the meta
-        group; `seconds`: how long each request is tried. Raises ValueError for addresses that are none, OSError if the
+        """Connect with the first request. `servers`: the addresses for clients of some nodes;
+        `seconds`: how long each request is tried. Raises ValueError for addresses that are none, OSError if the
         certificates cannot be read.
         """
         self.map = ClusterMap()
         """The map, as last seen here."""
         self._seconds = seconds
-        self._tls = tls
+        self.tls = tls
         self._meta = Client(servers, group=META_NAME, seconds=seconds, tls=tls)
+        self._servers = typed_list(servers) if isinstance(servers, str) else list(servers)
+        self._meta_addresses = self._servers
+        self._watch: asyncio.TimerHandle | None = None
+        self._is_closed = False
         self._clients: dict[int, tuple[list[str], Client]] = {}
         self._parting: set[asyncio.Task[None]] = set()
         """Connections to groups that have ended or moved, which hang up once no request can wait there."""
@@ -50,8 +66,10 @@ class Routes:
 
     async def close(self) -> None:
         """Close all connections."""
-        if self._refresh is not None:
-            self._refresh.cancel()
+        self._is_closed = True
+        for pending in (self._refresh, self._watch):
+            if pending is not None:
+                pending.cancel()
         await asyncio.sleep(0)  # a task that is cancelled before it has begun would leave its connection open
         for parting in self._parting:
             parting.cancel()
@@ -60,26 +78,35 @@ class Routes:
 
     async def refresh(self) -> ClusterMap:
         """Return the present map. Calls at the same time share one answer. Raises NotServedError."""
+        await outlive(self._begin_refresh())
+        return self.map
+
+    def _begin_refresh(self) -> asyncio.Task[None]:
         if self._refresh is None or self._refresh.done():
             self._refresh = asyncio.create_task(self._read_map())
             self._refresh.add_done_callback(lambda task: task.cancelled() or task.exception())  # all may have given up
-        await outlive(self._refresh)
-        return self.map
+        return self._refresh
 
     async def _read_map(self) -> None:
-        if data := await self._meta.read(b"%d" % self.map.version):
-            self.learn(ClusterMap.decode(data))
+        if self._watch is not None:
+            self._watch.cancel()
+        try:
+            if data := await self._meta_client().read(b"%d" % self.map.version):
+                self.learn(ClusterMap.decode(data))
+        finally:
+            if not self._is_closed:
+                self._watch = asyncio.get_running_loop().call_later(_WATCH_SECONDS, self._begin_refresh)
 
     def learn(self, found: ClusterMap) -> None:
         """Use a map, unless a later one is known."""
         if found.version > self.map.version:
             self.map = found
             for number in self._clients.keys() - found.groups.keys():
-                self._part(number)
+                self._part(self._clients.pop(number)[1])
 
-    def _part(self, number: int) -> None:
+    def _part(self, client: Client) -> None:
         """Use the connections to a group no more."""
-        parting = asyncio.create_task(self._hang_up(self._clients.pop(number)[1]))
+        parting = asyncio.create_task(self._hang_up(client))
         self._parting.add(parting)
         parting.add_done_callback(self._parting.discard)
 
@@ -95,7 +122,7 @@ class Routes:
         Return the version that follows. Raises RefusedError, NotServedError.
         """
         try:
-            return decode_reply(await self._meta.propose(f"{version} {command}".encode()))
+            return decode_reply(await self._meta_client().propose(f"{version} {command}".encode()))
         except SessionExpiredError as error:
             raise NotServedError(str(error), may_still_happen=True) from error
 
@@ -107,9 +134,21 @@ class Routes:
         """Return the answer of a group. It reflects all writes that were acknowledged before. Raises NotServedError."""
         return self._client(group).read(question)
 
+    def _meta_client(self) -> Client:
+        """Return a client that asks the members of the meta group first, and then all others: these redirect it."""
+        found = self.map
+        if found.meta is not None and not self._is_closed:
+            nodes = [node for node in (*found.meta.members(), *sorted(found.nodes)) if node in found.nodes]
+            addresses = list(dict.fromkeys([*(found.nodes[node] for node in nodes), *self._servers]))
+            if {*addresses} != {*self._meta_addresses}:
+                client = Client(addresses, group=META_NAME, seconds=self._seconds, tls=self.tls)
+                self._part(self._meta)
+                self._meta, self._meta_addresses = client, addresses
+        return self._meta
+
     def _client(self, number: int) -> Client:
         if number == META:
-            return self._meta
+            return self._meta_client()
         group = self.map.groups.get(number)
         if group is None:
             raise NotServedError(f"there is no group {number} in the map of slots", may_still_happen=False)
@@ -118,7 +157,7 @@ class Routes:
         if known is not None and known[0] == addresses:
             return known[1]
         if known is not None:
-            self._part(number)
-        client = Client(addresses, group=group_name(number), seconds=self._seconds, tls=self._tls)
+            self._part(known[1])
+        client = Client(addresses, group=group_name(number), seconds=self._seconds, tls=self.tls)
         self._clients[number] = (addresses, client)
         return client

@@ -5,18 +5,21 @@ from __future__ import annotations
 import asyncio
 import logging
 import signal
+import sqlite3
 from argparse import ArgumentParser, Namespace
+from collections.abc import Coroutine
 from contextlib import AsyncExitStack
+from functools import partial
 from importlib import import_module
-from pathlib import Path
 from typing import Final
 
-from pyraft.host import DataDirectoryError, HostOptions, LogError, new_event_loop
+from pyraft.host import DataDirectoryError, GroupOptions, Host, HostError, HostOptions, LogError, new_event_loop
 from pyraft.user_input import argument, escape_record, typed_list, typed_members, typed_path, typed_text
 
-from . import certificates
+from . import certificates, settings
 from .node import MAX_CONNECTIONS, Node
 from .routes import Routes
+from .states import StateOptions
 
 CLUSTER = "1=127.0.0.1:9301,2=127.0.0.1:9302,3=127.0.0.1:9303"
 SERVERS = "127.0.0.1:8301,127.0.0.1:8302,127.0.0.1:8303"
@@ -33,9 +36,9 @@ def main(arguments: list[str]) -> int:
         "--cluster",
         type=argument(typed_members),
         default=CLUSTER,
-        help="ID=HOST:PORT of the founders, who carry the meta group (%(default)s)",
+        help="ID=HOST:PORT of the founders, also after they were replaced (%(default)s)",
     )
-    add("--servers", type=typed_list, default=SERVERS, help="HOST:PORT where the founders serve clients (%(default)s)")
+    add("--servers", type=typed_list, default=SERVERS, help="HOST:PORT where some nodes serve clients (%(default)s)")
     add("--listen", type=typed_text, help="HOST:PORT for clients of this node (127.0.0.1:8301 for node 1, and so on)")
     add(
         "--advertise",
@@ -57,6 +60,14 @@ def main(arguments: list[str]) -> int:
         metavar="HOST:PORT",
         help="serve gRPC there too (rpc/eraftkv.proto; needs grpcio)",
     )
+    add(
+        "--admin",
+        type=typed_text,
+        default="",
+        metavar="HOST:PORT",
+        help="for `pyraft status`, health and the dashboard",
+    )
+    add("--admin-tokens", type=argument(typed_path), metavar="FILE", help="who may use it; needed beyond loopback")
     add("--connections", type=int, default=MAX_CONNECTIONS, help="the most that clients may have; each needs a file")
     add("--grpc-cert", type=argument(typed_path), metavar="FILE", help="with --grpc-key: serve it over TLS")
     add("--grpc-key", type=argument(typed_path), metavar="FILE")
@@ -66,37 +77,35 @@ def main(arguments: list[str]) -> int:
         metavar="FILE",
         help="take only clients with a certificate of this authority",
     )
-    add("--data-dir", type=argument(typed_path), help="(shardkv-1 for node 1, and so on)")
+    settings.add_arguments(parser)
     certificates.add_arguments(parser)
     given = parser.parse_args(arguments)
-    for address, module in ((given.grpc, ".rpc.service"), (given.http, ".page")):
+    for address, module in ((given.grpc, ".rpc.service"), (given.http or given.admin, ".page")):
         if address:
             import_module(module, __package__)  # a missing extra is reported before the node starts
     handler = logging.StreamHandler()
     handler.addFilter(escape_record)
     logging.basicConfig(handlers=[handler], level=logging.INFO, format="%(asctime)s %(message)s")
     try:
-        founders = given.cluster
-        options = HostOptions(
-            cluster="shardkv",
-            node=given.id,
-            founders=founders if given.id in founders else {},
-            join=() if given.id in founders else tuple(founders.values()),
-            advertise=given.advertise,
-            data_dir=given.data_dir or Path(f"shardkv-{given.id}"),
-            client_address=given.listen or f"127.0.0.1:{8300 + given.id}",
-            tls=certificates.read(given),
-        )
+        options, group_options, state = settings.read(given)
     except ValueError as error:
         parser.error(str(error))
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
-        return runner.run(_run_until_signal(options, given))
+        return runner.run(_run_until_signal(_run(options, group_options, state, given), options.node))
 
 
-async def _run(options: HostOptions, given: Namespace) -> None:
+async def _run(options: HostOptions, group_options: GroupOptions, state: StateOptions, given: Namespace) -> None:
     """Run a node until something fails, and raise that."""
-    servers = given.servers
-    async with await Node.open(options, servers, connections=given.connections) as node, AsyncExitStack() as stack:
+    servers, streams = given.servers, None
+    if given.streams == "grpc":
+        from .rpc.streams import GrpcStreams
+
+        streams = GrpcStreams(options.tls)
+    open_host = partial(Host.open, streams=streams)
+    opening = Node.open(
+        options, servers, group_options, open_host=open_host, connections=given.connections, state=state
+    )
+    async with await opening as node, AsyncExitStack() as stack:
         if given.grpc:
             from .rpc.service import read_credentials, serve
 
@@ -110,18 +119,36 @@ async def _run(options: HostOptions, given: Namespace) -> None:
             from . import page
 
             stack.push_async_callback((await page.serve(node, given.http)).cleanup)
+        if given.admin:
+            from pyraft.admin import serve_admin
+
+            from .figures import Figures
+
+            admin = serve_admin(
+                node.host, given.admin, tokens=given.admin_tokens, tls=options.tls, collectors=[Figures(node)]
+            )
+            await stack.enter_async_context(await admin)
         raise await node.host.failure
 
 
-async def _run_until_signal(options: HostOptions, given: Namespace) -> int:
+async def _run_until_signal(work: Coroutine[None, None, None], node: int) -> int:
     loop = asyncio.get_running_loop()
-    task = asyncio.create_task(_run(options, given))
+    task = asyncio.create_task(work)
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, task.cancel)
     try:
         await task
     except asyncio.CancelledError:
         return 0
-    except (OSError, ValueError, RuntimeError, ImportError, DataDirectoryError, LogError) as error:
-        logging.error("node %d stops: %s", options.node, error)
+    except (
+        OSError,
+        ValueError,
+        RuntimeError,
+        ImportError,
+        DataDirectoryError,
+        LogError,
+        HostError,
+        sqlite3.Error,
+    ) as error:
+        logging.error("node %d stops: %s", node, error)
     return 1

@@ -2,7 +2,8 @@
 
 The nodes, agents, movers and clients of the example run as they are, on the virtual loop, network and disks of
 `rafttest.host_sim`. Processes are killed between any two steps or in the midst of one, machines lose their power,
-directions of the network are cut, operators move slots and undo it, groups join and leave.
+directions of the network are cut, operators move slots and undo it, groups join and leave. In half of the
+seeds there are two more nodes, the meta group gets other members, and nodes are replaced.
 
 Clients count (`examples.shardkv.chaos.Counted`), so whatever is lost, done twice or seen too early shows in a sum. Once
 faults have ended all moves have to end, and each slot to be at its owner, on every member, and nowhere else.
@@ -25,12 +26,13 @@ from typing import Any, Final
 
 from examples.shardkv.chaos import Counted
 from examples.shardkv.client import ShardClient
+from examples.shardkv.map_file import MapFile
 from examples.shardkv.meta.changes import RefusedError
-from examples.shardkv.meta.cluster_map import ShardGroup
+from examples.shardkv.meta.cluster_map import ClusterMap, ShardGroup
 from examples.shardkv.node import Node
 from examples.shardkv.routes import Routes, group_name
 from examples.shardkv.shard.commands import Order, Step, decode_command
-from examples.shardkv.shard.machine import Shard
+from examples.shardkv.shard.machine import BaseShard
 from examples.shardkv.shard.records import ALL_BUCKETS
 from examples.shardkv.shard.slot import SlotStatus
 from examples.shardkv.slots import META, slot_of
@@ -45,6 +47,7 @@ from rafttest.sim.checker.violation import Violation
 SLOTS = 3
 KEYS = [next(key for key in (b"k%d" % n for n in range(99999)) if slot_of(key) == slot) for slot in range(SLOTS)]
 HOSTS = 3
+SPARES = 2
 FOUNDERS = {id: f"10.0.0.{id}:7000" for id in range(1, HOSTS + 1)}
 SERVERS = [f"10.0.0.{id}:8000" for id in FOUNDERS]
 OPTIONS = GroupOptions(election_ticks=5, request_seconds=1.0, snapshot_entries=60, catch_up_entries=10)
@@ -59,9 +62,10 @@ LIMITS = Limits(
 )
 FAULTY_SECONDS = 6.0
 REST_SECONDS = 60.0
-FAULTS: Final = ("operate", "crash", "cut", "pause", "ambush")
+FAULTS: Final = ("operate", "crash", "cut", "pause", "ambush", "meta")
 """What may be left out of a seed: operators who change the map, crashes at any time, partitions, processes that stand
-still for a while and then go on with what they had begun, and crashes of those who have a part in a step of a move.
+still for a while and then go on with what they had begun, and crashes of those who have a part in a step of a move;
+more nodes, and changes of the meta group.
 """
 Cause = Callable[[Routes], Coroutine[Any, Any, None]]
 ROLES: Final = ("mover", "source", "receiver")
@@ -72,6 +76,18 @@ def crash_point(role: str, step: str) -> str:
     return f"{step}, crash of the {role}"
 
 
+class KeptMap(MapFile):
+    """The file with a node's last map; it outlives the process."""
+
+    kept = ClusterMap()
+
+    def load(self) -> ClusterMap:
+        return self.kept
+
+    async def save(self, found: ClusterMap) -> None:
+        self.kept = found
+
+
 class Machine:
     """One machine: its disk outlives its processes."""
 
@@ -80,6 +96,7 @@ class Machine:
         self.node: Node | None = None
         self.process: Process | None = None
         self._run = run
+        self._map = KeptMap(None)
         self._random = Random(f"{run.seed} machine {id}")
         directory = self._random.getrandbits(61)
         self.disk = VirtualDisk(
@@ -87,7 +104,10 @@ class Machine:
             self._random,
             run.loop.spend,
             lambda: MemoryLog(
-                cluster="sim", cluster_id=cluster_id("sim", FOUNDERS), node=id, random=lambda _: directory
+                cluster="sim",
+                cluster_id=cluster_id("sim", FOUNDERS) if id in FOUNDERS else "",
+                node=id,
+                random=lambda _: directory,
             ),
         )
 
@@ -101,11 +121,20 @@ class Machine:
 
     async def _live(self) -> None:
         options = HostOptions(
-            cluster="sim", node=self.id, founders=FOUNDERS, client_address=SERVERS[self.id - 1], limits=LIMITS
+            cluster="sim",
+            node=self.id,
+            founders=FOUNDERS if self.id in FOUNDERS else {},
+            join=() if self.id in FOUNDERS else [*FOUNDERS.values()],
+            advertise=f"10.0.0.{self.id}:7000",
+            client_address=f"10.0.0.{self.id}:8000",
+            limits=LIMITS,
+            balance_leaders=self._run.seed % 2 == 1,
         )
         system = System(Random(self._random.getrandbits(64)), self._run.network.make_socket)
         open_host = partial(Host.open, store=self.disk.open(), snapshots=SnapshotStore(self.disk.files), system=system)
-        node = self.node = await Node.open(options, SERVERS, OPTIONS, open_host=open_host, slots=SLOTS)
+        node = self.node = await Node.open(
+            options, SERVERS, OPTIONS, open_host=open_host, slots=SLOTS, map_file=self._map
+        )
         propose = node.mover.routes.propose
 
         async def watched(group: int, command: bytes) -> bytes:
@@ -161,7 +190,8 @@ class Run:
         """Steps of moves that have been asked for and are not answered: who has asked, who is to die meanwhile, and the
         name under which that counts."""
         self._steps_begun = 0
-        self.machines = {id: Machine(self, id) for id in FOUNDERS}
+        self._changes_meta = Random(f"{seed} meta").random() < 0.5 and "meta" not in without
+        self.machines = {id: Machine(self, id) for id in range(1, HOSTS + SPARES * self._changes_meta + 1)}
 
     def _latency(self, sender: int, to: int) -> float:
         return 0.0 if sender == to else 0.002 * (1 + self.random.random())
@@ -250,9 +280,12 @@ class Run:
             wishes += [self._draw_group()] if len(groups) < 3 else [f"leave {group}"]
             if self.random.random() < 0.1:
                 wishes = [self._draw_members(group, routes.map.groups[group])]
+            if self._changes_meta and routes.map.meta is not None and self.random.random() < 0.2:
+                old, new = self.random.sample([*self.machines], 2)
+                wishes = [self._draw_members(META, routes.map.meta), f"replace {old} {new}"]
             wish = self.random.choice(wishes)
             await routes.change(wish)
-            self.seen[wish.split()[0]] += 1
+            self.seen["meta" if wish.startswith("members 0") else wish.split()[0]] += 1
             self.note(wish)
 
     def _draw_group(self) -> str:
@@ -260,7 +293,7 @@ class Run:
 
     def _draw_members(self, number: int, group: ShardGroup) -> str:
         """Return two or three members for a group: some stay, some leave, some may come."""
-        possible = sorted({*FOUNDERS} - {*group.former})
+        possible = sorted({*self.machines} - {*group.former})
         members = self.random.sample(possible, min(len(possible), self.random.randint(2, HOSTS)))
         return f"members {number} {','.join(map(str, members))}"
 
@@ -284,10 +317,10 @@ class Run:
                 await cause(routes)
 
     async def _crash(self, _: Routes) -> None:
-        self.machines[self.random.choice([*FOUNDERS])].crash()
+        self.machines[self.random.choice([*self.machines])].crash()
 
     async def _pause(self, _: Routes) -> None:
-        process = self.machines[self.random.choice([*FOUNDERS])].process
+        process = self.machines[self.random.choice([*self.machines])].process
         if process is not None:
             process.is_paused = True
             self.note(f"pause {process.machine}")
@@ -295,8 +328,8 @@ class Run:
             self.loop.resume(process)
 
     async def _cut(self, _: Routes) -> None:
-        one = self.random.choice([*FOUNDERS])
-        directions = {(one, other) for other in FOUNDERS if other != one}
+        one = self.random.choice([*self.machines])
+        directions = {(one, other) for other in self.machines if other != one}
         if self.random.random() < 0.7:
             directions |= {(other, one) for one, other in directions}
         self.network.cut |= directions
@@ -355,13 +388,15 @@ class Run:
     def _is_at_rest(self, routes: Routes) -> bool:
         """Tell whether each node carries what the map says, in the state that it says."""
         groups = routes.map.groups
-        shards: list[tuple[int, Shard]] = []
+        shards: list[tuple[int, BaseShard]] = []
         for id, machine in self.machines.items():
             carried = machine.node.agent.shards if machine.node is not None else {}
             if sorted(carried) != [number for number, group in sorted(groups.items()) if id in group.nodes]:
                 return False
+            if machine.node is None or not _has_meta_as_mapped(machine.node, routes.map):
+                return False
             shards += carried.items()
-        return not any(group.change for group in groups.values()) and all(
+        return not routes.map.is_changing() and all(
             _is_in_order(shard, slot, owner == number)
             for number, shard in shards
             for slot, owner in enumerate(routes.map.owners)
@@ -371,7 +406,15 @@ class Run:
         return [machine.node.mover.problems for machine in self.machines.values() if machine.node is not None]
 
 
-def _is_in_order(shard: Shard, slot: int, is_owner: bool) -> bool:
+def _has_meta_as_mapped(node: Node, found: ClusterMap) -> bool:
+    """The members of the meta group are those in the map, and no other node keeps a replica of it."""
+    group = node.host.groups.get("meta")
+    if found.meta is None or node.host.node not in found.meta.nodes:
+        return found.meta is not None and group is None
+    return group is not None and group.members.voters == group.members.ids == {*found.meta.nodes}
+
+
+def _is_in_order(shard: BaseShard, slot: int, is_owner: bool) -> bool:
     """A group that owns a slot runs it; another one keeps nothing of it."""
     if is_owner:
         return shard.status(slot) is SlotStatus.RUNNING

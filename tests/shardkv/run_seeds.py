@@ -110,7 +110,7 @@ SIMULATOR: Final = Simulator(
     simulate=simulate,
     shrink=shrink,
     coverage_points=POINTS,
-    shown=("crashes", "move", "additions"),
+    shown=("crashes", "move", "meta", "replace", "additions"),
     corpus=[],
     enough=_ENOUGH,
 )

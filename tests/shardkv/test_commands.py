@@ -28,7 +28,7 @@ def test_ctl_changes_the_map_and_the_keys(tmp_path: Path, capsysbinary: pytest.C
                 shown = capsysbinary.readouterr()
                 return code, shown.out.decode().strip(), shown.err.decode().strip()
 
-            assert (await say("join", "1", "1"))[:2] == (0, "version 2; 48 slots are on their way")
+            assert (await say("join", "1", "1"))[:2] == (0, "version 4; 48 slots are on their way")
             assert await say("wait") == (0, "", "")
             assert (await say("groups"))[1].splitlines() == [
                 "group  slots  nodes",

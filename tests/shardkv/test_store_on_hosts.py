@@ -5,13 +5,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from examples.shardkv.chaos import wait_for_node
 from examples.shardkv.client import KeyValueError, ShardClient
+from examples.shardkv.meta.cluster_map import ShardGroup
 from examples.shardkv.node import Node
 from examples.shardkv.routes import Routes
 from examples.shardkv.shard.slot import SlotStatus
@@ -50,7 +53,7 @@ async def store(directory: Path, size: int) -> AsyncIterator[tuple[dict[int, Nod
             )
             nodes[id] = await stack.enter_async_context(await Node.open(options, servers, QUICK, slots=SLOTS))
         routes = await stack.enter_async_context(Routes(servers, 30.0))
-        while len((await routes.refresh()).nodes) < size:
+        while len((found := await routes.refresh()).nodes) < size or found.meta is None:
             await asyncio.sleep(0.02)
         yield nodes, routes
 
@@ -268,11 +271,11 @@ def test_an_address_where_no_client_reaches_it_is_refused() -> None:
 def test_a_node_is_waited_for_until_it_serves_its_groups(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with store(tmp_path, 1) as (nodes, routes):
-            served = nodes[1].server.groups["meta"]
-            nodes[1].server.remove("meta")
-            waiting = asyncio.create_task(wait_for_node(routes, nodes[1].server.address))
+            later = replace(routes.map, groups={1: ShardGroup((1,))})
+            knowing: Any = SimpleNamespace(map=later, tls=None)
+            waiting = asyncio.create_task(wait_for_node(knowing, nodes[1].server.address))
             assert not (await asyncio.wait([waiting], timeout=0.2))[0]
-            nodes[1].server.add(*served)
+            await routes.change("join 1")
             await waiting
 
     run(scenario())

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
 from pyraft.host.identity import MAX_ID
 
+from ..levels import LEVEL
 from ..slots import META
 from . import balance
 from .cluster_map import ClusterMap, Move, ShardGroup
@@ -16,11 +17,46 @@ class RefusedError(Exception):
     """The map does not allow the change, with the reason. Who acts: the operator."""
 
 
-def announce(old: ClusterMap, node: int, address: str, peer: str) -> ClusterMap:
-    """Note where a node serves clients, and where other nodes reach it."""
+def announce(old: ClusterMap, node: int, address: str, peer: str, level: int = 0) -> ClusterMap:
+    """Note where a node serves clients, where other nodes reach it, and the newest level that it knows, if it says."""
     if not 0 < node <= MAX_ID:
         raise RefusedError(f"expected the id of a node from 1 to 2^63 - 1, got {node}")
-    return replace(old, nodes={**old.nodes, node: address}, peers={**old.peers, node: peer})
+    if node in old.replaced and node not in old.nodes:
+        raise RefusedError(f"node {node} was replaced; to come back it needs a new id and an empty directory")
+    levels = {**old.levels, node: level} if level else old.levels
+    return replace(old, nodes={**old.nodes, node: address}, peers={**old.peers, node: peer}, levels=levels)
+
+
+def note_meta(old: ClusterMap, nodes: Sequence[int]) -> ClusterMap:
+    """Note the members that the meta group has: the founders, or those that a recovery has left."""
+    before = old.meta or ShardGroup(tuple(nodes))
+    former = tuple(node for node in dict.fromkeys((*before.former, *before.members())) if node not in nodes)
+    levels = {**dict.fromkeys(nodes, LEVEL), **old.levels}
+    return _forget_replaced(replace(old, meta=ShardGroup(tuple(nodes), former=former), levels=levels))
+
+
+def replace_node(old: ClusterMap, node: int, new: int) -> ClusterMap:
+    """Let `new` take the place of `node` in all its groups, and forget `node` once it has left them."""
+    if old.meta is None:
+        raise RefusedError("the members of the meta group are not known yet; try again")
+    _check_known(old, [new])
+    if node == new or (node not in old.peers and node not in old.meta.nodes):
+        raise RefusedError(f"expected a node of the cluster and another one to take its place, got {node} and {new}")
+    changed = old
+    for number, group in old.all_groups().items():
+        if node in group.nodes and new in group.nodes:
+            raise RefusedError(f"node {new} is a member of group {number} already; choose another one, or start one")
+        if node in group.nodes:
+            changed = change_members(changed, number, [new if one == node else one for one in group.nodes])
+    return _forget_replaced(replace(changed, replaced=tuple(sorted({*old.replaced, node}))))
+
+
+def _forget_replaced(old: ClusterMap) -> ClusterMap:
+    """Take out of `nodes` those that were replaced and have no replica. `peers` keeps them: a late founder of a group
+    needs the addresses of the others.
+    """
+    gone = {*old.replaced} - {node for group in old.all_groups().values() for node in group.members()}
+    return replace(old, nodes={node: address for node, address in old.nodes.items() if node not in gone})
 
 
 def join(old: ClusterMap, members: Sequence[Sequence[int]]) -> ClusterMap:
@@ -37,12 +73,14 @@ def join(old: ClusterMap, members: Sequence[Sequence[int]]) -> ClusterMap:
 
 def change_members(old: ClusterMap, number: int, nodes: Sequence[int]) -> ClusterMap:
     """Let a group have these members. Another change that is under way goes on from where it is, to these."""
-    group = _group(old, number)
-    _check_known(old, nodes)
+    group = _any_group(old, number)
+    _check_known(old, nodes if old.meta is None else {*nodes} - {*group.nodes})
     if not nodes or len({*nodes}) < len(nodes):
         raise RefusedError("expected the nodes of the group, each once")
     if back := sorted({*nodes} & {*group.former}):
         raise RefusedError(f"node {back[0]} has left group {number} for good, or is about to; choose another one")
+    if old.meta is not None and (early := sorted({*nodes} - {*group.nodes} - old.levels.keys())):
+        raise RefusedError(f"node {early[0]} has not reported level {LEVEL}; start it with this release first")
     if {*nodes} == {*group.nodes}:
         return old
     going = tuple(node for node in group.nodes if node not in nodes)
@@ -54,15 +92,29 @@ def change_members(old: ClusterMap, number: int, nodes: Sequence[int]) -> Cluste
         parting=(*group.parting, *going),
         former=(*group.former, *going),
     )
-    return replace(old, groups={**old.groups, number: changed})
+    return _with_group(old, number, changed)
+
+
+def members_after(old: ClusterMap, number: int, node: int, is_added: bool) -> list[int]:
+    """Return the members of a group with one node more, or less."""
+    nodes = _any_group(old, number).nodes
+    if (node in nodes) == is_added:
+        raise RefusedError(f"node {node} is {'already' if is_added else 'not'} a member of group {number}")
+    if nodes == (node,):
+        raise RefusedError(f"node {node} is the last member of group {number}")
+    return [*nodes, node] if is_added else [one for one in nodes if one != node]
 
 
 def settle(old: ClusterMap, number: int, change: int) -> ClusterMap:
     """Note that a group has the members that it shall have. Nothing changes if another change has followed."""
-    group = old.groups.get(number)
+    group = old.all_groups().get(number)
     if group is None or group.change != change:
         return old
-    return replace(old, groups={**old.groups, number: replace(group, change=0, parting=())})
+    return _forget_replaced(_with_group(old, number, replace(group, change=0, parting=())))
+
+
+def _with_group(old: ClusterMap, number: int, group: ShardGroup) -> ClusterMap:
+    return replace(old, meta=group) if number == META else replace(old, groups={**old.groups, number: group})
 
 
 def leave(old: ClusterMap, number: int) -> ClusterMap:
@@ -131,7 +183,7 @@ def _settle(old: ClusterMap) -> ClusterMap:
     new = _begin(old, balance.give_homes(old.homes(), old.staying()))
     used = {*new.owners, *(one.to for one in new.moves.values())}
     groups = {number: group for number, group in new.groups.items() if not group.is_leaving or number in used}
-    return replace(new, groups=groups)
+    return _forget_replaced(replace(new, groups=groups))
 
 
 def _begin(old: ClusterMap, homes: Mapping[int, int]) -> ClusterMap:
@@ -140,10 +192,16 @@ def _begin(old: ClusterMap, homes: Mapping[int, int]) -> ClusterMap:
     return replace(old, moves={**begun, **old.moves})
 
 
-def _check_known(old: ClusterMap, nodes: Iterable[int]) -> None:
-    """Raise RefusedError if a node has never said where it is."""
+def _check_known(old: ClusterMap, nodes: Collection[int]) -> None:
+    """Raise RefusedError if a node has never said where it is, or was replaced."""
+    if gone := sorted({*nodes} & {*old.replaced}):
+        raise RefusedError(f"node {gone[0]} was replaced; choose another one")
     if unknown := sorted({*nodes} - old.nodes.keys()):
         raise RefusedError(f"node {unknown[0]} is not known; start it first")
+
+
+def _any_group(old: ClusterMap, number: int) -> ShardGroup:
+    return old.meta if number == META and old.meta is not None else _group(old, number)
 
 
 def _group(old: ClusterMap, number: int) -> ShardGroup:

@@ -12,7 +12,7 @@ from ..slots import META, SLOTS
 
 @dataclass(frozen=True, slots=True)
 class ShardGroup:
-    """A group that stores slots."""
+    """A group that stores slots, or the meta group."""
 
     nodes: tuple[int, ...]
     """The members that it shall have, by id."""
@@ -30,6 +30,10 @@ class ShardGroup:
     def members(self) -> tuple[int, ...]:
         """Return the nodes that have a replica, or are to have one."""
         return (*self.nodes, *self.parting)
+
+    def has_left(self, node: int) -> bool:
+        """Return True if the group needs the replica of `node` no more."""
+        return node in self.former and node not in self.parting
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +68,23 @@ class ClusterMap:
     peers: Mapping[int, str] = field(default_factory=dict)
     """The addresses at which nodes reach each other, by id."""
 
+    level: int = 1
+    """The level of the meta group (`levels`). What follows is empty at level 1."""
+    meta: ShardGroup | None = None
+    """The members of the meta group, once its leader has reported them."""
+    levels: Mapping[int, int] = field(default_factory=dict)
+    """The newest level that each node has reported, by id."""
+    replaced: tuple[int, ...] = ()
+    """Nodes that were replaced. Each stays in `nodes` until it has left its last group."""
+
+    def all_groups(self) -> dict[int, ShardGroup]:
+        """Return the shard groups, and the meta group as number META if its members are known."""
+        return dict(self.groups) if self.meta is None else {META: self.meta, **self.groups}
+
+    def is_changing(self) -> bool:
+        """Return True if the members of a group are being changed."""
+        return any(group.change for group in self.all_groups().values())
+
     def homes(self) -> list[int]:
         """Return the group that each slot will belong to once all moves have ended."""
         homes = list(self.owners)
@@ -78,7 +99,7 @@ class ClusterMap:
 
     def encode(self) -> bytes:
         """Return it as JSON: equal maps give equal bytes. Owners are written as runs of slots."""
-        document = {
+        document: dict[str, object] = {
             "version": self.version,
             "last_group": self.last_group,
             "nodes": dict(sorted(self.nodes.items())),
@@ -88,6 +109,11 @@ class ClusterMap:
             "moves": {slot: [one.number, one.to, one.is_cancelled] for slot, one in sorted(self.moves.items())},
             "is_balancing": self.is_balancing,
         }
+        if self.level > 1:  # nodes of level 1 compare these bytes with their own; as clients they skip other keys
+            document["level"] = self.level
+            document["meta"] = self.meta and astuple(self.meta)
+            document["levels"] = dict(sorted(self.levels.items()))
+            document["replaced"] = self.replaced
         return json.dumps(document, separators=(",", ":")).encode()
 
     @staticmethod
@@ -104,6 +130,10 @@ class ClusterMap:
                 owners=tuple(owner for owner, count in document["owners"] for _ in range(count)),
                 moves={int(slot): Move(*move) for slot, move in document["moves"].items()},
                 is_balancing=document["is_balancing"],
+                level=document.get("level", 1),
+                meta=_decode_group(*document["meta"]) if document.get("meta") else None,
+                levels={int(id): level for id, level in document.get("levels", {}).items()},
+                replaced=tuple(document.get("replaced", ())),
             )
         except (KeyError, TypeError, AttributeError) as error:
             raise ValueError(f"expected a map of slots, got {data[:60]!a}") from error

@@ -10,6 +10,13 @@
     VERSION settled GROUP NUMBER   from the leader of a group: it has the members of that change
     VERSION end SLOT NUMBER 1      from those who carry out moves: it is done; 0 if it was undone
 
+From level 2 on (`levels`), GROUP may be 0 for the meta group in `members`, and there are also:
+
+    VERSION replace OLD NEW        node NEW takes the place of node OLD in all groups
+    VERSION add GROUP NODE         one member more; `remove`: one less
+    VERSION node ... LEVEL         with the newest level that the node knows
+    VERSION carried 1,2,3          from the leader of the meta group: the members that it has
+
 The command is refused if the map has another version by then, so that of two operators who decide by the same map, one
 is refused; 0 stands for any. The reply is the version that follows, and the reason if it was refused.
 """
@@ -22,6 +29,7 @@ from hashlib import blake2b
 
 from pyraft.host import Request
 
+from ..levels import LEVEL, LEVELS
 from ..slots import META, SLOTS
 from . import changes
 from .changes import RefusedError
@@ -49,8 +57,15 @@ def decode_reply(reply: bytes) -> int:
 class Meta:
     """The map, as the log makes it."""
 
+    versions = LEVELS
+
     def __init__(self, slots: int = SLOTS) -> None:
         self.map = ClusterMap(owners=(META,) * slots)
+
+    @property
+    def version(self) -> int:
+        """The level in force, under the name that the host asks for."""
+        return self.map.level
 
     def apply(self, requests: Sequence[Request]) -> list[bytes]:
         """Change the map; reply to each with the version, and the reason if it was refused."""
@@ -58,8 +73,9 @@ class Meta:
 
     def _apply(self, data: bytes) -> bytes:
         refused = ""
+        level = LEVELS.requested(data)
         try:
-            new = self._change(data.split())
+            new = self._change(data.split()) if level is None else replace(self.map, level=max(level, self.version))
             if new != self.map:
                 self.map = replace(new, version=self.map.version + 1)
         except RefusedError as error:
@@ -92,6 +108,22 @@ class Meta:
                 return changes.announce(self.map, int(node), address.decode(), peer.decode())
             case [b"end", slot, number, is_moved]:
                 return changes.end(self.map, int(slot), int(number), is_moved == b"1")
+        if self.version < LEVEL:
+            raise ValueError(words)
+        return self._change_nodes(words[1:])
+
+    def _change_nodes(self, words: list[bytes]) -> ClusterMap:
+        """Return the next map after a command of level 2. Raises RefusedError, ValueError."""
+        match words:
+            case [b"replace", node, new]:
+                return changes.replace_node(self.map, int(node), int(new))
+            case [b"node", node, address, peer, level] if int(level) >= LEVEL:
+                return changes.announce(self.map, int(node), address.decode(), peer.decode(), int(level))
+            case [b"add" | b"remove" as how, group, node]:
+                nodes_after = changes.members_after(self.map, int(group), int(node), how == b"add")
+                return changes.change_members(self.map, int(group), nodes_after)
+            case [b"carried", nodes]:
+                return changes.note_meta(self.map, _ids(nodes))
         raise ValueError(words)
 
     def answer(self, question: bytes) -> bytes:
@@ -108,7 +140,9 @@ class Meta:
 
     def install(self, data: bytes) -> None:
         """Replace the map. Raises ValueError if `data` is none."""
-        self.map = ClusterMap.decode(data)
+        found = ClusterMap.decode(data)
+        LEVELS.check(found.level)
+        self.map = found
 
 
 def _ids(nodes: bytes) -> list[int]:

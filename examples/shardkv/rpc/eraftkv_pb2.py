@@ -14,17 +14,19 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"examples/shardkv/rpc/eraftkv.proto\x12\x07\x65raftkv\";\n\x0b\x43lientToken\x12\x0f\n\x07session\x18\x01 \x01(\x04\x12\x0e\n\x06number\x18\x02 \x01(\x04\x12\x0b\n\x03low\x18\x03 \x01(\x04\"\x85\x01\n\x08KvOpPair\x12 \n\x07op_type\x18\x01 \x01(\x0e\x32\x0f.eraftkv.OpType\x12\x0b\n\x03key\x18\x02 \x01(\x0c\x12\r\n\x05value\x18\x03 \x01(\x0c\x12\x0f\n\x07success\x18\x04 \x01(\x08\x12*\n\x0c\x63lient_token\x18\x05 \x01(\x0b\x32\x14.eraftkv.ClientToken\"4\n\x12\x43lientOperationReq\x12\x1e\n\x03kvs\x18\x01 \x03(\x0b\x32\x11.eraftkv.KvOpPair\"5\n\x13\x43lientOperationResp\x12\x1e\n\x03kvs\x18\x01 \x03(\x0b\x32\x11.eraftkv.KvOpPair\":\n\x07ScanReq\x12\x0e\n\x06prefix\x18\x01 \x01(\x0c\x12\x1f\n\x06\x63ursor\x18\x02 \x01(\x0b\x32\x0f.eraftkv.Cursor\"#\n\x06\x43ursor\x12\x0c\n\x04slot\x18\x01 \x01(\r\x12\x0b\n\x03key\x18\x02 \x01(\x0c\"K\n\x08ScanPage\x12\x1e\n\x03kvs\x18\x01 \x03(\x0b\x32\x11.eraftkv.KvOpPair\x12\x1f\n\x06\x63ursor\x18\x02 \x01(\x0b\x32\x0f.eraftkv.Cursor\"\x9b\x01\n\x1a\x43lusterShardGroupChangeReq\x12/\n\x0b\x63hange_type\x18\x01 \x01(\x0e\x32\x1a.eraftkv.ClusterChangeType\x12\x16\n\x0e\x63onfig_version\x18\x02 \x01(\x04\x12\x0f\n\x07servers\x18\x03 \x03(\x04\x12\x15\n\rshardgroup_id\x18\x04 \x01(\x04\x12\x0c\n\x04slot\x18\x05 \x01(\r\"8\n\nShardGroup\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0f\n\x07servers\x18\x02 \x03(\x04\x12\r\n\x05slots\x18\x03 \x03(\r\"p\n\x1b\x43lusterShardGroupChangeResp\x12\x16\n\x0e\x63onfig_version\x18\x01 \x01(\x04\x12)\n\x0cshard_groups\x18\x02 \x03(\x0b\x32\x13.eraftkv.ShardGroup\x12\x0e\n\x06moving\x18\x03 \x01(\r*J\n\x06OpType\x12\x07\n\x03GET\x10\x00\x12\x07\n\x03PUT\x10\x01\x12\x07\n\x03\x44\x45L\x10\x02\x12\x07\n\x03\x41\x44\x44\x10\x03\x12\n\n\x06\x41PPEND\x10\x04\x12\x10\n\x0cOPEN_SESSION\x10\x05*X\n\x11\x43lusterChangeType\x12\x12\n\x0e\x41\x44\x44_SHARDGROUP\x10\x00\x12\x15\n\x11REMOVE_SHARDGROUP\x10\x01\x12\r\n\tMOVE_SLOT\x10\x02\x12\t\n\x05QUERY\x10\x03\x32\xf6\x01\n\x07\x45raftKv\x12O\n\x12ProcessRwOperation\x12\x1b.eraftkv.ClientOperationReq\x1a\x1c.eraftkv.ClientOperationResp\x12k\n\x1eProcessClusterShardgroupChange\x12#.eraftkv.ClusterShardGroupChangeReq\x1a$.eraftkv.ClusterShardGroupChangeResp\x12-\n\x04Scan\x12\x10.eraftkv.ScanReq\x1a\x11.eraftkv.ScanPage0\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"examples/shardkv/rpc/eraftkv.proto\x12\x07\x65raftkv\";\n\x0b\x43lientToken\x12\x0f\n\x07session\x18\x01 \x01(\x04\x12\x0e\n\x06number\x18\x02 \x01(\x04\x12\x0b\n\x03low\x18\x03 \x01(\x04\"\x85\x01\n\x08KvOpPair\x12 \n\x07op_type\x18\x01 \x01(\x0e\x32\x0f.eraftkv.OpType\x12\x0b\n\x03key\x18\x02 \x01(\x0c\x12\r\n\x05value\x18\x03 \x01(\x0c\x12\x0f\n\x07success\x18\x04 \x01(\x08\x12*\n\x0c\x63lient_token\x18\x05 \x01(\x0b\x32\x14.eraftkv.ClientToken\"4\n\x12\x43lientOperationReq\x12\x1e\n\x03kvs\x18\x01 \x03(\x0b\x32\x11.eraftkv.KvOpPair\"5\n\x13\x43lientOperationResp\x12\x1e\n\x03kvs\x18\x01 \x03(\x0b\x32\x11.eraftkv.KvOpPair\":\n\x07ScanReq\x12\x0e\n\x06prefix\x18\x01 \x01(\x0c\x12\x1f\n\x06\x63ursor\x18\x02 \x01(\x0b\x32\x0f.eraftkv.Cursor\"#\n\x06\x43ursor\x12\x0c\n\x04slot\x18\x01 \x01(\r\x12\x0b\n\x03key\x18\x02 \x01(\x0c\"K\n\x08ScanPage\x12\x1e\n\x03kvs\x18\x01 \x03(\x0b\x32\x11.eraftkv.KvOpPair\x12\x1f\n\x06\x63ursor\x18\x02 \x01(\x0b\x32\x0f.eraftkv.Cursor\"\x9b\x01\n\x1a\x43lusterShardGroupChangeReq\x12/\n\x0b\x63hange_type\x18\x01 \x01(\x0e\x32\x1a.eraftkv.ClusterChangeType\x12\x16\n\x0e\x63onfig_version\x18\x02 \x01(\x04\x12\x0f\n\x07servers\x18\x03 \x03(\x04\x12\x15\n\rshardgroup_id\x18\x04 \x01(\x04\x12\x0c\n\x04slot\x18\x05 \x01(\r\"\xa0\x01\n\x1aShardGroupMembersChangeReq\x12/\n\x0b\x63hange_type\x18\x01 \x01(\x0e\x32\x1a.eraftkv.MembersChangeType\x12\x16\n\x0e\x63onfig_version\x18\x02 \x01(\x04\x12\x15\n\rshardgroup_id\x18\x03 \x01(\x04\x12\x0e\n\x06server\x18\x04 \x01(\x04\x12\x12\n\nnew_server\x18\x05 \x01(\x04\"\x89\x01\n\x1bShardGroupMembersChangeResp\x12\x16\n\x0e\x63onfig_version\x18\x01 \x01(\x04\x12)\n\x0cshard_groups\x18\x02 \x03(\x0b\x32\x13.eraftkv.ShardGroup\x12\'\n\nmeta_group\x18\x03 \x01(\x0b\x32\x13.eraftkv.ShardGroup\"M\n\nShardGroup\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0f\n\x07servers\x18\x02 \x03(\x04\x12\r\n\x05slots\x18\x03 \x03(\r\x12\x13\n\x0bis_changing\x18\x04 \x01(\x08\"\x99\x01\n\x1b\x43lusterShardGroupChangeResp\x12\x16\n\x0e\x63onfig_version\x18\x01 \x01(\x04\x12)\n\x0cshard_groups\x18\x02 \x03(\x0b\x32\x13.eraftkv.ShardGroup\x12\x0e\n\x06moving\x18\x03 \x01(\r\x12\'\n\nmeta_group\x18\x04 \x01(\x0b\x32\x13.eraftkv.ShardGroup*J\n\x06OpType\x12\x07\n\x03GET\x10\x00\x12\x07\n\x03PUT\x10\x01\x12\x07\n\x03\x44\x45L\x10\x02\x12\x07\n\x03\x41\x44\x44\x10\x03\x12\n\n\x06\x41PPEND\x10\x04\x12\x10\n\x0cOPEN_SESSION\x10\x05*X\n\x11\x43lusterChangeType\x12\x12\n\x0e\x41\x44\x44_SHARDGROUP\x10\x00\x12\x15\n\x11REMOVE_SHARDGROUP\x10\x01\x12\r\n\tMOVE_SLOT\x10\x02\x12\t\n\x05QUERY\x10\x03*J\n\x11MembersChangeType\x12\x0e\n\nADD_SERVER\x10\x00\x12\x11\n\rREMOVE_SERVER\x10\x01\x12\x12\n\x0eREPLACE_SERVER\x10\x02\x32\xe3\x02\n\x07\x45raftKv\x12O\n\x12ProcessRwOperation\x12\x1b.eraftkv.ClientOperationReq\x1a\x1c.eraftkv.ClientOperationResp\x12k\n\x1eProcessClusterShardgroupChange\x12#.eraftkv.ClusterShardGroupChangeReq\x1a$.eraftkv.ClusterShardGroupChangeResp\x12k\n\x1eProcessShardgroupMembersChange\x12#.eraftkv.ShardGroupMembersChangeReq\x1a$.eraftkv.ShardGroupMembersChangeResp\x12-\n\x04Scan\x12\x10.eraftkv.ScanReq\x1a\x11.eraftkv.ScanPage0\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'examples.shardkv.rpc.eraftkv_pb2', _globals)
 if _descriptor._USE_C_DESCRIPTORS == False:
   DESCRIPTOR._options = None
-  _globals['_OPTYPE']._serialized_start=857
-  _globals['_OPTYPE']._serialized_end=931
-  _globals['_CLUSTERCHANGETYPE']._serialized_start=933
-  _globals['_CLUSTERCHANGETYPE']._serialized_end=1021
+  _globals['_OPTYPE']._serialized_start=1223
+  _globals['_OPTYPE']._serialized_end=1297
+  _globals['_CLUSTERCHANGETYPE']._serialized_start=1299
+  _globals['_CLUSTERCHANGETYPE']._serialized_end=1387
+  _globals['_MEMBERSCHANGETYPE']._serialized_start=1389
+  _globals['_MEMBERSCHANGETYPE']._serialized_end=1463
   _globals['_CLIENTTOKEN']._serialized_start=47
   _globals['_CLIENTTOKEN']._serialized_end=106
   _globals['_KVOPPAIR']._serialized_start=109
@@ -41,10 +43,14 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['_SCANPAGE']._serialized_end=525
   _globals['_CLUSTERSHARDGROUPCHANGEREQ']._serialized_start=528
   _globals['_CLUSTERSHARDGROUPCHANGEREQ']._serialized_end=683
-  _globals['_SHARDGROUP']._serialized_start=685
-  _globals['_SHARDGROUP']._serialized_end=741
-  _globals['_CLUSTERSHARDGROUPCHANGERESP']._serialized_start=743
-  _globals['_CLUSTERSHARDGROUPCHANGERESP']._serialized_end=855
-  _globals['_ERAFTKV']._serialized_start=1024
-  _globals['_ERAFTKV']._serialized_end=1270
+  _globals['_SHARDGROUPMEMBERSCHANGEREQ']._serialized_start=686
+  _globals['_SHARDGROUPMEMBERSCHANGEREQ']._serialized_end=846
+  _globals['_SHARDGROUPMEMBERSCHANGERESP']._serialized_start=849
+  _globals['_SHARDGROUPMEMBERSCHANGERESP']._serialized_end=986
+  _globals['_SHARDGROUP']._serialized_start=988
+  _globals['_SHARDGROUP']._serialized_end=1065
+  _globals['_CLUSTERSHARDGROUPCHANGERESP']._serialized_start=1068
+  _globals['_CLUSTERSHARDGROUPCHANGERESP']._serialized_end=1221
+  _globals['_ERAFTKV']._serialized_start=1466
+  _globals['_ERAFTKV']._serialized_end=1821
 # @@protoc_insertion_point(module_scope)

@@ -72,6 +72,25 @@ MOVE_SLOT: ClusterChangeType.ValueType  # 2
 QUERY: ClusterChangeType.ValueType  # 3
 Global___ClusterChangeType: _TypeAlias = ClusterChangeType  # noqa: Y015
 
+class _MembersChangeType:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _MembersChangeTypeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_MembersChangeType.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    ADD_SERVER: _MembersChangeType.ValueType  # 0
+    REMOVE_SERVER: _MembersChangeType.ValueType  # 1
+    REPLACE_SERVER: _MembersChangeType.ValueType  # 2
+    """in all groups; the store forgets the old server then"""
+
+class MembersChangeType(_MembersChangeType, metaclass=_MembersChangeTypeEnumTypeWrapper): ...
+
+ADD_SERVER: MembersChangeType.ValueType  # 0
+REMOVE_SERVER: MembersChangeType.ValueType  # 1
+REPLACE_SERVER: MembersChangeType.ValueType  # 2
+"""in all groups; the store forgets the old server then"""
+Global___MembersChangeType: _TypeAlias = MembersChangeType  # noqa: Y015
+
 @_typing.final
 class ClientToken(_message.Message):
     """Names a write, so that it counts once however often it is sent. Without one, a write that has failed and is sent
@@ -144,7 +163,7 @@ class ClientOperationReq(_message.Message):
     KVS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def kvs(self) -> _containers.RepeatedCompositeFieldContainer[Global___KvOpPair]:
-        """done one after the other, each for itself"""
+        """Done one after the other, each for itself, up to the first that fails: the text of the status says which."""
 
     def __init__(
         self,
@@ -290,13 +309,80 @@ class ClusterShardGroupChangeReq(_message.Message):
 Global___ClusterShardGroupChangeReq: _TypeAlias = ClusterShardGroupChangeReq  # noqa: Y015
 
 @_typing.final
+class ShardGroupMembersChangeReq(_message.Message):
+    """The answer comes when the change is in the map. It has ended when a QUERY shows no group with is_changing."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CHANGE_TYPE_FIELD_NUMBER: _builtins.int
+    CONFIG_VERSION_FIELD_NUMBER: _builtins.int
+    SHARDGROUP_ID_FIELD_NUMBER: _builtins.int
+    SERVER_FIELD_NUMBER: _builtins.int
+    NEW_SERVER_FIELD_NUMBER: _builtins.int
+    change_type: Global___MembersChangeType.ValueType
+    config_version: _builtins.int
+    """refused if the map has another one; 0 stands for any"""
+    shardgroup_id: _builtins.int
+    """0 is the meta group; not used by REPLACE_SERVER"""
+    server: _builtins.int
+    """the id of a node"""
+    new_server: _builtins.int
+    """REPLACE_SERVER: the node that takes its place"""
+    def __init__(
+        self,
+        *,
+        change_type: Global___MembersChangeType.ValueType = ...,
+        config_version: _builtins.int = ...,
+        shardgroup_id: _builtins.int = ...,
+        server: _builtins.int = ...,
+        new_server: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["change_type", b"change_type", "config_version", b"config_version", "new_server", b"new_server", "server", b"server", "shardgroup_id", b"shardgroup_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ShardGroupMembersChangeReq: _TypeAlias = ShardGroupMembersChangeReq  # noqa: Y015
+
+@_typing.final
+class ShardGroupMembersChangeResp(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CONFIG_VERSION_FIELD_NUMBER: _builtins.int
+    SHARD_GROUPS_FIELD_NUMBER: _builtins.int
+    META_GROUP_FIELD_NUMBER: _builtins.int
+    config_version: _builtins.int
+    @_builtins.property
+    def shard_groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___ShardGroup]: ...
+    @_builtins.property
+    def meta_group(self) -> Global___ShardGroup: ...
+    def __init__(
+        self,
+        *,
+        config_version: _builtins.int = ...,
+        shard_groups: _abc.Iterable[Global___ShardGroup] | None = ...,
+        meta_group: Global___ShardGroup | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["meta_group", b"meta_group"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["config_version", b"config_version", "meta_group", b"meta_group", "shard_groups", b"shard_groups"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ShardGroupMembersChangeResp: _TypeAlias = ShardGroupMembersChangeResp  # noqa: Y015
+
+@_typing.final
 class ShardGroup(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     ID_FIELD_NUMBER: _builtins.int
     SERVERS_FIELD_NUMBER: _builtins.int
     SLOTS_FIELD_NUMBER: _builtins.int
+    IS_CHANGING_FIELD_NUMBER: _builtins.int
     id: _builtins.int
+    is_changing: _builtins.bool
+    """it does not have these servers yet"""
     @_builtins.property
     def servers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
@@ -307,10 +393,11 @@ class ShardGroup(_message.Message):
         id: _builtins.int = ...,
         servers: _abc.Iterable[_builtins.int] | None = ...,
         slots: _abc.Iterable[_builtins.int] | None = ...,
+        is_changing: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "servers", b"servers", "slots", b"slots"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "is_changing", b"is_changing", "servers", b"servers", "slots", b"slots"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -323,21 +410,27 @@ class ClusterShardGroupChangeResp(_message.Message):
     CONFIG_VERSION_FIELD_NUMBER: _builtins.int
     SHARD_GROUPS_FIELD_NUMBER: _builtins.int
     MOVING_FIELD_NUMBER: _builtins.int
+    META_GROUP_FIELD_NUMBER: _builtins.int
     config_version: _builtins.int
     moving: _builtins.int
     """slots that are on their way"""
     @_builtins.property
     def shard_groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___ShardGroup]: ...
+    @_builtins.property
+    def meta_group(self) -> Global___ShardGroup:
+        """absent while a member runs an earlier release"""
+
     def __init__(
         self,
         *,
         config_version: _builtins.int = ...,
         shard_groups: _abc.Iterable[Global___ShardGroup] | None = ...,
         moving: _builtins.int = ...,
+        meta_group: Global___ShardGroup | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["meta_group", b"meta_group"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["config_version", b"config_version", "moving", b"moving", "shard_groups", b"shard_groups"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["config_version", b"config_version", "meta_group", b"meta_group", "moving", b"moving", "shard_groups", b"shard_groups"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

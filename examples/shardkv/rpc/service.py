@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections import defaultdict
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import Any, Final
 
@@ -18,11 +18,14 @@ import grpc
 from pyraft.host import NotServedError
 from pyraft.pem_files import load_authority, load_certificate, read_pem
 
+from .. import guards
 from ..client import KeyValueError, ShardClient
-from ..meta.changes import RefusedError
-from ..meta.cluster_map import ClusterMap
+from ..levels import LEVEL
+from ..meta.changes import RefusedError, members_after
+from ..meta.cluster_map import ClusterMap, ShardGroup
 from ..routes import Routes
 from ..shard.commands import Kind, Operation
+from ..slots import META
 from . import eraftkv_pb2 as pb
 
 NAME: Final = "eraftkv.EraftKv"
@@ -102,16 +105,54 @@ class Service:
             pb.REMOVE_SHARDGROUP: f"leave {request.shardgroup_id}",
             pb.MOVE_SLOT: f"move {request.slot} {request.shardgroup_id}",
         }
-        is_changed = False
+
+        async def prepare() -> tuple[str, int]:
+            return commands.get(request.change_type, ""), request.config_version
+
+        return _describe(await self._change(prepare, context))
+
+    async def process_shardgroup_members_change(
+        self, request: pb.ShardGroupMembersChangeReq, context: Any
+    ) -> pb.ShardGroupMembersChangeResp:
+        """Add a server to a group, remove one, or replace one in all groups."""
+        found = _describe(await self._change(lambda: self._members_command(request), context))
+        return pb.ShardGroupMembersChangeResp(
+            config_version=found.config_version,
+            shard_groups=found.shard_groups,
+            meta_group=found.meta_group if found.HasField("meta_group") else None,
+        )
+
+    async def _members_command(self, request: pb.ShardGroupMembersChangeReq) -> tuple[str, int]:
+        """Return the command for a change of members, and the version that it needs. Raises RefusedError."""
+        routes, number, server = self._routes, request.shardgroup_id, request.server
+        await routes.refresh()
+        if request.change_type == pb.REPLACE_SERVER:
+            await guards.check_replace(routes, request.new_server)
+            return f"replace {server} {request.new_server}", request.config_version
+        if request.change_type not in (pb.ADD_SERVER, pb.REMOVE_SERVER):
+            raise RefusedError(f"expected a change_type that this node knows, got {request.change_type}")
+        is_added = request.change_type == pb.ADD_SERVER
+        await guards.check_members(routes, number, [server] if is_added else [])
+        if routes.map.level >= LEVEL:
+            return f"{'add' if is_added else 'remove'} {number} {server}", request.config_version
+        found = await routes.refresh()  # the list is right for this version alone
+        nodes = members_after(found, number, server, is_added)
+        return f"members {number} {','.join(map(str, nodes))}", request.config_version or found.version
+
+    async def _change(self, prepare: Callable[[], Awaitable[tuple[str, int]]], context: Any) -> ClusterMap:
+        """Send the command that `prepare` returns with its version, unless it is empty; return the map after it."""
+        is_sent = is_changed = False
         try:
             async with asyncio.timeout(_seconds(context)):
-                if command := commands.get(request.change_type):
-                    await self._routes.change(command, request.config_version)
+                command, version = await prepare()
+                if command:
+                    is_sent = True
+                    await self._routes.change(command, version)
                     is_changed = True
-                return _describe(await self._routes.refresh())
+                return await self._routes.refresh()
         except TimeoutError:
             text = "done, but the map was not read in time" if is_changed else "no answer in time"
-            await _abort(context, NotServedError(text, may_still_happen=request.change_type in commands))
+            await _abort(context, NotServedError(text, may_still_happen=is_sent))
         except RefusedError as error:
             await context.abort(grpc.StatusCode.FAILED_PRECONDITION, str(error), (NOTHING_DONE,))
         except NotServedError as error:
@@ -155,10 +196,17 @@ def _describe(found: ClusterMap) -> pb.ClusterShardGroupChangeResp:
     slots: dict[int, list[int]] = defaultdict(list)
     for slot, owner in enumerate(found.owners):
         slots[owner].append(slot)
-    groups = [
-        pb.ShardGroup(id=number, servers=group.nodes, slots=slots[number]) for number, group in found.groups.items()
-    ]
-    return pb.ClusterShardGroupChangeResp(config_version=found.version, shard_groups=groups, moving=len(found.moves))
+
+    def group_of(number: int, group: ShardGroup) -> pb.ShardGroup:
+        owned = slots[number] if number != META else []
+        return pb.ShardGroup(id=number, servers=group.nodes, slots=owned, is_changing=bool(group.change))
+
+    return pb.ClusterShardGroupChangeResp(
+        config_version=found.version,
+        shard_groups=[group_of(number, group) for number, group in found.groups.items()],
+        moving=len(found.moves),
+        meta_group=group_of(META, found.meta) if found.meta is not None else None,
+    )
 
 
 def _seconds(context: Any) -> float:
@@ -205,6 +253,11 @@ async def serve(routes: Routes, listen: str, credentials: Any = None) -> tuple[A
             service.process_cluster_shardgroup_change,
             pb.ClusterShardGroupChangeReq.FromString,
             pb.ClusterShardGroupChangeResp.SerializeToString,
+        ),
+        "ProcessShardgroupMembersChange": one(
+            service.process_shardgroup_members_change,
+            pb.ShardGroupMembersChangeReq.FromString,
+            pb.ShardGroupMembersChangeResp.SerializeToString,
         ),
         "Scan": grpc.unary_stream_rpc_method_handler(
             service.scan, pb.ScanReq.FromString, pb.ScanPage.SerializeToString

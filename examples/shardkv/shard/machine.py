@@ -6,26 +6,30 @@ or query is sent. A query is answered after a read barrier (`pyraft.host.Group.r
 
 from __future__ import annotations
 
+import sys
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from hashlib import blake2b
-from struct import Struct, error
+from io import BytesIO
+from struct import Struct
 from typing import Final, NamedTuple
 
 from pyraft.host import Request
 
+from ..levels import LEVEL, LEVELS
 from ..slots import SLOTS, slot_of
 from .commands import Code, Operation, Order, Reply, decode_command
 from .operations import AFTER_PAIRS, PAIR, carry_out
-from .records import Page, Records, decode_records, encode_records
+from .records import BaseRecords, Page
 from .slot import Slot, SlotStatus, View
+from .snapshot import Head, decode_snapshot, encode_snapshot
 
 MAX_BYTES: Final = 48 << 20
-"""The most that clients may make a group hold. A slot that comes may take it above."""
+"""The most that clients may make a group of level 1 hold. A slot that comes may take it above."""
 
 SCAN_BYTES: Final = 1 << 20
 """Bytes of pairs after which a scan ends."""
 
-_MAGIC: Final = b"shard 1\n"
 _SLOT: Final = Struct(">HBQQI")
 _NONSENSE: Final = Reply(Code.NONSENSE).encode()
 
@@ -41,12 +45,24 @@ class Found(NamedTuple):
     key: bytes
 
 
-class Shard:
-    """All slots of a group. Slots that the group never had are left out."""
+class BaseShard(ABC):
+    """All slots of a group, wherever their records are. Slots that the group never had are left out."""
+
+    versions = LEVELS
 
     def __init__(self) -> None:
+        self.version = 1
+        """The level that the log has raised the group to (`levels`)."""
         self._slots: dict[int, Slot] = {}
         self._size = 0
+
+    @abstractmethod
+    def _new_slot(self, number: int) -> Slot:
+        """Return a slot that is UNSET and empty."""
+
+    def _take(self, level: int, slots: dict[int, Slot]) -> None:
+        """Replace the state."""
+        self.version, self._slots, self._size = level, slots, sum(slot.records.size for slot in slots.values())
 
     # -- reads
 
@@ -102,6 +118,9 @@ class Shard:
         return [self._carry_out(request.data) for request in requests]
 
     def _carry_out(self, data: bytes) -> bytes:
+        if (level := LEVELS.requested(data)) is not None:
+            self.version = max(self.version, level)
+            return Reply(Code.DONE).encode()
         try:
             command = decode_command(data)
             return self._obey(command) if isinstance(command, Order) else self._operate(command)
@@ -114,12 +133,14 @@ class Shard:
             return refusal.encode()
         records = slot.writable()
         before = records.size
-        reply = carry_out(records, operation, MAX_BYTES - self._size)
+        reply = carry_out(records, operation, MAX_BYTES - self._size if self.version < LEVEL else sys.maxsize)
         self._size += records.size - before
         return reply
 
     def _obey(self, order: Order) -> bytes:
-        slot = self._slots.setdefault(order.slot, Slot())
+        if order.slot not in self._slots:
+            self._slots[order.slot] = self._new_slot(order.slot)
+        slot = self._slots[order.slot]
         before = slot.records.size
         slot.obey(order)
         self._size += slot.records.size - before
@@ -133,40 +154,30 @@ class Shard:
             digest.update(slot.records.total())
         return digest.digest()
 
+
+class Shard(BaseShard):
+    """A shard group that keeps its records in memory."""
+
+    def _new_slot(self, number: int) -> Slot:
+        return Slot()
+
     def capture(self) -> Callable[[], bytes]:
         """Keep the records as they are: whoever changes them from now on changes a copy."""
-        kept: list[tuple[int, SlotStatus, int, int, Records]] = []
+        level, kept = self.version, list[tuple[Head, BaseRecords]]()
         for number, slot in sorted(self._slots.items()):
             slot.records.is_shared = True
-            kept.append((number, slot.status, slot.epoch, slot.peer, slot.records))
-
-        def encode() -> bytes:
-            parts = [_MAGIC]
-            for number, status, epoch, peer, records in kept:
-                data = encode_records(list(records.range(b"", b"")))
-                parts += (_SLOT.pack(number, status, epoch, peer, len(data)), data)
-            return b"".join(parts)
-
-        return encode
+            kept.append((Head.of(number, slot), slot.records))
+        return lambda: b"".join(encode_snapshot(level, ((head, records.range(b"", b"")) for head, records in kept)))
 
     def install(self, data: bytes) -> None:
         """Replace everything by what `capture` kept. Raises ValueError if `data` is no snapshot."""
-        if not data.startswith(_MAGIC):
-            raise ValueError("these bytes are no snapshot of a shard of this version")
+        level, parts = decode_snapshot(BytesIO(data))
         slots: dict[int, Slot] = {}
-        position = len(_MAGIC)
-        while position < len(data):
-            try:
-                number, status, epoch, peer, length = _SLOT.unpack_from(data, position)
-            except error:
-                raise ValueError("the snapshot is cut short") from None
-            position += _SLOT.size + length
-            slot = slots[number] = Slot(SlotStatus(status), epoch, peer)
-            for key, value in decode_records(data[position - length : position]):
+        for number, slot, records in parts:
+            slots[number] = slot
+            for key, value in records:
                 slot.records.put(key, value)
-        if position > len(data):
-            raise ValueError("the snapshot is cut short")
-        self._slots, self._size = slots, sum(slot.records.size for slot in slots.values())
+        self._take(level, slots)
 
 
 _NONE: Final = Slot()

@@ -7,7 +7,7 @@ from typing import Final
 from ..slots import slot_of
 from . import sessions
 from .commands import Code, Kind, Operation, Reply
-from .records import Records
+from .records import BaseRecords
 
 PAIR: Final = b"k"
 """The first byte of the record of a client's pair; the key follows."""
@@ -19,7 +19,7 @@ MAX_KEY_BYTES: Final = 64 << 10
 _MAX_DIGITS: Final = 40
 
 
-def carry_out(records: Records, operation: Operation, free: int) -> bytes:
+def carry_out(records: BaseRecords, operation: Operation, free: int) -> bytes:
     """Carry out an operation, once if it belongs to a session; return the reply. `free`: bytes that may be added."""
     if operation.kind is Kind.OPEN:
         return Reply(Code.DONE, b"%d" % sessions.open_session(records, slot_of(operation.key))).encode()
@@ -39,7 +39,7 @@ def carry_out(records: Records, operation: Operation, free: int) -> bytes:
     return reply
 
 
-def _change(records: Records, operation: Operation, free: int) -> Reply:
+def _change(records: BaseRecords, operation: Operation, free: int) -> Reply:
     key = PAIR + operation.key
     if operation.kind is Kind.DELETE:
         return Reply(Code.DONE, b"%d" % records.delete(key))

@@ -16,7 +16,7 @@ from typing import Final
 
 from ..slots import SLOTS
 from .commands import Code, Reply
-from .machine import Found, Shard
+from .machine import BaseShard, Found
 from .records import decode_records, encode_records
 
 _SCAN: Final = Struct(">HII")
@@ -64,7 +64,7 @@ def decode_found(data: bytes) -> Found:
     return Found(decode_records(data, middle), slot, data[_FOUND.size : middle])
 
 
-def answer(shard: Shard, question: bytes) -> bytes:
+def answer(shard: BaseShard, question: bytes) -> bytes:
     """Return the answer to a question, from the state as it is."""
     try:
         return _answer(shard, question).encode()
@@ -72,7 +72,7 @@ def answer(shard: Shard, question: bytes) -> bytes:
         return Reply(Code.NONSENSE).encode()
 
 
-def _answer(shard: Shard, question: bytes) -> Reply:
+def _answer(shard: BaseShard, question: bytes) -> Reply:
     kind, rest = Question(question[0]), question[1:]
     if kind is Question.GET:
         return shard.get(rest)

@@ -11,13 +11,17 @@ deleted records disappear.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from abc import ABC, abstractmethod
+from collections.abc import Iterator
+from functools import lru_cache
 from hashlib import blake2b
 from struct import Struct, error
 from typing import Final, NamedTuple
 from zlib import crc32
 
 from sortedcontainers import SortedDict
+
+from ..slots import SLOTS
 
 BUCKETS: Final = 64
 ALL_BUCKETS: Final = 2**BUCKETS - 1
@@ -27,12 +31,15 @@ SUM_BYTES: Final = 16
 PAGE_BYTES: Final = 256 << 10
 """Bytes of records after which a page ends."""
 
+_MOST_PASSED_BYTES: Final = 4 << 20
+_PASSING_BYTES: Final = 256
+"""A page also ends when so much was read for it. Each record counts a little more than it has."""
 _MOST_CHANGED: Final = 256
 """Changed records after which the sums are brought up to date, though nobody has asked for them."""
 
 _MODULUS: Final = 2 ** (8 * SUM_BYTES)
 _HEAD: Final = Struct(">QII")
-_RECORD: Final = Struct(">II")
+RECORD: Final = Struct(">II")
 
 
 class Page(NamedTuple):
@@ -59,24 +66,26 @@ class Page(NamedTuple):
         return Page(buckets, data[_HEAD.size : middle], data[middle : middle + end], decode_records(data, middle + end))
 
 
-def add_up(sums: Iterable[int]) -> bytes:
+@lru_cache(maxsize=SLOTS)  # each digest asks for all slots, and most have not changed
+def add_up(sums: bytes) -> bytes:
     """Return the sum over all buckets."""
-    return (sum(sums) % _MODULUS).to_bytes(SUM_BYTES)
+    whole = sum(int.from_bytes(sums[at : at + SUM_BYTES]) for at in range(0, len(sums), SUM_BYTES))
+    return (whole % _MODULUS).to_bytes(SUM_BYTES)
 
 
 def encode_records(records: list[tuple[bytes, bytes]]) -> bytes:
     """Return keys and values as bytes."""
-    return b"".join(part for key, value in records for part in (_RECORD.pack(len(key), len(value)), key, value))
+    return b"".join(part for key, value in records for part in (RECORD.pack(len(key), len(value)), key, value))
 
 
 def decode_records(data: bytes, position: int = 0) -> list[tuple[bytes, bytes]]:
     """Read what `encode_records` wrote, from `position` to the end. Raises ValueError."""
     records = []
     while position < len(data):
-        if position + _RECORD.size > len(data):
+        if position + RECORD.size > len(data):
             raise ValueError("records are cut short")
-        key, value = _RECORD.unpack_from(data, position)
-        middle = position + _RECORD.size + key
+        key, value = RECORD.unpack_from(data, position)
+        middle = position + RECORD.size + key
         position = middle + value
         if position > len(data):
             raise ValueError("records are cut short")
@@ -84,18 +93,89 @@ def decode_records(data: bytes, position: int = 0) -> list[tuple[bytes, bytes]]:
     return records
 
 
-class Records:
-    """Records by key. `is_shared`: another object uses it too, so do not change it any more; change a copy."""
+class BaseRecords(ABC):
+    """Records by key, wherever they are kept."""
+
+    __slots__ = ()
+
+    size: int
+    """Bytes of keys and values."""
+    is_shared: bool
+    """Another object uses it too, so do not change it any more; change a copy."""
+
+    @abstractmethod
+    def __len__(self) -> int: ...
+
+    @abstractmethod
+    def get(self, key: bytes) -> bytes | None:
+        """Return the value at `key`, if there is one."""
+
+    @abstractmethod
+    def put(self, key: bytes, value: bytes) -> None:
+        """Write a record, over the one that may be there."""
+
+    @abstractmethod
+    def delete(self, key: bytes) -> bool:
+        """Delete a record; return False if there is none."""
+
+    @abstractmethod
+    def range(self, begin: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Return the records from `begin` to `end`, as `Page` means them, in order."""
+
+    @abstractmethod
+    def sums(self) -> bytes:
+        """Return the sum of each bucket, in SUM_BYTES each."""
+
+    @abstractmethod
+    def emptied(self) -> BaseRecords:
+        """Return what takes their place when all are deleted. The time does not depend on their size."""
+
+    def copy(self) -> BaseRecords:
+        """Return a copy that may change. Only records that can be shared have one."""
+        raise NotImplementedError
+
+    def total(self) -> bytes:
+        """Return what is the same for the same records, and else differs."""
+        return add_up(self.sums())
+
+    def page(self, buckets: int, begin: bytes) -> Page:
+        """Return the records of `buckets` from `begin` on, as many as a page holds. It may have none, if it has
+        passed many of other buckets.
+        """
+        found: list[tuple[bytes, bytes]] = []
+        size = passed = 0
+        for key, value in self.range(begin, b""):
+            if passed >= _MOST_PASSED_BYTES:
+                return Page(buckets, begin, key, found)
+            passed += len(key) + len(value) + _PASSING_BYTES
+            if not buckets >> _bucket(key) & 1:
+                continue
+            if size >= PAGE_BYTES:
+                return Page(buckets, begin, key, found)
+            found.append((key, value))
+            size += len(key) + len(value)
+        return Page(buckets, begin, b"", found)
+
+    def replace(self, page: Page) -> None:
+        """Make the range and the buckets of `page` hold its records and no others."""
+        old = [key for key, _ in self.range(page.begin, page.end) if page.buckets >> _bucket(key) & 1]
+        for key in old:
+            self.delete(key)
+        for key, value in page.records:
+            self.put(key, value)
+
+
+class Records(BaseRecords):
+    """Records in memory."""
 
     __slots__ = ("_changed", "_sums", "_values", "is_shared", "size")
 
     def __init__(self) -> None:
         self._values: SortedDict[bytes, bytes] = SortedDict()
-        self._sums = [0] * BUCKETS
+        self._sums = bytearray(BUCKETS * SUM_BYTES)
         self._changed: set[bytes] = set()
         """Keys whose records are not in the sums: they have changed, and may change again before anybody asks."""
         self.size = 0
-        """Bytes of keys and values."""
         self.is_shared = False
 
     def __len__(self) -> int:
@@ -105,9 +185,13 @@ class Records:
         """Return a copy that may change."""
         copy = Records()
         copy._values = self._values.copy()
-        copy._sums = self.sums().copy()
+        copy._sums = bytearray(self.sums())
         copy.size = self.size
         return copy
+
+    def emptied(self) -> Records:
+        """Return new records."""
+        return Records()
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value at `key`, if there is one."""
@@ -130,13 +214,13 @@ class Records:
         self.size -= len(key) + len(old)
         return True
 
-    def sums(self) -> list[int]:
-        """Return the sum of each bucket."""
+    def sums(self) -> bytes:
+        """Return the sum of each bucket, in SUM_BYTES each."""
         for key in self._changed:
             if (value := self._values.get(key)) is not None:
                 self._count(key, value, 1)
         self._changed.clear()
-        return self._sums
+        return bytes(self._sums)
 
     def _begin_change(self, key: bytes, old: bytes | None) -> None:
         """Take a record out of the sums, unless it is out already. `old`: its value; None if there is none."""
@@ -148,39 +232,20 @@ class Records:
                 self._count(key, old, -1)
 
     def _count(self, key: bytes, value: bytes, sign: int) -> None:
-        digest = blake2b(len(key).to_bytes(4) + key + value, digest_size=SUM_BYTES).digest()
-        bucket = _bucket(key)
-        self._sums[bucket] = (self._sums[bucket] + sign * int.from_bytes(digest)) % _MODULUS
+        count(self._sums, key, value, sign)
 
     def range(self, begin: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Return the records from `begin` to `end`, as `Page` means them, in order."""
         values = self._values
         return ((key, values[key]) for key in values.irange(begin, end or None, (True, False)))
 
-    def total(self) -> bytes:
-        """Return what is the same for the same records, and else differs."""
-        return add_up(self.sums())
 
-    def page(self, buckets: int, begin: bytes) -> Page:
-        """Return the records of `buckets` from `begin` on, as many as a page holds, and at least one."""
-        found: list[tuple[bytes, bytes]] = []
-        size = 0
-        for key, value in self.range(begin, b""):
-            if not buckets >> _bucket(key) & 1:
-                continue
-            if size >= PAGE_BYTES:
-                return Page(buckets, begin, key, found)
-            found.append((key, value))
-            size += len(key) + len(value)
-        return Page(buckets, begin, b"", found)
-
-    def replace(self, page: Page) -> None:
-        """Make the range and the buckets of `page` hold its records and no others."""
-        old = [key for key, _ in self.range(page.begin, page.end) if page.buckets >> _bucket(key) & 1]
-        for key in old:
-            self.delete(key)
-        for key, value in page.records:
-            self.put(key, value)
+def count(sums: bytearray, key: bytes, value: bytes, sign: int) -> None:
+    """Add a record to the sum of its bucket, or with `sign` -1 take it out."""
+    digest = blake2b(len(key).to_bytes(4) + key + value, digest_size=SUM_BYTES).digest()
+    at = _bucket(key) * SUM_BYTES
+    changed = int.from_bytes(sums[at : at + SUM_BYTES]) + sign * int.from_bytes(digest)
+    sums[at : at + SUM_BYTES] = (changed % _MODULUS).to_bytes(SUM_BYTES)
 
 
 def _bucket(key: bytes) -> int:

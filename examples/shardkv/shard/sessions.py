@@ -17,7 +17,7 @@ from __future__ import annotations
 from struct import Struct, error
 from typing import Final
 
-from .records import Records
+from .records import BaseRecords
 
 MAX_SESSIONS: Final = 256
 MAX_REPLIES: Final = 64
@@ -88,12 +88,12 @@ def check_record(key: bytes, value: bytes) -> None:
         Session.decode(value)
 
 
-def opened(records: Records) -> int:
+def opened(records: BaseRecords) -> int:
     """Return how many sessions were opened in this slot."""
     return int.from_bytes(records.get(_OPENED) or b"")
 
 
-def open_session(records: Records, slot: int) -> int:
+def open_session(records: BaseRecords, slot: int) -> int:
     """Open a session in `slot`; return its number, which no other session ever has."""
     count = opened(records) + 1
     number = slot << _SLOT_SHIFT | count
@@ -105,12 +105,12 @@ def open_session(records: Records, slot: int) -> int:
     return number
 
 
-def find(records: Records, number: int) -> Session | None:
+def find(records: BaseRecords, number: int) -> Session | None:
     """Return a session, if the slot knows it."""
     data = records.get(_PREFIX + number.to_bytes(_NUMBER_BYTES))
     return Session.decode(data) if data is not None else None
 
 
-def save(records: Records, number: int, session: Session) -> None:
+def save(records: BaseRecords, number: int, session: Session) -> None:
     """Write a session back."""
     records.put(_PREFIX + number.to_bytes(_NUMBER_BYTES), session.encode())

@@ -26,7 +26,7 @@ from struct import Struct, error
 from typing import Final, NamedTuple
 
 from .commands import Code, Order, Reply, Step
-from .records import BUCKETS, SUM_BYTES, Page, Records, add_up
+from .records import BUCKETS, SUM_BYTES, BaseRecords, Page, Records, add_up
 from .sessions import check_record
 
 _VIEW: Final = Struct(">BQQ")
@@ -76,7 +76,7 @@ class View(NamedTuple):
 
     def total(self) -> bytes:
         """Return `Records.total` of the records."""
-        return add_up(int.from_bytes(self.sums[at : at + SUM_BYTES]) for at in range(0, len(self.sums), SUM_BYTES))
+        return add_up(self.sums)
 
 
 class Slot:
@@ -84,16 +84,17 @@ class Slot:
 
     __slots__ = ("epoch", "peer", "records", "status")
 
-    def __init__(self, status: SlotStatus = SlotStatus.UNSET, epoch: int = 0, peer: int = 0) -> None:
+    def __init__(
+        self, status: SlotStatus = SlotStatus.UNSET, epoch: int = 0, peer: int = 0, records: BaseRecords | None = None
+    ) -> None:
         self.status = status
         self.epoch = epoch
         self.peer = peer
-        self.records = Records()
+        self.records = Records() if records is None else records
 
     def view(self) -> View:
         """Return it as it is now."""
-        sums = b"".join([one.to_bytes(SUM_BYTES) for one in self.records.sums()])
-        return View(self.status, self.epoch, self.peer, sums)
+        return View(self.status, self.epoch, self.peer, self.records.sums())
 
     def refusal(self) -> Reply | None:
         """Return what a client is answered if the slot is not served here; None if it is."""
@@ -106,7 +107,7 @@ class Slot:
         is_away = self.status is SlotStatus.UNSET
         return Reply(Code.MOVED if is_away else Code.MIGRATING, self.peer.to_bytes(8))
 
-    def writable(self) -> Records:
+    def writable(self) -> BaseRecords:
         """Return the records, to be changed."""
         if self.records.is_shared:
             self.records = self.records.copy()
@@ -132,7 +133,7 @@ class Slot:
                 self._become(SlotStatus.RUNNING, number)
             case SlotStatus.MIGRATING if is_under_way and step is Step.DROP:
                 self._become(SlotStatus.UNSET, number, self.peer)
-                self.records = Records()
+                self.records = self.records.emptied()
 
     def _import(self, order: Order) -> None:
         """Carry out a step of the move by which the slot comes here."""
@@ -145,7 +146,7 @@ class Slot:
             self._become(SlotStatus.RUNNING, order.number)
         elif order.step is Step.CANCEL:
             self._become(SlotStatus.UNSET, order.number)
-            self.records = Records()
+            self.records = self.records.emptied()
 
     def _become(self, status: SlotStatus, epoch: int, peer: int = 0) -> None:
         self.status, self.epoch, self.peer = status, epoch, peer

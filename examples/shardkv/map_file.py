@@ -1,0 +1,60 @@
+"""MapFile: the last map that this node has followed.
+
+After a restart the node opens the replicas in it, also while the meta group cannot be asked: other groups may need them
+for their quorum. It also finds the meta group by it when the nodes in its options have been replaced, and knows
+whether it is a member of that.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from contextlib import suppress
+from pathlib import Path
+
+from pyraft.host.support import sync_directory
+
+from .meta.cluster_map import ClusterMap
+
+logger = logging.getLogger(__name__)
+
+
+class MapFile:
+    """The file at `path`; None if the node has no disk."""
+
+    def __init__(self, path: Path | None) -> None:
+        self._path = path
+        self._version = 0
+        self._has_failed = False
+
+    def load(self) -> ClusterMap:
+        """Return the map that this node had when it last stopped; an empty one if there is none."""
+        if self._path is not None:
+            with suppress(OSError, ValueError):  # it is new here, or damaged: the meta group has a better one
+                found = ClusterMap.decode(self._path.read_bytes())
+                self._version = found.version
+                return found
+        return ClusterMap()
+
+    async def save(self, found: ClusterMap) -> None:
+        """Keep a new map for the next start."""
+        if self._path is None or found.version == self._version:
+            return
+        try:
+            await asyncio.to_thread(_write, self._path, found.encode())
+            self._version, self._has_failed = found.version, False
+        except OSError as error:
+            if not self._has_failed:
+                logger.warning("the map of slots was not saved: %s", error)
+            self._has_failed = True
+
+
+def _write(path: Path, data: bytes) -> None:
+    part = path.with_suffix(".part")
+    with part.open("wb") as file:
+        file.write(data)
+        file.flush()
+        os.fsync(file.fileno())
+    part.replace(path)
+    sync_directory(path.parent)

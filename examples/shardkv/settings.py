@@ -1,0 +1,115 @@
+"""Settings: the flags of `serve` for paths, timings and limits, and the options that they make."""
+
+from __future__ import annotations
+
+import re
+from argparse import ArgumentParser, Namespace
+from importlib import import_module
+from pathlib import Path
+from typing import Final
+
+from pyraft.host import GroupOptions, HostOptions, Limits
+from pyraft.user_input import argument, quoted, typed_choice, typed_path, typed_text
+
+from . import certificates
+from .states import KINDS, StateOptions
+
+LOGS: Final = ("sqlite", "segments", "rocksdb")
+STREAMS: Final = ("tcp", "grpc")
+
+_UNITS: Final = {"": 0, "k": 10, "m": 20, "g": 30, "t": 40}
+
+
+def size(text: str) -> int:
+    """Read a number of bytes, such as `64MiB`. Raises ValueError."""
+    found = re.fullmatch(r"([0-9]{1,18}) ?(?:([kmgt])ib)?", typed_text(text).lower())
+    if found is None:
+        raise ValueError(f"expected a number of bytes, such as 4096, 64MiB or 2GiB, got {quoted(text)}")
+    return int(found[1]) << _UNITS[found[2] or ""]
+
+
+def add_kinds(parser: ArgumentParser) -> None:
+    """Add the flags that commands with several nodes pass on to them (`kinds`)."""
+    for flag, names, text in (
+        ("--state", KINDS, "where new replicas keep their pairs"),
+        ("--log", LOGS, "the kind of log in a new data directory"),
+        ("--streams", STREAMS, "the connections between nodes; the same on all"),
+    ):
+        parser.add_argument(
+            flag,
+            type=argument(typed_choice, names),
+            default=names[0],
+            metavar="|".join(names),
+            help=f"{text} (%(default)s)",
+        )
+
+
+def kinds(given: Namespace) -> list[str]:
+    """Return the arguments of `serve` for what `add_kinds` has read. Raises ModuleNotFoundError."""
+    _import_extras(given)
+    return ["--state", given.state, "--log", given.log, "--streams", given.streams]
+
+
+def add_arguments(parser: ArgumentParser) -> None:
+    """Add all of them to the command line of `serve`."""
+    add_kinds(parser)
+    add, sized = parser.add_argument_group("paths, timings and limits").add_argument, argument(size)
+    add("--data-dir", type=argument(typed_path), help="for logs and snapshots (shardkv-1 for node 1, and so on)")
+    add("--state-dir", type=argument(typed_path), help="for the pairs, in node-ID there (shards in --data-dir)")
+    add("--tick-seconds", type=float, default=0.1, help="between two heartbeats (%(default)s)")
+    add("--election-ticks", type=int, default=10, help="without a leader before an election (%(default)s)")
+    add("--no-balance", action="store_true", help="leave the leaders where they are elected; the same on all nodes")
+    add("--request-seconds", type=float, default=5.0, help="for which this node tries a request (%(default)s)")
+    add("--snapshot-entries", type=int, default=10_000, help="the log is shortened after so many (%(default)s)")
+    add("--snapshot-bytes", type=sized, default="64MiB", help="or after so many bytes (%(default)s)")
+    add("--catch-up-entries", type=int, default=5_000, help="stay in it, for a member that was down (%(default)s)")
+    add("--catch-up-bytes", type=sized, default="32MiB", help="but no more than so many bytes (%(default)s)")
+    add("--snapshot-rate", type=sized, default="0", help="bytes a second for sending snapshots; 0: no limit")
+    add("--min-free-bytes", type=sized, default="256MiB", help="with less on a disk, writes are refused (%(default)s)")
+    add("--max-group-bytes", type=sized, default="0", help="also if a group has more; 0: no limit, or 48MiB in memory")
+
+
+def read(given: Namespace) -> tuple[HostOptions, GroupOptions, StateOptions]:
+    """Return the options of a node. Raises ValueError, ModuleNotFoundError."""
+    _import_extras(given)
+    founders, data_dir = given.cluster, given.data_dir or Path(f"shardkv-{given.id}")
+    host = HostOptions(
+        cluster="shardkv",
+        node=given.id,
+        founders=founders if given.id in founders else {},
+        join=() if given.id in founders else tuple(one for one in founders.values() if one != given.advertise),
+        advertise=given.advertise,
+        data_dir=data_dir,
+        log=given.log,
+        client_address=given.listen or f"127.0.0.1:{8300 + given.id}",
+        tls=certificates.read(given),
+        tick_seconds=given.tick_seconds,
+        balance_leaders=not given.no_balance,
+        limits=Limits(snapshot_bytes_per_second_out=given.snapshot_rate),
+    )
+    if given.catch_up_entries < 0:
+        raise ValueError(f"catch_up_entries is {given.catch_up_entries}; expected at least 0")
+    group = GroupOptions(
+        election_ticks=given.election_ticks,
+        request_seconds=given.request_seconds,
+        snapshot_entries=given.snapshot_entries,
+        snapshot_bytes=given.snapshot_bytes,
+        catch_up_entries=given.catch_up_entries,
+        catch_up_bytes=given.catch_up_bytes,
+        slow_follower_bytes=max(given.catch_up_bytes, 1 << 30),  # a copy of a large group takes minutes
+    )
+    state = StateOptions(
+        kind=given.state,
+        directory=given.state_dir,
+        min_free_bytes=given.min_free_bytes,
+        max_group_bytes=given.max_group_bytes,
+    )
+    return host, group, state
+
+
+def _import_extras(given: Namespace) -> None:
+    """Raise ModuleNotFoundError now, before any node starts, if an extra is missing."""
+    if "rocksdb" in (given.state, given.log):
+        import_module(".shard.in_rocksdb", __package__)
+    if given.streams == "grpc":
+        import_module(".rpc.streams", __package__)

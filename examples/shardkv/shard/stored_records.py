@@ -1,0 +1,82 @@
+"""StoredRecords: the records of one slot as rows of a database. Only their number, size and sums are in memory."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from struct import Struct
+from typing import Final
+
+from .records import BUCKETS, SUM_BYTES, BaseRecords, count
+from .table import CachedTable, after
+
+PREFIX: Final = Struct(">HQ")
+"""Before the key of each record: its slot, and how often that was emptied here."""
+_FIGURES: Final = Struct(">QQQ")
+
+
+class StoredRecords(BaseRecords):
+    """The rows with one prefix. `discard` is given the prefix of rows that nobody needs any more."""
+
+    __slots__ = ("_count", "_discard", "_generation", "_slot", "_sums", "_table", "is_shared", "prefix", "size")
+
+    def __init__(self, table: CachedTable, discard: Callable[[bytes], None], slot: int, figures: bytes = b"") -> None:
+        """`figures`: what `figures` returned; empty for a new slot."""
+        self._table = table
+        self._discard = discard
+        self._slot = slot
+        figures = figures.ljust(_FIGURES.size + BUCKETS * SUM_BYTES, b"\0")
+        self._generation: int
+        self._count: int
+        self._generation, self._count, self.size = _FIGURES.unpack_from(figures)
+        self._sums = bytearray(figures[_FIGURES.size :])
+        self.prefix = PREFIX.pack(slot, self._generation)
+        self.is_shared = False
+
+    def __len__(self) -> int:
+        return self._count
+
+    def figures(self) -> bytes:
+        """Return all that is in memory, to be stored with the changes."""
+        return _FIGURES.pack(self._generation, self._count, self.size) + self._sums
+
+    def get(self, key: bytes) -> bytes | None:
+        """As in BaseRecords."""
+        return self._table.get(self.prefix + key)
+
+    def put(self, key: bytes, value: bytes) -> None:
+        """As in BaseRecords."""
+        if (old := self.get(key)) is not None:
+            self.note(key, old, -1)
+        self.note(key, value, 1)
+        self._table.put(self.prefix + key, value)
+
+    def delete(self, key: bytes) -> bool:
+        """As in BaseRecords."""
+        if (old := self.get(key)) is not None:
+            self.note(key, old, -1)
+            self._table.put(self.prefix + key, None)
+        return old is not None
+
+    def note(self, key: bytes, value: bytes, sign: int) -> None:
+        """Count a row that is written, or with `sign` -1 one that goes."""
+        count(self._sums, key, value, sign)
+        self._count += sign
+        self.size += sign * (len(key) + len(value))
+
+    def range(self, begin: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """As in BaseRecords."""
+        if not self._count:
+            return iter(())
+        rows = self._table.items(self.prefix + begin, self.prefix + end if end else after(self.prefix))
+        return ((key[PREFIX.size :], value) for key, value in rows)
+
+    def sums(self) -> bytes:
+        """As in BaseRecords."""
+        return bytes(self._sums)
+
+    def emptied(self) -> StoredRecords:
+        """Return records with another prefix."""
+        if not self._count:
+            return self
+        self._discard(self.prefix)
+        return StoredRecords(self._table, self._discard, self._slot, _FIGURES.pack(self._generation + 1, 0, 0))

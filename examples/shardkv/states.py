@@ -1,0 +1,148 @@
+"""States: where this node keeps the pairs of its shard groups, and whether it has space for more.
+
+    DIRECTORY/shard-2.sqlite/     the name records the kind; a replica keeps it, whatever later options say
+
+A replica without a directory builds its state from its snapshot and its log, or gets it from another member.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import shutil
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from .routes import group_name
+from .shard import Shard
+from .shard.commands import NO_SPACE, Kind, Operation, Step, decode_command
+from .shard.durable import Database, DurableShard
+from .shard.in_sqlite import SqliteDatabase
+from .shard.machine import MAX_BYTES, BaseShard
+
+logger = logging.getLogger(__name__)
+
+MEMORY: Final = "memory"
+KINDS: Final = ("sqlite", "rocksdb", MEMORY)
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class StateOptions:
+    """Where and how a node keeps pairs. Raises ValueError."""
+
+    kind: str = "sqlite"
+    """That of new replicas: one of KINDS. A node without a data directory keeps all in memory."""
+    directory: Path | None = None
+    """The node uses `node-ID` in it. None: `shards` in the data directory."""
+    min_free_bytes: int = 256 << 20
+    """With less free space on its disks, a leader refuses writes that may add data. Reads and deletions go on."""
+    max_group_bytes: int = 0
+    """A leader also refuses them if the group has more. 0: no limit on the disk, and 48 MiB in memory."""
+
+    def __post_init__(self) -> None:
+        if self.kind not in KINDS:
+            raise ValueError(f"the kind of state is {self.kind!r}; expected one of {', '.join(KINDS)}")
+        for name in ("min_free_bytes", "max_group_bytes"):
+            if getattr(self, name) < 0:
+                raise ValueError(f"{name} is {getattr(self, name)}; expected at least 0")
+
+
+def database_of(kind: str) -> Callable[[Path], Database]:
+    """Return what opens a database of this kind. Raises ModuleNotFoundError if its extra is missing."""
+    if kind == "rocksdb":
+        from .shard.in_rocksdb import RocksDatabase
+
+        return RocksDatabase
+    return SqliteDatabase
+
+
+class States:
+    """The state machines of one node. Close it after the host."""
+
+    def __init__(self, options: StateOptions, node: int = 0, data_dir: Path | None = None) -> None:
+        self.kinds: dict[int, str] = {}
+        """The kind of each state that was opened, by group."""
+        self.shortage = ""
+        """The reason why the disks take no more, for people; empty if they do."""
+        self._options = options
+        self._node = node
+        self._directory = None
+        if data_dir is not None:
+            self._directory = options.directory / f"node-{node}" if options.directory else data_dir / "shards"
+        self._disks = [path for path in (data_dir, self._directory) if path is not None]
+        self._durable: dict[int, DurableShard] = {}
+        self._lock = threading.Lock()
+        """A thread goes on when the task that waits for it is cancelled."""
+
+    async def open(self, number: int) -> Shard | DurableShard:
+        """Return the state machine of a group. Raises DataDirectoryError, OSError, ModuleNotFoundError."""
+        recorded = [kind for kind, path in self._paths(number).items() if path.exists()]
+        kind = self.kinds[number] = [*recorded, self._options.kind][0] if self._directory is not None else MEMORY
+        return Shard() if kind == MEMORY else await asyncio.to_thread(self._open, number, kind)
+
+    def _open(self, number: int, kind: str) -> DurableShard:
+        with self._lock:
+            if number not in self._durable:
+                database = database_of(kind)(self._paths(number)[kind])
+                try:
+                    self._durable[number] = DurableShard(database)
+                except BaseException:
+                    database.close()
+                    raise
+            return self._durable[number]
+
+    def _paths(self, number: int) -> dict[str, Path]:
+        if self._directory is None:
+            return {}
+        return {kind: self._directory / f"{group_name(number)}.{kind}" for kind in KINDS if kind != MEMORY}
+
+    async def delete(self, number: int) -> None:
+        """Delete the state of a group that was destroyed here."""
+
+        def work() -> None:
+            with self._lock:
+                if number in self._durable:
+                    self._durable.pop(number).close()
+                for path in self._paths(number).values():
+                    shutil.rmtree(path, ignore_errors=True)  # the next start tries again
+
+        self.kinds.pop(number, None)
+        if self._directory is not None:
+            await asyncio.to_thread(work)
+
+    def close(self) -> None:
+        """Close all files."""
+        with self._lock:
+            while self._durable:
+                self._durable.popitem()[1].close()
+
+    def measure(self) -> None:
+        """Look how much space the disks have."""
+        shortage, least = "", self._options.min_free_bytes
+        for path in self._disks:
+            with suppress(OSError):  # it is not made yet
+                if shutil.disk_usage(path).free < least:
+                    shortage = f"node {self._node} has less than {least} bytes free at {path}"
+        if shortage != self.shortage:
+            logger.warning(
+                "%s",
+                f"{shortage}; its groups take no more pairs while it leads" if shortage else "there is space again",
+            )
+        self.shortage = shortage
+
+    def check(self, shard: BaseShard, data: bytes) -> None:
+        """Raise ValueError if a command may add data for which there is no space. It is not in the log then."""
+        most = self._options.max_group_bytes or (MAX_BYTES if isinstance(shard, Shard) else 0)
+        is_full = 0 < most < shard.size()
+        if not (self.shortage or is_full):
+            return
+        command = decode_command(data)
+        is_write = isinstance(command, Operation) and command.kind not in (Kind.OPEN, Kind.DELETE)
+        if self.shortage and (is_write or command[0] is Step.FILL):
+            raise ValueError(f"{NO_SPACE}{self.shortage}; free some, or move groups to other nodes")
+        if is_write:
+            raise ValueError(f"{NO_SPACE}the group has more than {most} bytes; delete pairs, or move slots away")

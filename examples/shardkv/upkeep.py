@@ -1,0 +1,134 @@
+"""Upkeep: what a node proposes by itself to the groups that it has.
+
+- A leader raises the level of its group as soon as that is safe (`levels`).
+- The leader of the meta group writes its members into the map: at first, and after `pyraft recover`.
+- With `HostOptions.balance_leaders`, a leader gives priority to the member that should lead. The host's own rule, a
+  hash, is even only for many groups; it still decides while that member is down.
+- A member that has rows of dropped slots sends empty requests, since only `apply` may delete them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Awaitable, Callable, Container, Iterator
+from functools import partial
+from typing import Final
+
+from pyraft.host import Group, Host, HostError
+
+from .agent import Agent
+from .levels import LEVEL
+from .meta import Meta
+from .meta.cluster_map import ClusterMap
+from .routes import group_name
+from .shard.commands import NO_COMMAND
+from .shard.durable import DurableShard
+from .slots import META
+
+logger = logging.getLogger(__name__)
+
+Work = Callable[[], Awaitable[object]]
+
+_LOOK_SECONDS: Final = 0.2
+
+
+class Upkeep:
+    """Looks after each group in a task of its own: one without a quorum holds up no other."""
+
+    def __init__(self, host: Host, agent: Agent, meta: Meta) -> None:
+        self._host = host
+        self._agent = agent
+        self._meta = meta
+        self._leaders: tuple[int, dict[int, int]] = (0, {})
+        """A version of the map, and the node that should lead each group by it."""
+
+    async def run(self) -> None:
+        """Look at the groups again and again."""
+        tasks: dict[int, asyncio.Task[None]] = {}
+        async with asyncio.TaskGroup() as running:
+            while True:
+                tasks = {number: task for number, task in tasks.items() if not task.done()}
+                tasks |= {number: running.create_task(_attempt(work)) for number, work in self._due(tasks.keys())}
+                await asyncio.sleep(_LOOK_SECONDS)
+
+    def _due(self, busy: Container[int]) -> Iterator[tuple[int, Work]]:
+        for number in (META, *self._agent.shards):
+            group = self._host.groups.get(group_name(number))
+            if number not in busy and group is not None and (work := self._work(number, group)):
+                yield number, work
+
+    def _work(self, number: int, group: Group) -> Work | None:
+        """Return what a group needs now, if anything."""
+        if group.leader == self._host.node and group.members.goal is None:
+            work = self._level_work(number, group) if number != META else self._meta_work(group)
+            if work := work or self._priority_work(number, group):
+                return work
+        shard = self._agent.shards.get(number)
+        if isinstance(shard, DurableShard) and shard.has_discarded and group.leader:
+            return partial(group.propose, NO_COMMAND)
+        return None
+
+    def _meta_work(self, group: Group) -> Work | None:
+        carried = self._meta.map.meta
+        if carried is not None and (carried.change or {*carried.nodes} == group.members.ids):
+            return None
+        return partial(self._note_members, group) if self._meta.version == LEVEL or _is_supported(group) else None
+
+    def _level_work(self, number: int, group: Group) -> Work | None:
+        is_low = self._agent.shards[number].version < LEVEL
+        return partial(_raise_level, group) if is_low and self._is_settled(number) and _is_supported(group) else None
+
+    def _priority_work(self, number: int, group: Group) -> Work | None:
+        members, status = group.members, group.version_status()
+        if status is None or status.current < LEVEL or not self._is_settled(number):  # level 1 knows no priorities
+            return None
+        if self._leaders[0] != self._agent.map.version:
+            self._leaders = (self._agent.map.version, spread_leaders(self._agent.map))
+        wanted = {self._leaders[1][number]: 1} if self._host.options.balance_leaders else {}
+        if wanted == members.priorities or not wanted.keys() <= members.voters:
+            return None
+        return partial(group.change, priorities=dict.fromkeys(members.priorities, 0) | wanted, version=members.version)
+
+    def _is_settled(self, number: int) -> bool:
+        found = self._agent.map
+        group = found.meta if number == META else found.groups.get(number)
+        return found.meta is not None and group is not None and not group.change
+
+    async def _note_members(self, group: Group) -> None:
+        if self._meta.version < LEVEL:
+            await _raise_level(group)
+        await group.read()
+        found = self._meta.map  # members change only within a change of the map, which gives it another version
+        if found.meta is None or not found.meta.change:
+            await group.propose(f"{found.version} carried {','.join(map(str, sorted(group.members.ids)))}".encode())
+
+
+def spread_leaders(found: ClusterMap) -> dict[int, int]:
+    """Return the node that should lead each group: the member that leads the fewest so far. Groups with fewer members
+    choose first. The meta group, which has little to do, is last.
+    """
+    leaders, counts = dict[int, int](), Counter[int]()
+    for number, group in sorted(
+        found.all_groups().items(), key=lambda one: (one[0] == META, len(one[1].nodes), one[0])
+    ):
+        leaders[number] = min(group.nodes, key=counts.__getitem__)
+        counts[leaders[number]] += 1
+    return leaders
+
+
+def _is_supported(group: Group) -> bool:
+    status = group.version_status()
+    return status is not None and not status.lacking(LEVEL)
+
+
+async def _raise_level(group: Group) -> None:
+    logger.info("group %s is at level %d now", group.name, await group.upgrade(LEVEL))
+
+
+async def _attempt(work: Work) -> None:
+    try:
+        await work()
+    except HostError as error:
+        logger.debug("will be tried again: %s", error)
