@@ -72,6 +72,8 @@ class Method:
             _ARRAY + count: Decoder(tuple.__class_getitem__(tuple(types[:count]))).decode
             for count in range(self._least, len(types) + 1)
         }
+        self.forms = [self.head + bytes((first,)) for first in self._decoders]
+        """The bytes that its requests begin with, for each number of arguments."""
 
     # -- at the caller
 

@@ -11,13 +11,14 @@ from contextlib import AsyncExitStack, suppress
 from contextvars import ContextVar, copy_context
 from typing import Any, Concatenate, Final
 
-from pyraft.host import ClientLimits, Group, Host, HostError, Listener, NotServedError, VersionError, serve_clients
+from pyraft.host import ClientLimits, Group, Host, HostError, Listener, NotServedError, serve_clients
 from pyraft.service.callers import P, R, S, Tasks
+from pyraft.service.gate import Gate
 from pyraft.service.joining import add_joiners, become_voter
 from pyraft.service.machine import Machine, begin
 from pyraft.service.method import Method
 from pyraft.service.parts import AsyncParts
-from pyraft.service.port import Port, too_early
+from pyraft.service.port import Port
 from pyraft.service.schema import GROUP
 from pyraft.service.settings import Settings
 
@@ -42,6 +43,7 @@ class Node(AsyncParts):
 
     group: Group
     """The service's group, for membership changes, backups and the status."""
+    _gate: Gate
 
     def __init__(self, machine: Machine, tasks: Tasks, host: Host, settings: Settings) -> None:
         self.id = host.node
@@ -77,12 +79,12 @@ class Node(AsyncParts):
 
     def _send(self, method: Method, request: bytes) -> Awaitable[bytes]:
         """Return what awaits the reply. Each coroutine on the way of a command would cost a few percent."""
-        if method.is_query or method.since > self._version or asyncio._get_running_loop() is not self._loop:
+        if method not in self._gate.open_commands or asyncio._get_running_loop() is not self._loop:
             return self._prepare_and_send(method, request)
         return self.group.propose(request)
 
     async def _prepare_and_send(self, method: Method, request: bytes) -> bytes:
-        await self._prepare(method)
+        await self._prepare(method, request)
         if not method.is_query:
             return await self.group.propose(request)
         await self.group.read()
@@ -96,7 +98,7 @@ class Node(AsyncParts):
         if found.is_query:
             raise TypeError(f"{found.title} is a query; only a command has a term")
         request = found.encode(args, kwargs)
-        await self._prepare(found)
+        await self._prepare(found, request)
         result: R = found.result(await self.group.propose(request, term=term))
         return result
 
@@ -112,13 +114,12 @@ class Node(AsyncParts):
         await self._look_up_version()
         return await self.group.upgrade(to)
 
-    async def _prepare(self, method: Method) -> None:
+    async def _prepare(self, method: Method, request: bytes) -> None:
         """Return once `method` may be called. Raises VersionError."""
         self._check_loop()
         if method.since > self._version:
             await self._look_up_version()
-        if method.since > self._version:
-            raise VersionError(too_early(method, self._version))
+        self._gate.check(method, request, self._version)
 
     async def _look_up_version(self) -> None:
         self._check_loop()
@@ -180,8 +181,9 @@ class Node(AsyncParts):
         settings = self.settings
         self.machine.on_apply = self._changed.set
         self.group = await self.host.open_group(GROUP, self.machine, options=settings.group, listener=_Events(self))
+        self._gate = Gate(self.group, self.machine.schema.by_head.values())
         if settings.client_port:
-            port = Port(self.id, self.group, self.machine, lambda: bool(self._term) and self._has_begun())
+            port = Port(self.id, self.group, self.machine, self._gate, lambda: bool(self._term) and self._has_begun())
             clients = await serve_clients(
                 self.group,
                 settings.client_port,

@@ -10,19 +10,12 @@ from typing import Final
 
 from pyraft.host import Group, HostError, NewerVersionError, NotServedError, VersionError
 from pyraft.service.errors import ArgumentError
+from pyraft.service.gate import Gate
 from pyraft.service.machine import Machine
 from pyraft.service.method import Method
 
 _VERSION: Final = "version: "
 _ARGUMENT: Final = "argument: "
-
-
-def too_early(method: Method, version: int) -> str:
-    """Return why `method` cannot be called at `version`."""
-    return (
-        f"{method.title} needs version {method.since}, and the service is at {version}: start the new program on all "
-        "nodes, then run `pyraft upgrade`"
-    )
 
 
 def error_of(refusal: ValueError) -> HostError | ValueError:
@@ -36,10 +29,11 @@ def error_of(refusal: ValueError) -> HostError | ValueError:
 class Port:
     """The `check` and the `query` of `serve_clients`. `is_ready`: this node leads, and the state has begun here."""
 
-    def __init__(self, node: int, group: Group, machine: Machine, is_ready: Callable[[], bool]) -> None:
+    def __init__(self, node: int, group: Group, machine: Machine, gate: Gate, is_ready: Callable[[], bool]) -> None:
         self._node = node
         self._group = group
         self._machine = machine
+        self._gate = gate
         self._is_ready = is_ready
 
     def check(self, request: bytes) -> None:
@@ -65,6 +59,8 @@ class Port:
             method.arguments(request)
         except NewerVersionError as error:
             raise ValueError(f"{_VERSION}node {self._node} does not know the call: {error}") from None
-        if method.since > self._machine.version:
-            raise ValueError(_VERSION + too_early(method, self._machine.version))
+        try:
+            self._gate.check(method, request, self._machine.version)
+        except VersionError as error:
+            raise ValueError(f"{_VERSION}{error}") from None
         return method

@@ -16,6 +16,7 @@ from pyraft.service import (
     Service,
     TermChangedError,
     VersionError,
+    command,
 )
 
 pytest_plugins = ["pytest_pyraft"]
@@ -191,6 +192,32 @@ async def test_a_joiner_that_cannot_apply_the_log_gets_no_vote(raft_cluster):
     assert nodes[1].node.group.members.learners == {2}
     await nodes[2].restart(app2)
     await nodes.until(lambda: nodes[1].node.group.members.voters == {1, 2})
+
+
+class Forgetful(Shop):
+    @command
+    def clear(self) -> None:
+        self.stock.clear()
+
+    @command
+    def divide(self, by: int, number: int = 1) -> int:
+        return number // by
+
+
+async def test_a_command_without_since_waits_for_the_members_that_lack_it(raft_cluster):
+    nodes, newer = await raft_cluster(app), Service(Forgetful)
+    for id in (1, 2):
+        await nodes[id].restart(newer)
+    await asyncio.sleep(3)
+    await nodes[1].run(nodes[1].node.group.transfer(1))
+    for caller in (nodes[2], nodes.client(newer)):
+        assert await caller.call(Forgetful.divide, 1) == 1
+        for call in [(Forgetful.clear,), (Forgetful.divide, 2, 8)]:
+            with pytest.raises(VersionError, match=r"the members \[3\] run a program that lacks"):
+                await caller.call(*call)
+    await nodes[3].restart(newer)
+    await asyncio.sleep(3)
+    assert await nodes[2].call(Forgetful.divide, 2, 8) == 4
 
 
 async def test_a_new_cluster_begins_at_its_newest_version(raft_cluster):
