@@ -57,12 +57,14 @@ run, or not at all:
     clocks     those of the machines run at different rates
     timings    groups read by lease, and each process has a timing and a promise of its own
     notes      notes between hosts are lost, and there are two groups from the start
-    aim        crashes, pauses and partitions follow some kinds of events
+    aim        crashes, pauses, partitions and calls follow some kinds of events
     cancel     calls are cancelled
     options    each process has options of its own
     threads    some jobs of threads take long
     minority   some nodes stay down when the other faults end
 """
+_COMPANIONS: Final = {"timings": ("cut", "transfer"), "notes": ("silence", "minority"), "change": ("aim",)}
+"""Faults that mean little without others, and bring those with them in most seeds."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,6 +105,9 @@ def draw(seed: int) -> Options:
         own = Random(f"{seed} {name}")  # a new kind of fault leaves the others as they are
         if own.random() < likely:
             faults[name] = seconds * own.uniform(0.5, 2.0)
+    for name, companions in _COMPANIONS.items():
+        if chance() < 0.8 and name in faults:
+            faults |= {one: 0.7 * FAULTS[one][0] for one in companions if one not in faults}
     is_tiny = chance() < 0.5
     leases = chance() < 0.15
     return Options(
@@ -147,14 +152,15 @@ def draw_timing(options: Options, node: int, life: int) -> tuple[float, GroupOpt
     if "timings" not in options.faults:
         return TICK_SECONDS, options.group
     random = Random(f"{options.seed} timing {node} {life}")
+    ticks, factor = random.choice(((5, 1), (5, 1), (5, 1), (5, 3), (12, 3), (12, 3)))
     promises = random.random() < 0.9
     group = replace(
         options.group,
-        election_ticks=random.choice((5, 5, 12)),
+        election_ticks=ticks,
         lease_reads=promises and random.random() < 0.9,
         promise_lease=promises,
     )
-    return TICK_SECONDS * random.choice((1, 1, 3)), group
+    return TICK_SECONDS * factor, group
 
 
 def settings_of(options: Options, node: int, life: int, must_work: bool) -> Settings:

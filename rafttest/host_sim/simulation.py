@@ -51,6 +51,8 @@ class Simulation:
         """The members of the main group, as the node knows that has applied most."""
         self.is_calm = False
         """Faults are over."""
+        self.loses_notes = True
+        """In seeds with that fault; it is the last one to end."""
         self.leaders: dict[tuple[str, int], int] = {}
         """The leader of each term, by group."""
         self.mistaken: set[int] = set()

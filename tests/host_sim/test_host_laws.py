@@ -18,13 +18,11 @@ from pyraft.host.net.nodes import NodeTable
 from pyraft.host.replica.driver import Driver
 from pyraft.host.replica.leadership import Leadership
 from pyraft.host.replica.machine_owner import MachineOwner
-from pyraft.host.replica.scope import Scope
 from raftpb import Entry, EntryType, HardState, Snapshot, SnapshotMetadata
 from rafttest.host_sim import Application, Call, Ledger, Options, draw, run
 from rafttest.host_sim.checker.history import History, Report
 from rafttest.host_sim.checker.laws import LAWS
 from rafttest.host_sim.checker.logs import Logs
-from rafttest.host_sim.cluster.node import Node
 from rafttest.host_sim.simulation import Simulation
 from rafttest.host_sim.system.files import VirtualFiles
 from rafttest.host_sim.system.network import VirtualSocket
@@ -260,17 +258,21 @@ def a_call_raises_anything(patch: pytest.MonkeyPatch) -> tuple[Application, Opti
     return Ledger(), replace(CALM, faults={"snapshot": 0.1}, clients=0)
 
 
-def only_all_together_elect(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
-    send, kill = Host.send, Node.kill
-    patch.setattr(Node, "kill", lambda self, loses_power=False: kill(self))  # so that the others notice at once
-    patch.setattr(Host, "send", lambda self, *what: send(self, *what) if len(self.reachable()) == 3 else None)
+def only_one_leader_is_ever_elected(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
+    step = Driver.step
+    patch.setattr(Driver, "step", lambda self, message: None if message.term > 2 else step(self, message))
     return Ledger(), replace(CALM, faults={"minority": 1.0}, clients=0)
 
 
-def closing_waits_for_no_thread(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
-    patch.setattr(Scope, "join", lambda self: asyncio.sleep(0))
-    eager = replace(CALM.group, snapshot_entries=1)
-    return Ledger(), replace(CALM, faults={"group": 0.1}, group=eager, thread_seconds=0.05, seconds=6.0)
+def a_closed_machine_is_used(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
+    release = Driver._release
+
+    async def look_again(self: Driver) -> None:
+        await release(self)
+        asyncio.get_running_loop().call_soon(self.state.digest)
+
+    patch.setattr(Driver, "_release", look_again)
+    return Ledger(), replace(CALM, clients=0)
 
 
 def threads_are_left(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
@@ -304,8 +306,8 @@ WRONG = {
     a_state_is_used_while_it_is_written: "H14",
     a_call_never_ends: "H15",
     a_call_raises_anything: "H15",
-    only_all_together_elect: "H16",
-    closing_waits_for_no_thread: "H17",
+    only_one_leader_is_ever_elected: "H16",
+    a_closed_machine_is_used: "H17",
     threads_are_left: "H18",
     a_task_is_left: "H18",
     the_port_is_left: "H18",
@@ -319,9 +321,10 @@ def test_a_wrong_host_or_application_breaks_a_law(
     plant: Callable[[pytest.MonkeyPatch], tuple[Application, Options]], law: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     application, options = plant(monkeypatch)
-    result = run(options.seed, application=application, options=options)
-    assert result.violation is not None
-    assert result.violation.law == law, result.violation
+    results = (run(seed, application=application, options=replace(options, seed=seed)) for seed in range(1, 13))
+    violation = next((result.violation for result in results if result.violation is not None), None)
+    assert violation is not None  # any change of the host changes what a seed meets: hence several
+    assert violation.law == law, violation
 
 
 def test_nothing_is_wrong_where_nothing_goes_wrong() -> None:

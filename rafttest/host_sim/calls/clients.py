@@ -73,6 +73,20 @@ async def ask_read(turn: Turn, client: Client, seconds: float) -> bool:
     return True
 
 
+async def ask_node(turn: Turn) -> None:
+    """Let a node answer for itself, without a group."""
+    site, world = turn.site, turn.world
+    await turn.do(lambda: site.server.add_local("node", lambda query: b"%s of %d" % (query, site.id)))
+
+    async def program() -> bytes:
+        random = turn.choose.random().random
+        async with Client([site.client_address], group="node", seconds=1.0, tls=world.client_tls, random=random) as one:
+            return await turn.watch(lambda: one.read(b"name"), _RAISES, 1.0)
+
+    if (answer := await world.run_client(program)) != b"name of %d" % site.id:
+        turn.report("H4", f"a node is asked for its name, and the answer is {answer!r}")
+
+
 async def restart_port(turn: Turn) -> None:
     """Close the port for clients, and open it again, or a new one."""
     first = turn.choose.pick(("", turn.name))
@@ -83,7 +97,9 @@ async def restart_port(turn: Turn) -> None:
 
 
 async def withdraw_group(turn: Turn) -> None:
-    """Serve a group to no client for a moment."""
+    """Serve a group to no client for a moment, and send them to any node or refuse them."""
+    where = turn.choose.pick([None, "", *(site.client_address for site in turn.world.sites())])
+    await turn.do(lambda: turn.site.server.redirect(lambda _: where))
     await turn.do(lambda: turn.site.server.remove(turn.name))
     await asyncio.sleep(turn.choose.pick((0.0, 0.05, 0.5)))
     await turn.do(lambda: turn.site.serve(turn.name))

@@ -49,10 +49,11 @@ class Site(ABC):
         """The port's `check` refuses every request."""
         self.handles: dict[str, Group] = {}
         """The last handle of each group, also if it is closed by now."""
+        self.kept_closed: set[str] = set()
+        """Groups that `reopen` leaves alone."""
         self._machines: dict[str, Any] = {}
         """Those that the host may use."""
         self._events: dict[str, _Events] = {}
-        self._destroyed: set[str] = set()
         self._has_ended = False
 
     # -- what a world provides
@@ -99,7 +100,7 @@ class Site(ABC):
 
     async def reopen(self) -> None:
         """Open what drawn calls or failures have closed, as far as that is possible now."""
-        for name in [name for name in self.world.groups if name not in self._destroyed]:
+        for name in [name for name in self.world.groups if name not in self.kept_closed]:
             try:
                 if name in self.host.groups and self.host.groups[name].closed:
                     await self.close_group(name, self.host.close_group)
@@ -107,7 +108,7 @@ class Site(ABC):
                     await self.open_group(name)
             except (GroupError, TimeoutError) as error:
                 if "was destroyed here" in str(error):
-                    self._destroyed.add(name)
+                    self.kept_closed.add(name)
             except Exception as error:
                 if not self.is_disk_failure(error):
                     raise

@@ -63,7 +63,13 @@ ROWS: Final = (
         "ClientServer(limits system) ClientServer.start(listen tls) ClientServer.close() "
         "serve_clients(group listen query check tls limits system)",
     ),
-    Row(clients.withdraw_group, "client", 1, "ClientServer.remove(name) ClientServer.add(group query)"),
+    Row(
+        clients.withdraw_group,
+        "client",
+        1,
+        "ClientServer.remove(name) ClientServer.add(group query) ClientServer.redirect(where)",
+    ),
+    Row(clients.ask_node, "client", 1, "ClientServer.add_local(name query)"),
     Row(clients.refuse_requests, "client", 2, "ClientServer.add(check)"),
     Row(
         operating.change,
@@ -104,7 +110,6 @@ REASONS: Final[Mapping[str, str]] = {
     ),
     "Group.begin_request(done data client kind) Group.begin_registration(done) Group.forget_request(pending) "
     "ClientServer.refuse(connection code text)": "the port for clients calls them for each `Client`",
-    "ClientServer.add_local(name query) ClientServer.redirect(where)": "no group has a part; shardkv's seeds use them",
     "HostOptions(cluster node founders join listen advertise client_address)": "they say which node it is, and where",
     "HostOptions(data_dir log tls)": "real disks and TLS: the world of real hosts draws them",
     "HostOptions(limits) ClientLimits(network)": "each of their fields is drawn",
@@ -112,14 +117,17 @@ REASONS: Final[Mapping[str, str]] = {
 """What has no row and no values, in the form of `Row.covers`, and why."""
 
 
-async def play(world: World, row: Row, choose: Choices) -> None:
-    """Make the calls of `row` on a drawn site and group. Broken laws go to `world.report`."""
+async def play(world: World, row: Row, choose: Choices, at: tuple[Site, str] | None = None) -> None:
+    """Make the calls of `row` on a drawn site and group, or `at` these. Broken laws go to `world.report`."""
     sites: list[Site] = list(world.sites())
-    name = choose.pick([world.first_group, *world.groups])
-    members = [site for site in sites if site.id in world.groups[name].members.ids]
-    if sites:
-        with suppress(CallFailedError):
-            await row.act(Turn(world, choose, repr(row), choose.pick(choose.rarely(members or sites, sites)), name))
+    if not sites or (at is not None and at[0] not in sites):
+        return
+    if at is None:
+        name = choose.pick([world.first_group, *world.groups])
+        members = [site for site in sites if site.id in world.groups[name].members.ids]
+        at = choose.pick(choose.rarely(members or sites, sites)), name
+    with suppress(CallFailedError):
+        await row.act(Turn(world, choose, repr(row), *at))
 
 
 async def serves(world: World, name: str, site: Site | None) -> bool:

@@ -15,7 +15,7 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "nodes stopped in good order": "as by a service manager",
     "blackouts": "the power of all nodes is cut at once",
     "processes paused": "and all that they missed comes at once",
-    "faults aimed at events": "a crash, pause or partition closely follows an event of a listener",
+    "faults aimed at events": "a crash, pause, partition or call closely follows an event",
     "failed hosts closed": "and nothing of them is left",
     "exceptions in apply": "the host stops, or the group alone",
     "jobs of threads that took long": "up to half a second, while all else goes on",

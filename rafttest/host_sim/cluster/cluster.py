@@ -66,15 +66,15 @@ class Cluster(World):
         are_settled = self.allows_changes and all(facts.is_settled for facts in self.groups.values())
         return are_settled and not lost and len(self.sim.members.voters) >= 3
 
-    def play(self, kind: str) -> asyncio.Future[None]:
-        """Begin a drawn row of this kind; the future is done when it has ended."""
+    def play(self, kind: str, at: tuple[Program, str] | None = None) -> asyncio.Future[None]:
+        """Begin a drawn row of this kind, as `calls.play`; the future is done when it has ended."""
         sim, rows = self.sim, [row for row in ROWS if row.kind == kind]
         (row,) = sim.random.choices(rows, [row.weight for row in rows])
         choose = Choices.of(Random(sim.random.getrandbits(64)))
         ended: asyncio.Future[None] = sim.loop.create_future()
 
         async def run() -> None:
-            await play(self, row, choose)
+            await play(self, row, choose, at)
             del self._playing[ended]
             ended.set_result(None)
 

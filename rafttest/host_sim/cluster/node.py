@@ -185,9 +185,10 @@ class Node:
         """Lose notes, as a connection does whose buffer is full; few beats, or no group would stay at rest."""
         sim, transport = self.sim, host._transport
         send, random = transport.send_note, Random(f"{sim.options.seed} notes {self.id} {self.lives}")
+        share = Random(f"{sim.options.seed} notes").choice((0.3, 0.9))
 
         def lose_some(id: int, kind: int, data: bytes) -> None:
-            if sim.is_calm or random.random() > (0.05 if kind == BEAT else 0.3):
+            if not sim.loses_notes or random.random() > (0.05 if kind == BEAT else share):
                 send(id, kind, data)
             else:
                 sim.count("notes lost")

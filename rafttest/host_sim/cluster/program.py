@@ -47,8 +47,8 @@ class Program(Site):
         """It has opened its groups, and has not closed its host."""
         self.raises_in_apply = False
         """The next `apply` raises."""
+        self.process = process
         self._sim = sim
-        self._process = process
         self._disk = disk
         self._files = files
         self._jobs: dict[Watched, list[tuple[str, Job]]] = {}
@@ -76,7 +76,7 @@ class Program(Site):
                 self._sim.report("H8", f"node {self.id} has failed, and its disk has not: {error!r}")
             self._sim.count("hosts that failed with their disk")
         self._sim.count("failed hosts closed")
-        self._sim.begin(self.close(), self._process)
+        self._sim.begin(self.close(), self.process)
 
     def is_disk_failure(self, error: BaseException) -> bool:
         """As Site."""
@@ -91,7 +91,7 @@ class Program(Site):
 
     def ask(self, work: Callable[[], Awaitable[T]]) -> asyncio.Future[T]:
         """Have the process do something; the future is done when it has, or when it has died."""
-        return run_in(self._sim, self._process, work)
+        return run_in(self._sim, self.process, work)
 
     async def run(self, work: Callable[[], Awaitable[T]]) -> T:
         """As Site."""
@@ -105,8 +105,8 @@ class Program(Site):
         history = History(lambda *_: None) if self._is_mistaken else sim.history(name)
         database = None
         if "durable" in sim.options.faults:
-            database = Database(self._disk, name, self._process, partial(self._report, "H14"))
-        machine = watch(sim.application.make_machine(), history, self._process, database)
+            database = Database(self._disk, name, self.process, partial(self._report, "H14"))
+        machine = watch(sim.application.make_machine(), history, self.process, database)
         machine.on_use = partial(self._note_use, machine, name)
         self._jobs[machine] = []
         return machine
@@ -118,6 +118,7 @@ class Program(Site):
         jobs = self._jobs[machine] = [one for one in self._jobs[machine] if not one[1].has_ended]
         if (job := self._sim.loop.job) is not None:
             jobs.append((call, job))
+            self._sim.on_event(self.id, name, "job")
         elif call == "apply" and (busy := _EXCLUSIVE & {other for other, _ in jobs}):
             self._report("H14", f"group {name} applies while a thread is in {min(busy)}")
         elif call == "apply" and self.raises_in_apply and not self._sim.is_calm:
@@ -142,7 +143,7 @@ class Program(Site):
 
     def heard(self, name: str, event: str, *arguments: Any) -> None:
         """As Site."""
-        if not self._process.is_alive:
+        if not self.process.is_alive:
             return
         sim = self._sim
         if event == "leader_started":
@@ -190,19 +191,19 @@ class Program(Site):
         self._files.on_use = lambda call: self._report("H18", f"its host is closed, and calls {call} on a file")
         if self._disk.is_locked:
             self._report("H18", "its host is closed, and its log is still open")
-        if left := leftovers(self._sim, self._process):
+        if left := leftovers(self._sim, self.process):
             self._report("H18", f"its host is closed, and has left {', '.join(left)}")
-        self._sim.begin(self._exit(), self._process)
+        self._sim.begin(self._exit(), self.process)
 
     async def _exit(self) -> None:
         """End the process, once the calls that were under way have ended."""
         for _ in range(round(_LINGER_SECONDS / 0.05)):
             await asyncio.sleep(0.05)
-            if len(self._sim.loop.tasks_of(self._process)) == 1:
+            if len(self._sim.loop.tasks_of(self.process)) == 1:
                 break
         else:
             self._report("H15", f"{_LINGER_SECONDS:g} s after its host was closed, a call has not ended")
-        self._process.die()
+        self.process.die()
 
 
 def leftovers(sim: Simulation, process: Process) -> list[str]:

@@ -24,6 +24,7 @@ from rafttest.host_sim.simulation import GROUP
 _SECONDS: Final = 40.0
 """The time that a group has for each step."""
 _LOOK_SECONDS: Final = 0.05
+_REST_SECONDS: Final = 2.5
 
 
 def _majorities(members: Members) -> list[tuple[int, ...]]:
@@ -41,19 +42,28 @@ class LivenessPhase:
         self._clients = clients
         self._sim = cluster.sim
         self._law = "H10"
+        self._closed: set[tuple[int, str]] = set()
+        """Members that stay closed on nodes that run."""
 
     async def run(self) -> None:
         """End all faults, and see what follows."""
         sim, nodes = self._sim, self._cluster.nodes
         sim.note("heal")
         sim.is_calm = True
-        down = self._hold_minority() if "minority" in sim.options.faults else []
+        way = sim.random.choice(("nodes", "group")) if "minority" in sim.options.faults else ""
+        down = self._hold_minority() if way == "nodes" else []
         self._heal()
-        if down:
+        if way == "group":
+            await self._close_minority()
+        sim.loses_notes = False
+        if down or self._closed:
             self._law = "H16"
             sim.count("groups that served beside a minority that was down", await self._check_service())
             self._law = "H10"
             sim.note("all start")
+            self._closed.clear()
+            for site in self._cluster.sites():
+                site.kept_closed.clear()
             for node in down:
                 node.is_held = False
                 node.start()
@@ -100,15 +110,31 @@ class LivenessPhase:
             node.kill(loses_power=random.random() < 0.5)
         return down
 
+    async def _close_minority(self) -> None:
+        """Close one group, once it may rest, on as many nodes as it can spare, its leader first."""
+        cluster, random = self._cluster, self._sim.random
+        await asyncio.sleep(_REST_SECONDS if "silence" in self._sim.options.faults else 0.0)
+        name = random.choice(list(cluster.groups))
+        leader = cluster.leader_of(name)
+        for site in sorted(cluster.sites(), key=lambda site: leader is None or site.id != leader.id):
+            self._closed.add((site.id, name))
+            if site.machine(name) is None or not self._has_quorum(name):
+                self._closed.remove((site.id, name))
+                continue
+            self._sim.note(f"hold {site.id} group={name}")
+            site.kept_closed.add(name)
+            site.process.context.copy().run(site.handles[name].abandon)
+        await asyncio.sleep(_LOOK_SECONDS)
+
     # -- who has to serve
 
     def _is_lost(self, id: int) -> bool:
         return self._cluster.nodes[id].is_mistaken or self._cluster.nodes[id].is_retired
 
     def _able(self, name: str) -> set[int]:
-        """Return the nodes that run, or start soon, and have not destroyed the group."""
+        """Return the nodes that run, or start soon, and have not destroyed the group or keep it closed."""
         ids = {id for id, node in self._cluster.nodes.items() if not (node.is_held or self._is_lost(id))}
-        return ids - self._cluster.groups[name].destroyed
+        return {id for id in ids if (id, name) not in self._closed} - self._cluster.groups[name].destroyed
 
     def _members_of(self, name: str) -> list[int]:
         return sorted(self._able(name) & self._cluster.groups[name].members.ids)

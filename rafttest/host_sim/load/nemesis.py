@@ -19,8 +19,9 @@ from rafttest.host_sim.simulation import SIDE
 _KINDS_OF_CALLS: Final = ("change", "transfer", "snapshot", "group", "stop")
 _EVENTS: Final = (
     *("leader_started", "leader_stopped", "following_started", "members_changed"),
-    *("snapshot_made", "snapshot_installed", "failed", "closed"),
+    *("snapshot_made", "snapshot_installed", "failed", "closed", "job"),
 )
+"""Those of a listener, and `job`: a thread calls the state machine."""
 _AIM_PAUSE_SECONDS: Final = 0.3
 """The least time between two faults that aim at events."""
 
@@ -61,6 +62,7 @@ class Nemesis:
             self._cluster.groups[SIDE] = GroupFacts(self._cluster.nodes)
         if "aim" in self._sim.options.faults:
             self._targets = self._random.sample(_EVENTS, self._random.choice((2, 4, len(_EVENTS))))
+            self._targets += ["members_changed"] * ("change" in self._sim.options.faults)
             self._sim.on_event = self._aim
         for name, mean in self._sim.options.faults.items():
             if name in self._causes:
@@ -81,7 +83,7 @@ class Nemesis:
         self._cluster.play(kind)
 
     def _aim(self, id: int, group: str, event: str) -> None:
-        """Let a fault follow an event closely, on its node or on the leader of its group."""
+        """Let a fault or a call follow an event closely, on its node or on the leader of its group."""
         sim, random = self._sim, self._random
         if sim.is_calm or event not in self._targets or sim.loop.now < self._aimed_at + _AIM_PAUSE_SECONDS:
             return
@@ -92,7 +94,10 @@ class Nemesis:
         sim.count("faults aimed at events")
         sim.note(f"aim {node.id} after {event} on {id} group={group}")
         what = random.random()
-        if what < 0.6:
+        kinds = [kind for kind in _KINDS_OF_CALLS if kind in sim.options.faults]
+        if kinds and node.program is not None and random.random() < (0.7 if event == "job" else 0.2):
+            self._cluster.play(random.choice(kinds), (node.program, group))
+        elif what < 0.6:
             node.process.loses_power = random.random() < 0.4
             node.process.doom_after_steps(random.randint(1, 8))
         else:
@@ -164,7 +169,7 @@ class Nemesis:
         sim.count("one-way partitions", int(directions is outwards or directions is inwards))
         sim.note(f"cut {sorted(directions)}")
         sim.network.cut |= directions
-        sim.later(sim.soon(0.8), lambda: sim.network.open(directions))
+        sim.later(sim.soon(random.choice((0.5, 2.0))), lambda: sim.network.open(directions))
 
     def _break(self) -> None:
         broken = self._sim.network.break_some(self._random.choice((0.2, 1.0)))
