@@ -37,6 +37,7 @@ nav:
       - A replicated service: service.md
       - Your first service: guide/first-service.md
       - The host: host.md
+      - Slow is not dead: slowness.md
       - Large and durable state: guide/state.md
       - Back up and restore: guide/backup.md
       - Operating a cluster: operating.md

@@ -53,8 +53,11 @@ from pyraft.user_input import typed_list, typed_text
 
 _ATTEMPT_SECONDS: Final = 10.0
 """After so long without an answer another node is asked; a node gives up after 5 (`GroupOptions.request_seconds`)."""
+_LAST_ATTEMPT_SECONDS: Final = 160.0
+"""Each time that this happens the next node gets twice as long, up to this: the group may only be slow."""
 _QUICK_SECONDS: Final = 1.0
-"""A node that refuses a request sooner is busy, and asked again; one that takes longer may have lost its quorum."""
+"""A node that refuses a request sooner is busy, and asked again; one that takes longer, and has answered nothing
+meanwhile, may have lost its quorum."""
 _SWEEP_SECONDS: Final = 0.1
 _LAST_DELAY_SECONDS: Final = 0.3
 """The longest pause after all nodes were asked in vain. It grows with the time that the group is away."""
@@ -127,6 +130,11 @@ class Client:
         self._open_ones: dict[Connection, None] = {}
         self._connection: Connection | None = None
         self._window = Welcome(0, 1, 1, 0)
+        self._room = 1
+        """Requests that may be under way: fewer than the window after the node has refused some."""
+        self._answered_at = self._served_at = float("-inf")
+        """When the last frame of answers came, and the last one that had a reply."""
+        self._attempt_seconds = _ATTEMPT_SECONDS
         self._session = 0
         self._next = _REGISTRATION + 1
         self._waiting: dict[int, _Request] = {}
@@ -250,8 +258,9 @@ class Client:
         connection = self._connection
         is_answering = connection is not None and connection.is_receiving and now - connection.heard < _QUICK_SECONDS
         if oldest is not None and not is_answering:
-            patience = _ATTEMPT_SECONDS + len(oldest.data) / self._limits.least_snapshot_bytes_per_second
-            if now - oldest.sent_at > patience:
+            patience = self._attempt_seconds + self._bytes / self._limits.least_snapshot_bytes_per_second
+            if now - max(oldest.sent_at, self._served_at) > patience:
+                self._attempt_seconds = min(2 * self._attempt_seconds, _LAST_ATTEMPT_SECONDS)
                 self._leave(f"no answer within {patience:.0f} s")
         self._sweeper = loop.call_later(_SWEEP_SECONDS, self._sweep) if self._waiting else None
 
@@ -314,9 +323,8 @@ class Client:
 
     def _may_leave(self, request: _Request, low: int) -> bool:
         """Return True if the node takes another request now, and the group would keep its reply."""
-        window = self._window
         if self._under_way and (
-            len(self._under_way) >= window.requests or self._bytes + len(request.data) > window.bytes
+            len(self._under_way) >= self._room or self._bytes + len(request.data) > self._window.bytes
         ):
             return False
         if request.kind is not Ask.PROPOSE:
@@ -345,6 +353,7 @@ class Client:
             if kind != ClientKind.ANSWERS:
                 return 1
             answers = decode_answers(body)
+            self._note_answers(len(answers))
             for number, code, data in answers:
                 self._settle(number, code, data)
         except (FrameError, PeerRefusedError) as error:
@@ -352,6 +361,14 @@ class Client:
             return 1
         self._ask_to_flush()
         return len(answers)
+
+    def _note_answers(self, count: int) -> None:
+        """Let more requests be under way again, and end the back-off if the node answers in time."""
+        self._answered_at = asyncio.get_running_loop().time()
+        self._room = min(self._room + count, self._window.requests)
+        oldest = next(iter(self._under_way.values()), None)
+        if oldest is not None and self._answered_at - oldest.sent_at < _ATTEMPT_SECONDS / 2 and not self._tried:
+            self._attempt_seconds = _ATTEMPT_SECONDS
 
     def _settle(self, number: int, code: int, data: bytes) -> None:
         """Take the answer to one request. Raises FrameError."""
@@ -369,6 +386,7 @@ class Client:
             del self._waiting[number]
             request.done.set_result(data)
             self._delay = 0.0
+            self._served_at = self._answered_at
             self._tried.clear()
 
     def _settle_refused(self, request: _Request, code: int, data: bytes) -> None:
@@ -379,10 +397,10 @@ class Client:
         elif code in (Code.NOT_SERVED, Code.UNKNOWN):
             request.is_doubtful |= code == Code.UNKNOWN and request.kind is Ask.PROPOSE
             self.problem = text
-            is_quick = asyncio.get_running_loop().time() - request.sent_at < _QUICK_SECONDS
-            if not is_quick or self._delay >= _LAST_DELAY_SECONDS:  # others may do better
+            if self._is_useless(request):
                 self._leave(text)
             else:
+                self._room = max(1, len(self._under_way))
                 self._try_later()
         elif request.kind is Ask.REGISTER:
             self._leave(f"it gives no session: {text}")
@@ -395,6 +413,15 @@ class Client:
         else:  # it was not applied, and is sent again in a new session
             self._session = 0 if request.session == self._session else self._session
             self._try_later()
+
+    def _is_useless(self, refused: _Request) -> bool:
+        """Return True if another node may do better than the one that has not served a request. To leave one that is
+        only busy would send everything again that it has taken.
+        """
+        if self._answered_at - refused.sent_at >= _QUICK_SECONDS:
+            return self._served_at <= refused.sent_at
+        oldest = next(iter(self._under_way.values()), refused)
+        return self._delay >= _LAST_DELAY_SECONDS and oldest.sent_at >= refused.sent_at
 
     def _fail_invalid(self, request: _Request, reason: str) -> None:
         """Fail a request that this node refuses. Another node, or this one at another time, may have taken it."""
@@ -497,6 +524,7 @@ class Client:
             if kind == Kind.REFUSED:
                 return PeerRefusedError(*decode_refusal(body))
             self._window = decode_welcome(body)
+            self._room = self._window.requests
             self._nodes[self._window.node] = address
             connection.when_writable = self._flush
             connection.deliver(self._take)

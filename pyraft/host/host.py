@@ -60,6 +60,7 @@ from pyraft.host.runtime.ranking import Ranking
 from pyraft.host.runtime.repair import Opening
 from pyraft.host.runtime.rest import Rest
 from pyraft.host.runtime.routing import Routing
+from pyraft.host.runtime.slowness import Slowness
 from pyraft.host.snapshots.store import SnapshotStore, snapshots_in
 from pyraft.host.versions import HasVersions, Versions
 from raftpb import Message, Snapshot
@@ -171,6 +172,7 @@ class Host:
             lost_leaders=self._lost_leaders,
             placement=self._placement,
             complaints=self._complaints,
+            slowness=Slowness(self.options.tick_seconds, self._figures, self._arriving),
         )
         return rest
 
@@ -680,6 +682,9 @@ class Host:
 
     def _note_rest(self, group: int, is_resting: bool) -> None:
         (self._clock.remove if is_resting else self._clock.add)(group)
+
+    def _arriving(self, pause: float) -> dict[int, float]:
+        return self._transport.arriving(pause)
 
     def _process_of(self, id: int) -> int:
         return self._transport.process_of(id)

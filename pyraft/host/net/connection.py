@@ -22,6 +22,9 @@ from pyraft.host.net.tcp import cancel_later
 WRITE_BUFFER_BYTES: Final = 256 * 1024
 """With more than this unsent, writing pauses."""
 
+_UNSENT_OPTION: Final[int | None] = getattr(socket, "TCP_NOTSENT_LOWAT", None)
+"""Keeps the system from taking megabytes more, which nothing could overtake any more."""
+
 _GOODBYE_SECONDS: Final = 1.0
 
 _WORK_A_TURN: Final = 1024
@@ -57,6 +60,8 @@ class Connection(asyncio.Protocol):
         self._ended: asyncio.Future[Exception] = self._loop.create_future()
         self.heard = self._loop.time()
         """The time when something came last."""
+        self.receiving_since = self.heard
+        """The time since which `is_receiving` has held, if it does."""
         self._arrives = 0.0
         """The time by which the last long message has arrived, also over a slow link: answers come after it."""
         self._is_tls = False
@@ -211,6 +216,8 @@ class Connection(asyncio.Protocol):
         if self._is_held:  # its pings are not read, and it waits for an answer to them
             self.heard = self._loop.time()
             self.write(encode_frame(Kind.PONG))
+        elif not asks and self.is_receiving and self._loop.time() - self.heard < period / 2:  # they wait behind data
+            self.write(encode_frame(Kind.PONG))
         silent = self._loop.time() - max(self.heard, self._arrives)
         if silent > (1.5 if asks else 3.0) * period:
             self.end(TimeoutError(f"no sign of life for {silent:.1f} s"))
@@ -272,6 +279,8 @@ class Connection(asyncio.Protocol):
             with suppress(OSError):  # the peer may have hung up
                 forks.hold(self, end.fileno())
                 end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                if _UNSENT_OPTION is not None:
+                    end.setsockopt(socket.IPPROTO_TCP, _UNSENT_OPTION, WRITE_BUFFER_BYTES)
         self._transport.set_write_buffer_limits(high=WRITE_BUFFER_BYTES)
         self.is_writable = True
         names = peer_names(transport)
@@ -290,6 +299,8 @@ class Connection(asyncio.Protocol):
         self.heard = self._loop.time()
         if self._is_finished:
             return
+        if not self._buffer:
+            self.receiving_since = self.heard
         self._buffer += data
         if self._take is not None:
             if not self._is_continuing:

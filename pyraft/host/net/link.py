@@ -36,7 +36,9 @@ from pyraft.host.net.snapshot_lane import SnapshotLane
 
 
 class MessageLane:
-    """Messages to one peer, in order. What is offered in one turn of the loop leaves in one write."""
+    """Messages to one peer. What is offered in one turn of the loop leaves in one write. They keep their order, except
+    that urgent ones overtake the others while the connection is full.
+    """
 
     def __init__(self, peer: int, limits: Limits, reports: Reporter, figures: Figures) -> None:
         self.is_open = True
@@ -48,6 +50,8 @@ class MessageLane:
         self._limits = limits
         self._figures = figures
         self._queue: deque[tuple[int, bytes]] = deque()
+        self._urgent = 0
+        """So many at the head of the queue have overtaken the others."""
         self._groups: set[int] = set()  # those whose messages this connection has carried
         self._connection: Connection | None = None
         self._is_scheduled = False
@@ -64,11 +68,14 @@ class MessageLane:
         """The connection, while there is one."""
         return self._connection
 
-    def offer(self, group: int, packed: bytes, patience: float = 0.0) -> None:
+    def offer(self, group: int, packed: bytes, patience: float = 0.0, is_urgent: bool = False) -> None:
         """Queue a message as `pack_message` returned it, or drop and report it. For up to `patience` seconds it waits
         for others to leave with; it is the same for all that have any.
         """
         limits = self._limits
+        if is_urgent and self._connection is not None and not self._connection.is_writable:
+            self._overtake(group, packed)
+            return
         if (
             not self.is_open
             or len(self._queue) >= limits.queued_messages
@@ -85,6 +92,15 @@ class MessageLane:
             asyncio.get_running_loop().call_soon(self._flush)
         elif self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(patience, self._flush)
+
+    def _overtake(self, group: int, packed: bytes) -> None:
+        """Queue a message ahead of all that are not urgent. Those do not take its room."""
+        if self._urgent >= self._limits.queued_messages:
+            self.drop(group)
+            return
+        self._queue.insert(self._urgent, (group, packed))
+        self._urgent += 1
+        self.queued_bytes += len(packed)
 
     def drop(self, group: int) -> None:
         """Report a message that is not sent."""
@@ -106,7 +122,7 @@ class MessageLane:
         self.dropped += len(self._queue)
         self._groups.update(group for group, _ in self._queue)
         self._queue.clear()
-        self.queued_bytes = 0
+        self.queued_bytes = self._urgent = 0
         for group in self._groups:
             self._reports.unreachable(group, self._peer)
         self._groups.clear()
@@ -145,6 +161,8 @@ class MessageLane:
             batch.append(packed)
             size += len(packed)
         self.queued_bytes -= size
+        if self._urgent:
+            self._urgent = max(0, self._urgent - len(batch))
         return batch
 
 

@@ -79,6 +79,15 @@ class Listener:
         """Tell whether node `id` can send messages to this one."""
         return (id, Lane.MESSAGES) in self._connections.values()
 
+    def arriving(self, pause: float) -> dict[int, float]:
+        """See `Transport.arriving`."""
+        now = asyncio.get_running_loop().time()
+        seconds: dict[int, float] = {}
+        for connection, (id, _) in self._connections.items():
+            if connection.is_receiving and now - connection.heard <= pause:
+                seconds[id] = max(seconds.get(id, 0.0), now - connection.receiving_since)
+        return seconds
+
     def dismiss(self, id: int) -> None:
         """Hang up on node `id`, which was removed. Tell it so, unless it may connect again."""
         refusal = removed(id)

@@ -40,9 +40,12 @@ from pyraft.host.net.tls import TlsFiles
 from pyraft.host.net.transfer import Transfers
 from pyraft.host.snapshots.store import SnapshotStore
 from raftpb import EncodeError, Message, Snapshot, encode_message
-from raftpb.enums import MSG_SNAP
+from raftpb.enums import MSG_APP, MSG_PROP, MSG_SNAP
 
 logger = logging.getLogger(__name__)
+
+_DATA = (MSG_APP, MSG_PROP)
+"""On a link that is full, all other messages overtake these: heartbeats, votes, answers and reads."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -262,6 +265,12 @@ class Transport:
         link, node = self._links.get(id), self._nodes.get(id)
         return 0 if node is None or (link is not None and link.is_refused) else node.nonce
 
+    def arriving(self, pause: float) -> dict[int, float]:
+        """Return, by node, for how many seconds one frame after the other has been arriving from it, and the last is
+        not whole yet. Those of which nothing has come for `pause` seconds are left out.
+        """
+        return self._listener.arriving(pause)
+
     @property
     def refusals(self) -> Mapping[Refusal, int]:
         """Handshakes that came to nothing, counted by reason, whichever side refused."""
@@ -302,7 +311,7 @@ class Transport:
             )
             link.messages.drop(group)
             return
-        link.messages.offer(group, pack_message(group, founding, data), patience)
+        link.messages.offer(group, pack_message(group, founding, data), patience, message.type not in _DATA)
 
     def send_note(self, id: int, kind: int, data: bytes) -> None:
         """Send a note to node `id`, or lose it without a report. Raises ValueError if it is longer than 64 KiB."""

@@ -26,9 +26,10 @@ _MOST_TICKS: Final = 20
 """The rate of applying is measured over so many ticks, in all of which it was behind."""
 _SHARE: Final = 0.6
 """The part of a request's time that it may spend behind others."""
-_REMEMBERED: Final = 6
-"""A timeout limits new requests for at most so many times a request's time. Refusals are logged again after as
-long without one."""
+_REMEMBERED: Final = 24
+"""A timeout limits new requests for at most so many times a request's time."""
+_QUIET: Final = 6
+"""Refusals are logged again after so many times a request's time without one."""
 
 _BEHIND: Final = "this node is overloaded: its state machine applies requests more slowly than they come"
 _LATE: Final = "the group is overloaded: it answers requests more slowly than they come"
@@ -59,9 +60,11 @@ class Admission:
         self._index = state.index
         self._applied: list[_Applied] = []
         self._answers: deque[tuple[int, int]] | None = None
-        """The clock, and the answers by then, for half of a request's time; None while no request waits."""
+        """The clock, and the answers by then, for the last part of a request's time; None while no request waits."""
         self._answered_at = self._answering_since = 0
         self._timeouts = 0
+        self._abandoned = 0
+        """Requests that have timed out, and are still on their way: the next answers are theirs."""
         self._late_until = 0
 
     def on_ticks(self, ticks: int) -> None:
@@ -69,7 +72,7 @@ class Admission:
         self._clock += ticks
         outbox = self._outbox
         if self._state.index == self._index and not len(outbox) and not outbox.overload:
-            self._answers = None
+            self._answers, self._timeouts = None, outbox.timeouts
             self._applied.clear()
             return
         rooms = ((self._room_by_applying(), _BEHIND), (self._room_by_answers(), _LATE))
@@ -77,7 +80,7 @@ class Admission:
         if outbox.has_refused and outbox.overload:
             if self._clock >= self._quiet_until:
                 logger.warning("group %s: new requests are refused, because %s", self._name, outbox.overload)
-            self._quiet_until = self._clock + _REMEMBERED * self._patience
+            self._quiet_until = self._clock + _QUIET * self._patience
         outbox.limit(room, reason)
 
     def _room_by_applying(self) -> int | None:
@@ -99,22 +102,23 @@ class Admission:
         return len(self._outbox) + int((_SHARE * self._patience - ahead) * max(requests, 1) / ticks)
 
     def _room_by_answers(self) -> int | None:
-        """Return how many requests were answered in half of a request's time, if others have timed out meanwhile."""
-        outbox, clock, half = self._outbox, self._clock, self._patience // 2
+        """Return how many requests may wait, by the rate of the answers, if some have timed out in spite of these."""
+        outbox, clock, span = self._outbox, self._clock, int(_SHARE * self._patience)
         if self._answers is None:
             self._answers = deque([(clock, outbox.answers)])
-            self._answering_since = clock
+            self._answering_since, self._abandoned = clock, 0
         answers = self._answers
+        timeouts, self._timeouts = outbox.timeouts - self._timeouts, outbox.timeouts
+        self._abandoned = max(0, self._abandoned + timeouts - (outbox.answers - answers[-1][1]))
         if outbox.answers != answers[-1][1]:
             self._answered_at = clock
             answers.append((clock, outbox.answers))
-        while len(answers) > 1 and answers[1][0] <= clock - half:
+        while len(answers) > 1 and answers[1][0] <= clock - span:
             answers.popleft()
-        if clock - self._answered_at > half:
-            self._answering_since, self._late_until = clock, 0
-        has_timed_out, self._timeouts = outbox.timeouts != self._timeouts, outbox.timeouts
-        if has_timed_out and clock - self._answering_since > half:
+        if clock - self._answered_at > span:
+            self._answering_since, self._abandoned, self._late_until = clock, 0, 0
+        elif timeouts and clock - self._answering_since > span:
             self._late_until = clock + _REMEMBERED * self._patience
-        elif outbox.longest_wait < half // 2:
+        elif not (self._abandoned or outbox.has_refused) and outbox.longest_wait < span // 2:
             self._late_until = 0
-        return outbox.answers - answers[0][1] if clock < self._late_until else None
+        return outbox.answers - answers[0][1] - self._abandoned if clock < self._late_until else None

@@ -68,6 +68,7 @@ from pyraft.host.replica.probes import Probes
 from pyraft.host.replica.promises import Promises
 from pyraft.host.replica.reads import Reads
 from pyraft.host.replica.retries import Retries
+from pyraft.host.replica.signs_of_life import SignsOfLife
 from pyraft.host.replica.snapshots.loading import Loaded
 from pyraft.host.replica.snapshots.making import Snapshots
 from pyraft.host.replica.state import Registered
@@ -172,6 +173,7 @@ class Driver(Duties):
         self._handover = Handover(self.id, self.name, self.node, timeout, tick_seconds)
         self._election_clock = ElectionClock(self.node, timeout)
         self._probes = Probes()
+        self._signs = SignsOfLife(self.id, timeout)
         self._pace = Pace(self.name, tick_seconds, timeout)
         self._others_requests = MOST_REQUESTS
         """The requests that an entry may have for the slowest member."""
@@ -544,6 +546,8 @@ class Driver(Duties):
             return True
         if message.type is MSG_APP_RESP:
             self._probes.forget(message.from_)
+        if self._signs.silences:
+            self._signs.note(message)
         self._promises.before_step(message)
         try:
             self.node.step(message)
@@ -553,14 +557,15 @@ class Driver(Duties):
         self._schedule_turn()
         return True
 
-    def note_alive(self, id: int) -> None:
-        """Take a heartbeat of node `id`, or its answer to one, for granted: it waits behind data that is arriving. This
-        commits nothing, confirms no read, and renews no lease.
-        """
-        leader, term = self.leadership.leader, self.leadership.term
-        if leader in (id, self.id) and not self.suspended:
+    def note_congested(self, ticks: int, ids: Sequence[int]) -> None:
+        """Take note that data of these nodes has been arriving for `ticks`, behind which heartbeats may wait."""
+        leadership, members = self.leadership, self.state.members.ids
+        congested = [id for id in ids if id in members and not self.suspended]
+        if leadership.leader in congested:
+            self._retries.note_congestion()
+        for message in self._signs.make_up(ticks, congested, leadership.leader, leadership.term):
             with suppress(StepError):
-                self.step(Message(MSG_HEARTBEAT if leader == id else MSG_HEARTBEAT_RESP, self.id, id, term))
+                self.node.step(message)
 
     def note_loss(self, id: int) -> None:
         """Take note that something was dropped on its way to node `id`, there, or on its way back."""

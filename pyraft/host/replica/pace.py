@@ -21,6 +21,8 @@ _FIRST_REQUESTS: Final = 16
 """The limit until larger calls have proved to be short."""
 _MEASURABLE_SECONDS: Final = 0.002
 """A shorter call counts as no time: some loops have a clock of milliseconds."""
+_LOGGED_SECONDS: Final = 0.5
+"""A call is logged if it takes so long, and half an election timeout."""
 _ENTRY_TIMEOUTS: Final = 0.25
 """The part of an election timeout that another member's entry may take here."""
 
@@ -55,7 +57,7 @@ class Pace:
         if self._cost:
             allowed = max(CALL_SECONDS, min(2 * self._shortest, self._tick_seconds))
             self.requests = max(1, min(int(allowed / self._cost), MOST_REQUESTS))
-        if seconds >= max(self._timeout_seconds / 2, 2 * self._logged):
+        if seconds >= max(self._timeout_seconds / 2, 2 * self._logged, _LOGGED_SECONDS):
             self._logged = seconds
             logger.warning(
                 "group %s: the state machine is slow: `apply` has held the event loop for %.1f s with %d requests, and "

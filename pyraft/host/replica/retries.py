@@ -59,6 +59,10 @@ class Retries:
         """Take note that something on its way to the leader, or back, was dropped."""
         self._is_lost = self._is_lost or bool(len(self._outbox) or len(self._reads))
 
+    def note_congestion(self) -> None:
+        """Take note that the leader's data is still arriving: that is no silence, and the answers may be behind it."""
+        self._silence = 0
+
     def on_ticks(self, ticks: int, applied: int) -> None:
         """Time passed on a node that does not lead, and has applied the log up to `applied`."""
         outbox = self._outbox

@@ -22,6 +22,10 @@ _READYS: Final = 256
 """Readys that a turn takes at most; then those who were answered, and the network, come first."""
 _TURN_SECONDS: Final = 0.005
 """After so long they come first as well: a node that catches up has much to apply."""
+_LONG_SECONDS: Final = 0.04
+_PAUSE_STEPS: Final = 8
+"""After a turn that took so long, the loop takes so many steps before the next. A tick, or a message, needs several to
+get through, and would wait for a slow state machine at each."""
 
 
 class ApplyError(Exception):
@@ -58,6 +62,7 @@ class Turns:
         self._marked: dict[Group, None] = {}
         self._is_due = False
         self._has_ended = False
+        self._pause_steps = 0
 
     @property
     def is_due(self) -> bool:
@@ -94,6 +99,10 @@ class Turns:
             self._fail(error)
 
     def _turn(self) -> None:
+        if self._pause_steps:
+            self._pause_steps -= 1
+            asyncio.get_running_loop().call_soon(self._turn)
+            return
         self._is_due = False
         if self._has_ended:
             return
@@ -102,13 +111,16 @@ class Turns:
             for group in marked:
                 group.prepare()
             clock = asyncio.get_running_loop().time
-            end = clock() + _TURN_SECONDS
+            began = clock()
             for _ in range(_READYS):
-                if not self._loop.run(1):
-                    return
-                if clock() >= end:
+                has_more = self._loop.run(1)
+                seconds = clock() - began
+                if not has_more or seconds >= _TURN_SECONDS:
                     break
-            self.ask()
+            if seconds >= _LONG_SECONDS:
+                self._pause_steps = _PAUSE_STEPS
+            if has_more:
+                self.ask()
         except ApplyError as failure:
             self.ask()  # for the other groups
             self._apply_failed(failure)

@@ -30,6 +30,7 @@ from pyraft.host.runtime.lost_leaders import LostLeaders
 from pyraft.host.runtime.placement import Placement
 from pyraft.host.runtime.presence import Presence
 from pyraft.host.runtime.rest import SILENT_TICKS, Rest
+from pyraft.host.runtime.slowness import Slowness
 
 _SLICE: Final = 64
 """Groups that get their tick at once."""
@@ -62,6 +63,7 @@ class Clock:
         lost_leaders: LostLeaders,
         placement: Placement,
         complaints: Complaints,
+        slowness: Slowness,
     ) -> None:
         """Look for open groups in `groups`, by number."""
         self._groups = groups
@@ -71,6 +73,7 @@ class Clock:
         self._lost_leaders = lost_leaders
         self._placement = placement
         self._complaints = complaints
+        self._slowness = slowness
         self._now = 0
         """Ticks since the start."""
         self._due = 0.0
@@ -128,10 +131,13 @@ class Clock:
 
     def _look_at_nodes(self, ticks: int) -> None:
         self._presence.on_ticks(ticks)
+        self._slowness.on_ticks(ticks)
         for id in self._presence.ended:
             self._lost_leaders.note_ended(id)
         for id in self._presence.changed:
             self._rest.note_node(id)
+            for group in self._awake.values():  # an answer may have been lost with a connection from there
+                group.note_loss(id)
         self._rest.tick()
 
     # -- rounds
@@ -167,6 +173,8 @@ class Clock:
         if leader == group.id:
             self._placement.watch(number, group)
         if not self._rest.try_to_rest(number, group, len(self._ticked_at) > _CROWD):
+            if self._slowness.congested:
+                group.note_congested(ticks, self._slowness.congested)
             group.tick(ticks, self._due, is_sliced)
             self._lost_leaders.after_tick(number, group)
 
