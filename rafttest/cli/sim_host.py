@@ -40,6 +40,11 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
         "--parts", action="store_true", help="the keys, locks and jobs of pyraft.service, with their laws"
     )
     what.add_argument(
+        "--slow",
+        action="store_true",
+        help="slow disks, links and state machines instead of faults; with --minutes, every tenth seed has them",
+    )
+    what.add_argument(
         "--machine",
         type=_machine,
         default="",
@@ -54,18 +59,24 @@ def run_command(options: argparse.Namespace) -> int:
     if options.parts:
         return _run_parts(options)
     _check_faults(options, SeededRun(0, options.without).options)
+    is_plain = not (options.without or options.until or options.machine)
+    if options.slow and not is_plain:
+        options.error("argument --slow: these runs have no faults, so --without and --until mean nothing")
     simulator = Simulator(
         command="python -m rafttest sim-host",
         simulate=simulate,
         shrink=shrink,
-        coverage_points=COVERAGE_POINTS,
+        coverage_points={} if options.slow else COVERAGE_POINTS,
         shown=_SHOWN,
-        corpus=[Known(case.run, case.law, case.scenario) for case in HOST_CORPUS],
+        corpus=[Known(case.run, case.law, case.scenario) for case in HOST_CORPUS if not options.slow],
         enough=_ENOUGH,
     )
     pattern = SeededRun(0, options.without, options.until, options.machine)
     first: int = options.seed if options.seed is not None else 1
-    return Campaign(simulator, options).run(replace(pattern, seed=one) for one in count(first))
+    is_mixed = is_plain and options.minutes is not None
+    return Campaign(simulator, options).run(
+        replace(pattern, seed=one, is_slow=options.slow or (is_mixed and one % 10 == 0)) for one in count(first)
+    )
 
 
 def _run_parts(options: argparse.Namespace) -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import hashlib
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -21,6 +22,8 @@ from rafttest.host_sim.load.operator import Operator
 from rafttest.host_sim.observer import HostObserver
 from rafttest.host_sim.options import Options, draw
 from rafttest.host_sim.simulation import Simulation
+from rafttest.host_sim.slow.plan import draw as draw_plan
+from rafttest.host_sim.slow.run import run_plan
 from rafttest.sim.checker.violation import Violation
 
 _LOOK_SECONDS: Final = 1.0
@@ -67,6 +70,15 @@ def run(
     """
     with _quiet():
         return _run(draw(seed) if options is None else options, application or Ledger(), keeps_all, observer)
+
+
+def run_slow(seed: int) -> HostResult:
+    """Run a seed in which nothing fails, but disks, links or state machines are slow (`rafttest.host_sim.slow`)."""
+    with _quiet():
+        outcome = run_plan(draw_plan(seed))
+    counts = {"slow runs": 1, "requests acknowledged": outcome.requests, "reads checked": outcome.reads}
+    trace_hash = hashlib.blake2b(repr((outcome.events, outcome.steps)).encode(), digest_size=16).hexdigest()
+    return HostResult(draw(seed), len(outcome.events), trace_hash, counts, outcome.violation, tuple(outcome.events))
 
 
 def _run(options: Options, application: Application, keeps_all: bool, observer: RunObserver | None) -> HostResult:

@@ -11,7 +11,7 @@ from typing import Final
 
 from rafttest.host_sim.application import Application, Ledger
 from rafttest.host_sim.options import TICK_SECONDS, Options, draw, without
-from rafttest.host_sim.run import HostResult, run
+from rafttest.host_sim.run import HostResult, run, run_slow
 from rafttest.sim.reduce import Reducer
 
 _MOST_RUNS: Final = 60
@@ -29,6 +29,8 @@ class SeededRun:
     """Last tick at which faults end; None: as drawn."""
     machine: str = ""
     """The application, as `module:name`; empty: `Ledger`."""
+    is_slow: bool = False
+    """The seed draws what is slow instead of faults; the other fields mean nothing then."""
 
     def options(self) -> Options:
         """Return the options of the run. Raises ValueError for an unknown name."""
@@ -40,6 +42,8 @@ class SeededRun:
     def arguments(self) -> str:
         """Return the arguments of the command that repeats the run."""
         parts = [f"--seed {self.seed}"]
+        if self.is_slow:
+            parts.append("--slow")
         if self.without:
             parts.append(f"--without {','.join(self.without)}")
         if self.until is not None:
@@ -59,6 +63,8 @@ class SeededRun:
 
 def simulate(one: SeededRun, keeps_all: bool = False) -> HostResult:
     """Run it."""
+    if one.is_slow:
+        return run_slow(one.seed)
     return run(one.seed, options=one.options(), application=load_application(one.machine), keeps_all=keeps_all)
 
 
@@ -78,6 +84,8 @@ def load_application(name: str) -> Application:
 
 def shrink(one: SeededRun, law: str) -> SeededRun:
     """Return the smallest run that breaks `law` as this one does, as far as a few attempts show."""
+    if one.is_slow:
+        return one
 
     def law_of(other: SeededRun) -> str:
         violation = simulate(other).violation

@@ -1,0 +1,76 @@
+"""Slow disks, links and state machines on real hosts in virtual time: no election, no copies, every call completes."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from pyraft.host.replica import election_clock, handover, retries
+from rafttest.host_sim.seeded_run import SeededRun, simulate
+from rafttest.host_sim.slow import run
+from rafttest.host_sim.slow.plan import Plan
+from rafttest.host_sim.slow.run import LAWS, run_plan
+
+ALL = (1, 2, 3)
+SLOW_DISKS = Plan(sync_seconds=dict.fromkeys(ALL, 1.2), burst=4)
+SLOW_LINKS = Plan(bytes_per_second=dict.fromkeys(ALL, 200_000), rounds=1, request_bytes=500_000, groups=2)
+
+
+@pytest.mark.parametrize(
+    ("plan", "terms", "said"),
+    [
+        pytest.param(SLOW_DISKS, 0, "the disk is slow: syncs", id="all disks"),
+        pytest.param(Plan(sync_seconds={1: 2.0}), 1, "is faster, and is to lead", id="the leader's disk"),
+        pytest.param(Plan(sync_seconds={2: 4.0}, rounds=1), 0, "", id="a follower's disk"),
+        pytest.param(
+            Plan(sync_seconds=dict.fromkeys(ALL, 2.5), is_slow_from_start=True, rounds=1), 0, "", id="an election"
+        ),
+        pytest.param(SLOW_LINKS, 0, "the link from node 1 is slow", id="all links"),
+        pytest.param(Plan(apply_seconds=dict.fromkeys(ALL, 0.02), burst=60), 0, "", id="all state machines"),
+        pytest.param(Plan(apply_seconds={1: 0.03}, burst=60), 0, "", id="the leader's state machine"),
+        pytest.param(Plan(apply_seconds={2: 0.6}, rounds=1), 0, "the state machine is slow", id="long requests"),
+    ],
+)
+def test_what_is_slow_causes_no_election_and_no_copies(plan, terms, said, caplog) -> None:
+    outcome = run_plan(plan)
+    assert outcome.violation is None
+    assert outcome.terms == terms
+    back_offs = 3 if plan.bytes_per_second else 0  # short requests wait behind long ones for more than 3 s
+    assert outcome.logged <= (1 + terms) * outcome.requests + 1 + back_offs  # the Client registers
+    assert said in caplog.text
+
+
+def test_the_law_notices_copies(monkeypatch) -> None:
+    monkeypatch.setattr(retries.Retries, "on_ticks", lambda self, *_: self._send_again())
+    assert run_plan(SLOW_DISKS).violation.law == "H21"
+
+
+@pytest.mark.long
+def test_the_law_notices_a_leader_that_always_gives_way(monkeypatch) -> None:
+    def give_way(self, ticks, write_ticks):
+        if write_ticks >= 5:
+            self._node.transfer_leader(self._id % 3 + 1)
+
+    monkeypatch.setattr(handover.Handover, "on_ticks", give_way)
+    assert run_plan(Plan(sync_seconds=dict.fromkeys(ALL, 0.7), rounds=8)).violation.law == "H20"
+
+
+@pytest.mark.long
+def test_the_law_notices_an_election_that_never_ends(monkeypatch) -> None:
+    monkeypatch.setattr(election_clock.ElectionClock, "pass_on", lambda self, ticks, _: ticks)
+    monkeypatch.setattr(run, "_WAIT_SECONDS", 60.0)
+    assert run_plan(Plan(sync_seconds=dict.fromkeys(ALL, 2.5), is_slow_from_start=True)).violation.law == "H22"
+
+
+def test_a_slow_seed_gives_the_same_run_each_time() -> None:
+    one = SeededRun(18, is_slow=True)
+    assert one.arguments() == "--seed 18 --slow"
+    first, second = simulate(one), simulate(one)
+    assert first
+    assert first.trace_hash == second.trace_hash
+
+
+def test_the_page_has_the_laws() -> None:
+    page = (Path(__file__).parents[2] / "docs" / "host-simulator.md").read_text()
+    assert [name for name, text in LAWS.items() if f"| {name} | {text} |\n" not in page] == []
