@@ -35,6 +35,8 @@ nav:
   - Installing: install.md
   - Guides:
       - A replicated service: service.md
+      - Keys, locks and jobs: service-parts.md
+      - In FastAPI and Flask: guide/fastapi.md
       - Your first service: guide/first-service.md
       - The host: host.md
       - Slow is not dead: slowness.md

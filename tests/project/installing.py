@@ -4,7 +4,7 @@ import os
 import shutil
 import subprocess
 import sys
-from importlib.metadata import distribution, requires
+from importlib.metadata import distribution, distributions, requires
 from pathlib import Path
 
 from packaging.requirements import Requirement
@@ -48,3 +48,27 @@ def _copy_distribution(name, packages):
         if ".." not in file.parts and "__pycache__" not in file.parts:
             (packages / file).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(str(file.locate()), packages / file)
+
+
+def link_requirements(folder, extra, *names):
+    """Give `folder`/env what an `extra` requires, and the distributions `names` with their commands, from this one."""
+    (packages,) = (folder / "env" / "lib").glob("python*/site-packages")
+    (installed,) = distributions(name="pyraft-core", path=[str(packages)])
+    wanted = [*_required(installed, extra), *names]
+    for name in wanted:  # it grows
+        found = distribution(name)
+        wanted += [one for one in _required(found) if one not in wanted]
+        for top in {file.parts[0] for file in found.files} - {"..", "__pycache__"}:
+            if not (packages / top).exists():
+                (packages / top).symlink_to(found.locate_file(top))
+    for name in names:
+        for script in distribution(name).entry_points.select(group="console_scripts"):
+            path = folder / "env" / "bin" / script.name
+            code = f"import sys\nfrom {script.module} import {script.attr}\nsys.exit({script.attr}())\n"
+            path.write_text(f"#!{folder}/env/bin/python\n{code}")
+            path.chmod(0o755)
+
+
+def _required(found, extra=""):
+    requirements = map(Requirement, found.requires or ())
+    return [one.name for one in requirements if one.marker is None or one.marker.evaluate({"extra": extra})]

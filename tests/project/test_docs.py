@@ -30,10 +30,10 @@ BLOCK = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
 CODE = [
     (path.name, number, text)
     for path in sorted(DOCS.glob("*.md"))
-    if path.name != "host.md"
+    if path.name not in ("host.md", "service-parts.md")
     for number, text in enumerate(BLOCK.findall(path.read_text()))
 ]
-FOLLOWED = ("first-service", "backup")
+FOLLOWED = ("first-service", "backup", "fastapi")
 PROGRAMS = [path for path in (*sorted((DOCS / "guide").glob("*.md")), DOCS / "host.md") if path.stem not in FOLLOWED]
 """Pages whose blocks are one program. Tests of their own follow those that are left out."""
 

@@ -1,9 +1,13 @@
 """Keys, locks and jobs of a service, on three nodes in virtual time."""
 
 # ruff: noqa: PT012
+import ast
 import asyncio
+import inspect
 import pickle
+import re
 from itertools import pairwise
+from pathlib import Path
 
 import pytest
 
@@ -45,6 +49,21 @@ async def until(condition):
 either = pytest.mark.parametrize(
     "pick", [lambda nodes: nodes[2].node, lambda nodes: nodes.client()], ids=["node", "client"]
 )
+
+
+def test_the_code_of_the_manual_runs(capsys):
+    page = (Path(__file__).parents[2] / "docs" / "service-parts.md").read_text()
+
+    async def test(nodes):
+        given = {"app": nodes[1].node}
+        for block in re.findall(r"^```python\n(.*?)^```", page, re.M | re.S):
+            ended = eval(compile(block, "service-parts.md", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), given)
+            if inspect.iscoroutine(ended):
+                await ended
+        assert given["settings"] == {"settings/colour": "red", "settings/size": 3}
+
+    on_cluster(test)
+    assert capsys.readouterr().out.endswith("clean-up number 1\n")
 
 
 # -- keys
@@ -157,7 +176,7 @@ def test_a_long_ttl_survives_snapshots_and_restarts_of_all_nodes():
             nodes[id].kill()
         for id in (1, 2, 3):
             await nodes[id].restart()
-        assert [change.is_deleted async for change in _first(nodes[1].kv.watch(after=1), 2)] == [False, True]
+        assert [change.is_deleted async for change in _first(nodes[1].kv.watch(after=0), 2)] == [False, True]
         assert 150 <= now() - begin < 170
 
     on_cluster(test)

@@ -15,8 +15,8 @@ from typing import Final
 
 from pyraft.blocks import Held, LockLostError
 from pyraft.host import HostError
-from pyraft.service.callers import LocalNode
-from pyraft.service.parts.locks import Locks
+from pyraft.service.callers import Caller, LocalNode
+from pyraft.service.parts.locks import LEAST_TTL, Locks
 from pyraft.service.parts.state import PartsState
 from pyraft.service.parts.timing import milliseconds, wait_for
 
@@ -41,6 +41,10 @@ class Turn:
 Job = Callable[[Turn], Awaitable[object]]
 
 
+class _NotClaimedError(Exception):
+    """Another has taken the turn, or the answer came after the lock was lost."""
+
+
 @asynccontextmanager
 async def take_turn(
     locks: Locks, name: str, every: float | None, ttl: float, *, term: int = 0, owner: object = None
@@ -50,22 +54,29 @@ async def take_turn(
         raise TypeError(f"expected the name of a job as str, got {type(name).__name__}")
     caller, name = locks.caller, f"job:{name}"
     pause = 0 if every is None else milliseconds("every", every)
+    milliseconds("ttl", ttl, LEAST_TTL)
     while True:
         await wait_for(caller, bool, PartsState.is_due, name, pause)
-        number = 0
+        turn = None
         try:
             async with locks.hold(name, ttl, None, owner) as held:
-                if term and caller.local is not None:
-                    claimed = await caller.local.call_in_term(term, PartsState.claim, name, held.token, pause)
-                else:
-                    claimed = await caller.call(PartsState.claim, name, held.token, pause)
-                held.check()
-                if number := claimed:
-                    yield Turn(number, held)
-                    return
-        except LockLostError:
-            if number:
+                yield (turn := Turn(await _claim(caller, held, pause, term), held))
+        except (_NotClaimedError, LockLostError):
+            if turn is not None:
                 raise
+        else:
+            return
+
+
+async def _claim(caller: Caller, held: Held, pause: int, term: int) -> int:
+    """Return the number of the turn. Raises _NotClaimedError."""
+    if term and caller.local is not None:
+        number = await caller.local.call_in_term(term, PartsState.claim, held.name, held.token, pause)
+    else:
+        number = await caller.call(PartsState.claim, held.name, held.token, pause)
+    if not number or not held.is_held:
+        raise _NotClaimedError
+    return number
 
 
 async def run_job(job: Job, node: LocalNode, term: int, name: str, every: float | None, ttl: float) -> None:

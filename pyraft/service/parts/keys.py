@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections import deque
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
 import msgspec
 
+from pyraft.blocks import HistoryLostError
 from pyraft.service.callers import Caller
 from pyraft.service.parts.state import PartsState
 from pyraft.service.parts.timing import milliseconds, wait_for
@@ -108,7 +110,7 @@ class Position:
 
     def __init__(self, prefix: str, after: int | None) -> None:
         self._prefix = prefix
-        self._after = after
+        self._after = 1 if after == 0 else after  # the first change has revision 2
         """The revision up to which changes were fetched."""
         self._has_begun = False
         self._changes: deque[Change] = deque()
@@ -124,10 +126,11 @@ class Position:
         if self._after is None:
             self._after = await caller.call(PartsState.revision)
         after = self._after
+        found = None
         if self._has_begun:
-            reached, events = await wait_for(caller, lambda found: found[0] > after, PartsState.changes, prefix, after)
-        else:  # this node may be behind the one that `after` came from
-            reached, events = await caller.call(PartsState.changes, prefix, after)
+            with suppress(HistoryLostError):  # this node may only be behind: a linearizable read decides
+                found = await wait_for(caller, lambda found: found[0] > after, PartsState.changes, prefix, after)
+        reached, events = found or await caller.call(PartsState.changes, prefix, after)
         self._changes += [
             Change(key.decode(), None if value is None else msgspec.msgpack.decode(value), revision, value is None)
             for revision, key, value in events

@@ -64,7 +64,7 @@ class Locks:
                     )
                     held, renewal = await self._acquire(name, ttl, timeout != 0)
             except TimeoutError:
-                raise LockTimeoutError(f"the lock {name!r} was not free within {timeout} s") from None
+                raise LockTimeoutError(f"the lock {name!r} was not acquired within {timeout} s") from None
             try:
                 async with _interrupted(held, renewal):
                     yield held
