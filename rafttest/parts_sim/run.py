@@ -175,6 +175,7 @@ async def _check_the_end(cluster: service.Cluster, judge: Judge) -> None:
 
 async def _demand(judge: Judge, law: str, failure: str, attempt: Callable[[], Awaitable[bool]]) -> None:
     """Repeat `attempt` until it returns True; report `law` if that takes too long."""
+    problem = ""
 
     async def succeeds() -> bool:
         nonlocal problem
@@ -184,7 +185,6 @@ async def _demand(judge: Judge, law: str, failure: str, attempt: Callable[[], Aw
             problem = f": {error}"
             return False
 
-    problem = ""
     try:
         async with asyncio.timeout(_HEALING_SECONDS):
             while not await succeeds():

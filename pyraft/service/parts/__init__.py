@@ -12,7 +12,6 @@ The classes here give them to `Service` and to the clients.
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from functools import cached_property
@@ -21,7 +20,7 @@ from typing import Final, TypeVar
 from pyraft.blocks import Held
 from pyraft.service.callers import BlockingCaller, Caller, LocalNode, Tasks
 from pyraft.service.parts.blocking import BlockingHold, BlockingKeys
-from pyraft.service.parts.jobs import Job, Turn, run_job, take_turn
+from pyraft.service.parts.jobs import Job, Turn, name_job, run_job, take_turn
 from pyraft.service.parts.keys import Keys
 from pyraft.service.parts.locks import LEAST_TTL, Locks
 from pyraft.service.parts.state import PartsState
@@ -111,19 +110,13 @@ class ServiceParts(AsyncParts, Tasks):
             milliseconds("every", every)
 
         def register(job: J) -> J:
-            if not inspect.iscoroutinefunction(job):
-                raise TypeError(f"expected a job as `async def`, which can be cancelled; got {job!r}")
-            try:
-                inspect.signature(job).bind(None)
-            except TypeError:
-                raise TypeError(f"expected a job with one parameter, the turn; got {job!r}") from None
-            chosen = name or job.__name__
+            chosen = name_job(job, name)
             if chosen in self._jobs:
                 raise ValueError(f"there is a job {chosen!r} already; give this one another `name`")
             self._jobs.add(chosen)
 
             async def run(node: LocalNode, term: int) -> None:
-                await run_job(job, node, term, chosen, every, ttl)
+                await run_job(job, self._locks, node, term, chosen, every, ttl)
 
             self.while_leading(run)
             return job
@@ -131,6 +124,6 @@ class ServiceParts(AsyncParts, Tasks):
         return register
 
     @property
-    def _locks(self) -> Locks:  # type: ignore[override]
+    def _locks(self) -> Locks:
         """Those of the node that runs here: in a test, one definition has several."""
         return self.local._locks if isinstance(self.local, AsyncParts) else Locks(self)

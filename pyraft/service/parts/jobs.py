@@ -7,6 +7,7 @@ that has ended. So turns do not overlap, each is claimed once, and missed turns 
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
@@ -45,6 +46,20 @@ class _NotClaimedError(Exception):
     """Another has taken the turn, or the answer came after the lock was lost."""
 
 
+def name_job(job: Job, name: str) -> str:
+    """Return the name of a job, by default its function's. Raises TypeError for what is no job."""
+    if not inspect.iscoroutinefunction(job):
+        raise TypeError(f"expected a job as `async def`, which can be cancelled; got {job!r}")
+    try:
+        inspect.signature(job).bind(None)
+    except TypeError:
+        raise TypeError(f"expected a job with one parameter, the turn; got {job!r}") from None
+    name = name or getattr(job, "__name__", "")
+    if not (isinstance(name, str) and name):
+        raise TypeError(f"expected name= as text for the job {job!r}")
+    return name
+
+
 @asynccontextmanager
 async def take_turn(
     locks: Locks, name: str, every: float | None, ttl: float, *, term: int = 0, owner: object = None
@@ -79,9 +94,10 @@ async def _claim(caller: Caller, held: Held, pause: int, term: int) -> int:
     return number
 
 
-async def run_job(job: Job, node: LocalNode, term: int, name: str, every: float | None, ttl: float) -> None:
+async def run_job(
+    job: Job, locks: Locks, node: LocalNode, term: int, name: str, every: float | None, ttl: float
+) -> None:
     """Run the turns of a job while this node leads `term`. Without `every`, end when a run returns."""
-    locks = Locks(node)
     while node.group.term == term and node.group.leader == node.id:  # a job may swallow its cancellation
         turn = None
         try:

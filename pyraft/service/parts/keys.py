@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from pyraft.blocks import HistoryLostError
+from pyraft.blocks import Event, HistoryLostError
 from pyraft.service.callers import Caller
 from pyraft.service.parts.state import PartsState
 from pyraft.service.parts.timing import milliseconds, wait_for
@@ -126,16 +126,22 @@ class Position:
         if self._after is None:
             self._after = await caller.call(PartsState.revision)
         after = self._after
-        found = None
+        found: tuple[int, list[Event]] | None = None
         if self._has_begun:
             with suppress(HistoryLostError):  # this node may only be behind: a linearizable read decides
-                found = await wait_for(caller, lambda found: found[0] > after, PartsState.changes, prefix, after)
-        reached, events = found or await caller.call(PartsState.changes, prefix, after)
+                found = await _wait_for_changes(caller, prefix, after)
+        if found is None:
+            found = await caller.call(PartsState.changes, prefix, after)
+        reached, events = found
         self._changes += [
             Change(key.decode(), None if value is None else msgspec.msgpack.decode(value), revision, value is None)
             for revision, key, value in events
         ]
         self._after, self._has_begun = reached, True
+
+
+async def _wait_for_changes(caller: Caller, prefix: str, after: int) -> tuple[int, list[Event]]:
+    return await wait_for(caller, lambda found: found[0] > after, PartsState.changes, prefix, after)
 
 
 def _encode(value: Any) -> bytes:
