@@ -155,12 +155,12 @@ def run_cluster(system: str, options: argparse.Namespace) -> Rates:
         result, end = Path(folder) / "rates.json", time.monotonic() + 120 + 8 * options.rounds * options.seconds
         with Supervisor({id: Child([*line, "--node", str(id)], cwd=ROOT) for id in (1, 2, 3)}) as nodes:
             nodes.start_all()
-            while not result.exists():
+            while not result.exists() and time.monotonic() < end:
                 nodes.check()
-                if time.monotonic() > end:
-                    raise TimeoutError(f"{system} has not finished")
                 time.sleep(0.2)
             nodes.stop_all()
+        if not result.exists():
+            raise TimeoutError(f"{system} has not finished")
         rates: Rates = json.loads(result.read_text())
         return rates
 

@@ -80,11 +80,12 @@ def _steps(machine: Any, make: Callable[[], Any], job: Job) -> Iterator[Step]:
     for number, request in enumerate(job.requests, 1):
         try:
             reply, digest = bytes(machine.apply([Request(*request)])[0]), b""
-            if number % every == 0 or number == len(job.requests):
-                if job.snapshots:
-                    data, machine = machine.capture()(), make()
-                    machine.install(data)
-                digest = bytes(machine.digest()) if isinstance(machine, HasDigest) else b""
+            is_due = number % every == 0 or number == len(job.requests)
+            if is_due and job.snapshots:
+                data, machine = machine.capture()(), make()
+                machine.install(data)
+            if is_due and isinstance(machine, HasDigest):
+                digest = bytes(machine.digest())
         except Exception as error:
             yield Step(error=f"{type(error).__name__}: {error}")
             return

@@ -41,7 +41,9 @@ def test_what_is_to_kill_it_is_there(row: Row) -> None:
     for test in row.tests:
         file, _, name = test.partition("::")
         function = re.escape(name.partition("[")[0])
-        assert re.search(rf"^(?:def {function}\(|{function} = )", (TESTS / file).read_text(), re.MULTILINE), test
+        assert re.search(
+            rf"^(?:(?:async )?def {function}\(|{function} = )", (TESTS / file).read_text(), re.MULTILINE
+        ), test
     for trace in row.traces:
         assert (TESTS / "traces" / trace).is_file()
 
