@@ -206,6 +206,32 @@ def test_it_is_served_over_tls(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.long
+def test_a_renewed_certificate_is_shown_once_its_key_is_there(tmp_path: Path) -> None:
+    async def ask(port: int, authority: trustme.CA) -> None:
+        trust = grpc.ssl_channel_credentials(authority.cert_pem.bytes())
+        options = [("grpc.use_local_subchannel_pool", 1)]
+        async with grpc.aio.secure_channel(f"localhost:{port}", trust, options) as channel:
+            found = await Stub(channel).change(pb.ClusterShardGroupChangeReq(change_type=pb.QUERY), timeout=30.0)
+            assert found.config_version > 0
+
+    async def scenario() -> None:
+        old, new = trustme.CA(), trustme.CA()
+        certificate, key = tmp_path / "cert.pem", tmp_path / "key.pem"
+        first, second = old.issue_cert("localhost"), new.issue_cert("localhost")
+        first.cert_chain_pems[0].write_to_path(certificate)
+        first.private_key_pem.write_to_path(key)
+        async with store(tmp_path, 1) as (_, routes):
+            server, port = await serve(routes, "127.0.0.1:0", read_credentials(certificate, key))
+            second.cert_chain_pems[0].write_to_path(certificate)
+            await ask(port, old)
+            second.private_key_pem.write_to_path(key)
+            await ask(port, new)
+            await server.stop(None)
+
+    run(scenario())
+
+
 def test_it_takes_only_clients_with_a_certificate_if_that_is_asked_for(tmp_path: Path) -> None:
     async def scenario() -> None:
         authority = trustme.CA()

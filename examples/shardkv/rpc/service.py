@@ -16,7 +16,7 @@ from typing import Any, Final
 import grpc
 
 from pyraft.host import NotServedError
-from pyraft.pem_files import load_authority, load_certificate, read_pem
+from pyraft.pem_files import Reloading, load_authority, load_certificate, read_pem
 
 from .. import guards
 from ..client import KeyValueError, ShardClient
@@ -224,19 +224,23 @@ async def _abort(context: Any, error: NotServedError) -> None:
 
 def read_credentials(certificate: Path | None, key: Path | None, authority: Path | None = None) -> Any:
     """Return what `serve` needs for TLS; None without files. `authority`: clients have to show a certificate that it
-    has signed. Raises ValueError if a file was forgotten, OSError.
+    has signed. Renewed files are used at once. Raises ValueError if a file was forgotten, OSError.
     """
     if certificate is None or key is None:
         if certificate or key or authority:
             raise ValueError("gRPC over TLS needs a certificate and its key; one of them was not given")
         return None
+    files = Reloading(lambda: _configuration(certificate, key, authority), *filter(None, (certificate, key, authority)))
+    return grpc.dynamic_ssl_server_credentials(files.current(), files.current, authority is not None)
+
+
+def _configuration(certificate: Path, key: Path, authority: Path | None) -> Any:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)  # only to check the files: gRPC would say that it cannot bind
     load_certificate(context, certificate, key)
+    if authority is not None:
+        load_authority(context, authority)
     pair = (read_pem(key, "PRIVATE KEY"), read_pem(certificate, "CERTIFICATE"))
-    if authority is None:
-        return grpc.ssl_server_credentials([pair])
-    load_authority(context, authority)
-    return grpc.ssl_server_credentials([pair], read_pem(authority, "CERTIFICATE"), require_client_auth=True)
+    return grpc.ssl_server_certificate_configuration([pair], read_pem(authority, "CERTIFICATE") if authority else None)
 
 
 async def serve(routes: Routes, listen: str, credentials: Any = None) -> tuple[Any, int]:

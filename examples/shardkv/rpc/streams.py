@@ -16,6 +16,7 @@ from typing import Any, Final
 import grpc
 
 from pyraft.host import StreamServer, TlsFiles, run_stream
+from pyraft.pem_files import Reloading, read_pem
 
 _SERVICE: Final = "pyraft.Streams"
 _OPTIONS: Final = (
@@ -32,19 +33,21 @@ class GrpcStreams:
     """See `pyraft.host.Streams`. With `tls`, both sides show their certificates; renewed files are used at once."""
 
     def __init__(self, tls: TlsFiles | None = None) -> None:
+        """Raises OSError if the files of `tls` are missing, or do not fit together."""
         self._tls = tls
+        self._files = Reloading(lambda: _read(tls), tls.certificate, tls.key, tls.authority) if tls else None
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def connect(self, address: str, protocol_factory: Callable[[], asyncio.Protocol]) -> None:
         """See Streams."""
         name = await self._probe(address)
-        if self._tls is None:
+        if self._files is None:
             channel = grpc.aio.insecure_channel(address, _OPTIONS)
         else:
-            authority, key, certificate = _read(self._tls)
+            now = self._files.current()
             options = (*_OPTIONS, ("grpc.ssl_target_name_override", name))
             channel = grpc.aio.secure_channel(
-                address, grpc.ssl_channel_credentials(authority, key, certificate), options
+                address, grpc.ssl_channel_credentials(now.authority, now.key, now.certificate), options
             )
         try:
             call = channel.stream_stream(f"/{_SERVICE}/Carry")()
@@ -64,10 +67,7 @@ class GrpcStreams:
         server's certificate. gRPC then checks that name on its own connection.
         """
         host, _, port = address.rpartition(":")
-        context: ssl.SSLContext | None = None
-        if self._tls is not None:
-            context = self._tls.context(is_server=False)
-            context.set_alpn_protocols(["h2"])
+        context = self._files.current().context if self._files else None
         loop = asyncio.get_running_loop()
         transport, _ = await loop.create_connection(asyncio.Protocol, host.strip("[]"), int(port), ssl=context)
         certificate = transport.get_extra_info("peercert") or {}
@@ -112,10 +112,10 @@ class GrpcStreams:
         methods = {"Carry": grpc.stream_stream_rpc_method_handler(carry)}
         server = grpc.aio.server(handlers=[grpc.method_handlers_generic_handler(_SERVICE, methods)], options=_OPTIONS)
         try:
-            if self._tls is None:
+            if self._files is None:
                 port = server.add_insecure_port(address)
             else:
-                port = server.add_secure_port(address, _server_credentials(self._tls))
+                port = server.add_secure_port(address, _server_credentials(self._files))
         except RuntimeError:
             raise OSError(f"cannot listen at {address}: it is in use, or no address of this machine") from None
         await server.start()
@@ -142,19 +142,27 @@ async def _as_socket(operation: Awaitable[object]) -> bytes:
     return result if isinstance(result, bytes) else b""
 
 
-def _read(tls: TlsFiles) -> tuple[bytes, bytes, bytes]:
-    return tls.authority.read_bytes(), tls.key.read_bytes(), tls.certificate.read_bytes()
+@dataclass(frozen=True)
+class _Files:
+    """The files of a `TlsFiles` at one moment, as gRPC takes them, and a context that has shown them to fit."""
+
+    authority: bytes
+    key: bytes
+    certificate: bytes
+    context: ssl.SSLContext
 
 
-def _server_credentials(tls: TlsFiles) -> Any:
+def _read(tls: TlsFiles) -> _Files:
+    context = tls.context(is_server=False)  # says what is wrong with the files, where gRPC would only fail
+    context.set_alpn_protocols(["h2"])
+    authority, certificate = (read_pem(path, "CERTIFICATE") for path in (tls.authority, tls.certificate))
+    return _Files(authority, read_pem(tls.key, "PRIVATE KEY"), certificate, context)
+
+
+def _server_credentials(files: Reloading[_Files]) -> Any:
     def configuration() -> Any:
-        authority, key, certificate = _read(tls)
-        return grpc.ssl_server_certificate_configuration([(key, certificate)], authority)
+        """Called for each connection."""
+        now = files.current()
+        return grpc.ssl_server_certificate_configuration([(now.key, now.certificate)], now.authority)
 
-    def renewed() -> Any:
-        """Called for each connection. gRPC keeps the last files if it gets none, or ones that do not fit."""
-        with suppress(OSError):
-            return configuration()
-
-    tls.context(is_server=True)  # says what is wrong with the files, where gRPC would only fail to bind
-    return grpc.dynamic_ssl_server_credentials(configuration(), renewed, require_client_authentication=True)
+    return grpc.dynamic_ssl_server_credentials(configuration(), configuration, require_client_authentication=True)
