@@ -34,6 +34,8 @@ from pyraft.host.versions import HasVersions, Versions, VersionStatus
 
 logger = logging.getLogger(__name__)
 
+_COMMAND = Kind.COMMAND
+
 
 @dataclass(frozen=True, slots=True)
 class NodeAddresses:
@@ -145,31 +147,42 @@ class Group:
         Raises NotServedError (also NotLeaderError, TermChangedError), SessionExpiredError, RemovedError; ValueError if
         `data` is too long, TypeError if it is not bytes.
         """
-        return await self._request(data, Kind.COMMAND, client, term, forward)
+        if term or type(term) is not int or client is not None:
+            self._check_names(term, client)
+        self._check(data, forward)
+        pending = self.driver.submit(data, _COMMAND, term, client)
+        try:  # as `_request`, without the cost of a second coroutine
+            return await pending.done
+        except BaseException:
+            self.driver.forget(pending)
+            raise
 
     async def propose_all(self, requests: Sequence[bytes], *, term: int = 0) -> list[bytes]:
         """Propose several requests, which are applied in this order; other requests may come between them. Return their
         replies. Raises as `propose`, for the first one that failed. If others were applied, or may be, that is a
         NotServedError with `may_still_happen`.
         """
+        self._check_names(term)
+        requests = list(requests)
+        limit = self.driver.max_request_bytes
         for data in requests:
-            self._check_names(term)
-            self._check(data)
-        taken: list[Pending[asyncio.Future[bytes]]] = []
+            if type(data) is not bytes or len(data) > limit:
+                self._check(data)
+        if not requests:
+            return []
+        self._check_serving()
+        series = self.driver.submit_all(requests, term)
         try:
-            for data in requests:
-                taken.append(self.driver.submit(data, term=term, follows=bool(taken)))
-            outcomes = await asyncio.gather(*(one.done for one in taken), return_exceptions=True)
+            await series.done
         finally:
-            for pending in taken:
-                self.driver.forget(pending)
-        replies = [outcome for outcome in outcomes if not isinstance(outcome, BaseException)]
-        failures = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]
-        if not failures:
-            return replies
+            self.driver.forget_all(series)
+        if not series.errors:
+            return series.replies
+        failures = [series.errors[position] for position in sorted(series.errors)]
+        applied = len(requests) - len(failures)
         unclear = [one for one in failures if not isinstance(one, NotServedError) or one.may_still_happen]
-        if (replies or unclear) and failures[0] not in unclear:
-            text = f"{len(replies)} of {len(requests)} requests were applied; another was not: {failures[0]}"
+        if (applied or unclear) and failures[0] not in unclear:
+            text = f"{applied} of {len(requests)} requests were applied; another was not: {failures[0]}"
             raise NotServedError(text, may_still_happen=True) from failures[0]
         raise failures[0]
 
@@ -226,12 +239,10 @@ class Group:
         """Return how many client sessions the group keeps, and a number that no other process has used."""
         return self.options.max_client_sessions.to_bytes(4) + self.driver.nonce.to_bytes(8)
 
-    async def _request(
-        self, data: bytes, kind: Kind, client: ClientNumber | None = None, term: int = 0, forward: bool = True
-    ) -> bytes:
-        self._check_names(term, client)
-        self._check(data, forward, kind)
-        pending = self.driver.submit(data, kind, term, client)
+    async def _request(self, data: bytes, kind: Kind) -> bytes:
+        """Propose a request of the host's own."""
+        self._check(data, True, kind)
+        pending = self.driver.submit(data, kind)
         try:
             return await pending.done
         finally:

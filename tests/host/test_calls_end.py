@@ -312,8 +312,8 @@ def test_a_blocking_host_whose_start_is_interrupted_leaves_nothing(tmp_path, mon
     options = HostOptions(cluster="c", node=1, founders={1: free_addresses(1)[0]}, data_dir=tmp_path)
     threads, open_host = set(threading.enumerate()), Host.open
 
-    async def interrupted(options):
-        host = await open_host(options)
+    async def interrupted(options, **more):
+        host = await open_host(options, **more)
         signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
         return host
 

@@ -204,7 +204,7 @@ def public_names(package: str) -> frozenset[str]:
 @pytest.mark.parametrize("module", ABOVE)
 def test_what_stands_above_the_core_sees_of_it_what_users_see(module: str) -> None:
     """Besides its own modules: public names of `pyraft` and of the packages before it, `raftpb`, and what comes with
-    Python; `mypy_extensions`, which the core has as well.
+    Python; `mypy_extensions` and `librt`, which the core has as well.
     """
     own = outer_package(module)
     assert own is not None
@@ -217,7 +217,7 @@ def test_what_stands_above_the_core_sees_of_it_what_users_see(module: str) -> No
         if package in open_packages:
             if name not in public_names(package):
                 wrong.append(f"{package}.{name}")
-        elif package.split(".")[0] not in sys.stdlib_module_names | extras | {"mypy_extensions"}:
+        elif package.split(".")[0] not in sys.stdlib_module_names | extras | {"mypy_extensions", "librt"}:
             wrong.append(package)
     assert wrong == []
 

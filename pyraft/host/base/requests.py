@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final, NamedTuple
 
+from librt.strings import BytesWriter, read_i32_be, read_i64_be, write_i32_be, write_i64_be
 from mypy_extensions import mypyc_attr
 
 VERSION: Final = 2
@@ -27,14 +28,16 @@ _BATCH: Final = 1
 _HEAD: Final = struct.Struct(">BB")
 _PROCESS: Final = struct.Struct(">QQI")
 _SESSION: Final = struct.Struct(">QQ")
-_REQUEST: Final = struct.Struct(">QBI")
+_REQUEST_HEAD: Final = 13
+"""The number in 8 bytes, the flags in 1 and the length in 4, big-endian."""
 _TERM: Final = struct.Struct(">Q")
 _CLIENT: Final = struct.Struct(">QQQ")
 
-REQUEST_BYTES: Final = _REQUEST.size + _TERM.size + _CLIENT.size
+REQUEST_BYTES: Final = _REQUEST_HEAD + _TERM.size + _CLIENT.size
 """Bytes that a request takes in an entry besides its data, at most."""
 
-_MAX_NUMBER: Final = 2**64 - 1
+_NUMBERS: Final = 2**64
+_MAX_NUMBER: Final = _NUMBERS - 1
 
 _HAS_TERM: Final = 0x10
 _HAS_CLIENT: Final = 0x20
@@ -56,11 +59,12 @@ class Kind(IntEnum):
     """The leader gives a goal up; the data names it and the reason."""
 
 
+_COMMAND: Final = Kind.COMMAND
 _KINDS: Final = tuple(Kind)
 """By their numbers, without gaps."""
 
 _new: Final = tuple.__new__
-"""Makes a named tuple in a third of the time: every member reads every request."""
+"""Makes a named tuple in a third of the time."""
 
 
 def check_number(name: str, value: int) -> None:
@@ -93,17 +97,39 @@ class ClientNumber(_ClientNumber):
         return cls._make((session, number, low))
 
 
-class Item(NamedTuple):
+class Item:
     """One request of a batch. `term`: the term that its entry must have, 0 for any. `follows`: it is not applied before
     the one with the next lower number was decided.
+
+    A plain class: compiled, it is made several times as fast as a named tuple or a dataclass.
     """
 
-    number: int
-    data: bytes
-    kind: Kind = Kind.COMMAND
-    term: int = 0
-    client: ClientNumber | None = None
-    follows: bool = False
+    __slots__ = ("client", "data", "follows", "kind", "number", "term")
+
+    def __init__(
+        self,
+        number: int,
+        data: bytes,
+        kind: Kind = Kind.COMMAND,
+        term: int = 0,
+        client: ClientNumber | None = None,
+        follows: bool = False,
+    ) -> None:
+        self.number = number
+        self.data = data
+        self.kind = kind
+        self.term = term
+        self.client = client
+        self.follows = follows
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Item) and self._fields() == other._fields()
+
+    def __repr__(self) -> str:
+        return f"Item{self._fields()}"
+
+    def _fields(self) -> tuple[object, ...]:
+        return (self.number, self.data, self.kind, self.term, self.client, self.follows)
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,17 +157,21 @@ class Batch:
 
     def encode(self) -> bytes:
         """Return it as the data of an entry."""
-        parts = [_HEAD.pack(VERSION, _BATCH), _SESSION.pack(self.session, self.low)]
+        out = BytesWriter()
+        out.write(_HEAD.pack(VERSION, _BATCH) + _SESSION.pack(self.session, self.low))
         for item in self.items:
-            flags = item.kind | (_FOLLOWS if item.follows else 0)
+            flags = 0 if item.kind is _COMMAND else int(item.kind)
+            flags |= _FOLLOWS if item.follows else 0
             flags |= (_HAS_TERM if item.term else 0) | (_HAS_CLIENT if item.client is not None else 0)
-            parts.append(_REQUEST.pack(item.number, flags, len(item.data)))
+            write_i64_be(out, item.number - _NUMBERS if item.number >> 63 else item.number)
+            out.append(flags)
+            write_i32_be(out, len(item.data))
             if item.term:
-                parts.append(_TERM.pack(item.term))
+                out.write(_TERM.pack(item.term))
             if item.client is not None:
-                parts.append(_CLIENT.pack(item.client.session, item.client.number, item.client.low))
-            parts.append(item.data)
-        return b"".join(parts)
+                out.write(_CLIENT.pack(item.client.session, item.client.number, item.client.low))
+            out.write(item.data)
+        return out.getvalue()
 
 
 def decode_entry(data: bytes) -> Registration | Batch | None:
@@ -165,8 +195,9 @@ def _decode_items(data: bytes, position: int) -> list[Item]:
     items: list[Item] = []
     size = len(data)
     while position < size:
-        number, flags, length = _REQUEST.unpack_from(data, position)
-        position += _REQUEST.size
+        number, flags = int(read_i64_be(data, position)), data[position + 8]
+        length = int(read_i32_be(data, position + 9))
+        position += _REQUEST_HEAD
         term = 0
         client = None
         if flags & _HAS_TERM:
@@ -176,8 +207,10 @@ def _decode_items(data: bytes, position: int) -> list[Item]:
             client = _new(ClientNumber, _CLIENT.unpack_from(data, position))
             position += _CLIENT.size
         begin, position = position, position + length
-        if position > size or flags & _UNKNOWN_BITS:
+        if position > size or length < 0 or flags & _UNKNOWN_BITS:
             raise ValueError("cut short, or of another version")
+        if number < 0:
+            number += _NUMBERS
         kind = _KINDS[flags & _KIND_BITS]
-        items.append(_new(Item, (number, data[begin:position], kind, term, client, flags & _FOLLOWS != 0)))
+        items.append(Item(number, data[begin:position], kind, term, client, flags & _FOLLOWS != 0))
     return items

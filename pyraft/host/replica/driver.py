@@ -62,7 +62,7 @@ from pyraft.host.replica.lease_clock import LeaseClock
 from pyraft.host.replica.lifecycle import Lifecycle, Phase
 from pyraft.host.replica.machine_owner import MachineOwner
 from pyraft.host.replica.network import Network
-from pyraft.host.replica.outbox import Outbox, Pending, W
+from pyraft.host.replica.outbox import Outbox, Pending, Series, W
 from pyraft.host.replica.pace import CALL_SECONDS, MOST_REQUESTS, Pace
 from pyraft.host.replica.probes import Probes
 from pyraft.host.replica.promises import Promises
@@ -291,15 +291,23 @@ class Driver(Duties):
         kind: Kind = Kind.COMMAND,
         term: int = 0,
         client: ClientNumber | None = None,
-        *,
-        follows: bool = False,
     ) -> Pending[asyncio.Future[bytes]]:
         """Queue a request, as `Outbox.add`; `forget` it afterwards. Raises NotServedError if too many wait."""
-        pending = self.outbox.add(data, kind, term, client, follows=follows)
+        pending = self.outbox.add(data, kind, term, client)
         if self.is_resting:  # `wake`, without the cost of its call: each request comes this way
             self._network.wake_group(self.group)
         self._turns.mark(self)
         return pending
+
+    def submit_all(self, requests: list[bytes], term: int) -> Series:
+        """Queue requests, as `Outbox.add_all`; `forget_all` of them afterwards."""
+        series = self.outbox.add_all(requests, term)
+        self.wake()
+        return series
+
+    def forget_all(self, series: Series) -> None:
+        """Drop the requests of `series` that are not decided."""
+        self.outbox.forget_all(series)
 
     def submit_for(self, done: W, data: bytes, kind: Kind, client: ClientNumber | None) -> Pending[W]:
         """As `submit`, but give the outcome to `done`."""

@@ -13,8 +13,7 @@ Source: thesis §6.3.
 from __future__ import annotations
 
 import asyncio
-from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, Generic, TypeVar
 
 from pyraft.host.base.requests import REQUEST_BYTES, Batch, ClientNumber, Item, Kind, Registration
@@ -27,17 +26,20 @@ MAX_PROCESSES: Final = 256
 """Sessions of processes that a group remembers."""
 
 
+_COMMAND: Final = Kind.COMMAND
+
 W = TypeVar("W", bound=Waiter)
 
 
 class Pending(Generic[W]):
     """One request that waits: `is_sent` once a copy of it may be in somebody's log; `entry` counts the entries that
-    this process had proposed with the last copy.
+    this process had proposed with the last copy; it is given up at the tick `deadline`, or never if that is 0.
     """
 
-    __slots__ = ("done", "entry", "is_sent", "item")
+    __slots__ = ("deadline", "done", "entry", "is_sent", "item")
 
-    def __init__(self, item: Item, done: W) -> None:
+    def __init__(self, item: Item, done: W, deadline: int = 0) -> None:
+        self.deadline = deadline
         self.item = item
         self.done = done
         self.is_sent = False
@@ -55,6 +57,43 @@ class _Nobody:
 
     def set_exception(self, exception: Exception, /) -> None:
         pass
+
+
+class Series:
+    """The requests of one `add_all`. They share one future, which is done when each has a reply or an error."""
+
+    def __init__(self, count: int) -> None:
+        self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.taken: list[Pending[Any]] = []
+        self.replies = [b""] * count
+        self.errors: dict[int, Exception] = {}
+        """By position."""
+        self._left = count
+
+    def count_outcome(self) -> None:
+        """Take note that one more is decided."""
+        self._left -= 1
+        if not self._left and not self.done.done():
+            self.done.set_result(None)
+
+
+class _Place:
+    """Waits for one request of a Series."""
+
+    def __init__(self, series: Series, position: int) -> None:
+        self._series = series
+        self._position = position
+
+    def done(self) -> bool:
+        return False  # the outbox forgets a request with its outcome
+
+    def set_result(self, result: bytes, /) -> None:
+        self._series.replies[self._position] = result
+        self._series.count_outcome()
+
+    def set_exception(self, exception: Exception, /) -> None:
+        self._series.errors[self._position] = exception
+        self._series.count_outcome()
 
 
 class Outbox:
@@ -82,12 +121,11 @@ class Outbox:
         self._registration = Registration(node, nonce, MAX_PROCESSES)
         self._options = options
         self._waiting: dict[int, Pending[Any]] = {}
-        """All of them by number, ascending."""
-        self._unsent: deque[Pending[Any]] = deque()
+        """All of them by number, ascending; so are their deadlines."""
+        self._unsent: list[Pending[Any]] = []
+        self._create_future: Callable[[], asyncio.Future[bytes]] | None = None
         self._patience = patience
         self._clock = 0
-        self._deadlines: deque[tuple[int, Pending[Any]]] = deque()
-        """Requests by the tick at which they are given up, in order."""
         self._bytes = 0
         self._next = 1
         self._leaving: list[Pending[Any]] = []
@@ -120,7 +158,10 @@ class Outbox:
     @property
     def longest_wait(self) -> int:
         """Ticks for which the oldest request with a deadline has waited, after `give_up_late`."""
-        return self._clock + self._patience - self._deadlines[0][0] if self._deadlines else 0
+        for pending in self._waiting.values():
+            if pending.deadline and not pending.done.done():
+                return self._clock + self._patience - pending.deadline
+        return 0
 
     def limit(self, room: int, overload: str) -> None:
         """Let only `room` requests wait, but always one, for the reason `overload`; without a reason, as many as the
@@ -143,8 +184,20 @@ class Outbox:
         """Take a request, and give it up after `patience` ticks. `follows`: it is to be applied after the last one.
         Raises NotServedError if too many are waiting.
         """
-        done: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-        return self.add_for(done, data, kind, term, client, follows=follows)
+        if self._create_future is None:  # asking for the loop takes a system call
+            self._create_future = asyncio.get_running_loop().create_future
+        return self.add_for(self._create_future(), data, kind, term, client, follows=follows)
+
+    def add_all(self, requests: list[bytes], term: int) -> Series:
+        """Take requests that are to be applied in this order: all, or none. Raises as `add`."""
+        series = Series(len(requests))
+        try:
+            for position, data in enumerate(requests):
+                series.taken.append(self.add_for(_Place(series, position), data, _COMMAND, term, follows=position > 0))
+        except NotServedError:
+            self.forget_all(series)
+            raise
+        return series
 
     def add_for(
         self,
@@ -157,18 +210,11 @@ class Outbox:
         follows: bool = False,
     ) -> Pending[W]:
         """Take a request whose outcome is for `done`, as `add` does."""
-        pending = self._take_in(done, data, kind, term, client, follows)
-        self._deadlines.append((self._clock + self._patience, pending))
-        return pending
-
-    def _take_in(
-        self, done: W, data: bytes, kind: Kind, term: int, client: ClientNumber | None, follows: bool
-    ) -> Pending[W]:
         is_full = len(self._waiting) >= self._room or self._bytes + len(data) > self._options.max_waiting_bytes
         if is_full and self._waiting:
             self.has_refused = True
             raise NotServedError(self.overload or "too many requests are waiting here", may_still_happen=False)
-        pending = Pending(Item(self._next, data, kind, term, client, follows), done)
+        pending = Pending(Item(self._next, data, kind, term, client, follows), done, self._clock + self._patience)
         self._next += 1
         self._waiting[pending.item.number] = pending
         self._unsent.append(pending)
@@ -179,12 +225,18 @@ class Outbox:
         """Take a request whose reply nobody wants, and try it until it is applied. Raises NotServedError if too many
         are waiting.
         """
-        self._take_in(_Nobody(), data, kind, 0, None, follows=False)
+        self.add_for(_Nobody(), data, kind).deadline = 0
 
     def forget(self, pending: Pending[Any]) -> None:
         """Forget `pending`: nobody waits for it any more."""
         if self._waiting.pop(pending.item.number, None) is not None:
             self._bytes -= len(pending.item.data)
+
+    def forget_all(self, series: Series) -> None:
+        """Forget the requests of `series`."""
+        for pending in series.taken:
+            self.forget(pending)
+        series.taken = []  # they refer to it
 
     # -- to the log
 
@@ -213,23 +265,25 @@ class Outbox:
     def put_back(self, why: str) -> None:
         """Put back the requests of the last entry, which did not leave: they are sent next."""
         self.why_waiting = why
-        self._unsent.extendleft(reversed(self._leaving))
+        self._unsent = self._leaving + self._unsent
         self._leaving = []
 
     def give_up_late(self, ticks: int) -> None:
         """Time passed: give up the requests that have waited too long, and let go of those that were forgotten."""
         self._clock += ticks
-        while self._deadlines and (self._deadlines[0][0] <= self._clock or self._deadlines[0][1].done.done()):
-            pending = self._deadlines.popleft()[1]
-            if not pending.done.done():
-                self.timeouts += pending.is_sent
-                reason = "it was not committed in time" if pending.is_sent else self.why_waiting
-                self._fail(pending, NotServedError(reason, may_still_happen=pending.is_sent))
+        late = []
+        for pending in self._waiting.values():
+            if pending.deadline > self._clock:
+                break
+            if pending.deadline:
+                late.append(pending)
+        for pending in late:
+            self.timeouts += pending.is_sent and not pending.done.done()
+            reason = "it was not committed in time" if pending.is_sent else self.why_waiting
+            self._fail(pending, NotServedError(reason, may_still_happen=pending.is_sent))
         waiting = self._waiting  # without a leader, others come and go behind one that stays
         if len(self._unsent) > len(waiting):
-            self._unsent = deque(pending for pending in self._unsent if pending.item.number in waiting)
-        if len(self._deadlines) > len(waiting):
-            self._deadlines = deque(one for one in self._deadlines if one[1].item.number in waiting)
+            self._unsent = [pending for pending in self._unsent if pending.item.number in waiting]
 
     def send_overtaken_again(self) -> None:
         """Send again what left before a request that has been answered: it was lost."""
@@ -260,7 +314,8 @@ class Outbox:
             pending = self._waiting.get(number)
             if pending is None:
                 continue
-            self.forget(pending)
+            del self._waiting[number]
+            self._bytes -= len(pending.item.data)
             if pending.done.done():
                 continue
             if isinstance(outcome, bytes):
@@ -303,26 +358,28 @@ class Outbox:
         self._is_registering = False
         for number, pending in self._waiting.items():
             if pending.item.follows and number - 1 not in self._waiting:
-                pending.item = pending.item._replace(follows=False)
+                pending.item.follows = False
 
     def _take(self) -> list[Pending[Any]]:
         """Remove and return the oldest unsent requests, as many as one entry should hold."""
         taken: list[Pending[Any]] = []
-        size = 0
-        while self._unsent and len(taken) < self.entry_requests:
-            pending = self._unsent[0]
+        size = passed = 0
+        for pending in self._unsent:
+            if len(taken) >= self.entry_requests:
+                break
             if pending.item.number in self._waiting:
                 size += REQUEST_BYTES + len(pending.item.data)
                 if taken and size > self._options.batch_bytes:
                     break
                 taken.append(pending)
-            self._unsent.popleft()
+            passed += 1
+        del self._unsent[:passed]
         return taken
 
     def _send_again(self, requests: Iterable[Pending[Any]]) -> None:
         queued = {pending.item.number for pending in self._unsent}
         again = [pending for pending in requests if pending.item.number not in queued]
-        self._unsent.extendleft(reversed(again))
+        self._unsent = again + self._unsent
 
     def _fail(self, pending: Pending[Any], error: NotServedError) -> None:
         self.forget(pending)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import struct
 import zlib
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from hashlib import blake2b
 from typing import Any, Final, cast
 
@@ -54,42 +54,41 @@ class Registered:
     session: int
 
 
-@dataclass(slots=True)
 class _Commands:
     """Commands that go to the state machine in one call, and where the replies belong."""
 
-    requests: list[Request] = field(default_factory=list)
-    places: list[tuple[Session, int, Session | None, int]] = field(default_factory=list)
-    """For each request: the session of the process that asked and its number there; the same of the client, if it has a
-    session."""
-    clients: dict[tuple[int, int], int] = field(default_factory=dict)
-    """Position by client session and number: a retry may meet the first attempt here."""
-    retries: list[tuple[Session, int, int]] = field(default_factory=list)
-    """Session, number, and the position of the first attempt."""
+    def __init__(self) -> None:
+        self.requests: list[Request] = []
+        self.sessions: list[Session] = []
+        self.numbers: list[int] = []
+        """For each request: the session of the process that asked, and its number there."""
+        self.clients: dict[tuple[int, int], int] = {}
+        """Position by client session and number: a retry may meet the first attempt here."""
+        self.retries: list[tuple[Session, int, int]] = []
+        """Other places that want a reply: session, number, and the position of the request."""
 
     def add(self, request: Request, session: Session, item: Item, client: Session | None) -> None:
         """Take a command; its reply belongs to the process that asked, and to `client` if it has a session."""
-        if item.client is None or client is None:
-            self.places.append((session, item.number, None, 0))
-        else:
-            number = item.client.number
-            self.places.append((session, item.number, client, number))
-            self.clients[item.client.session, number] = len(self.requests)
+        if item.client is not None and client is not None:
+            self.retries.append((client, item.client.number, len(self.requests)))
+            self.clients[item.client.session, item.client.number] = len(self.requests)
         self.requests.append(request)
+        self.sessions.append(session)
+        self.numbers.append(item.number)
 
-    def take(self, replies: Sequence[Any]) -> None:
-        """Put each reply where it belongs, unless a later entry of the same run has forgotten the request. Replies may
-        be any kind of bytes: compiled code would refuse all but one kind, on every member.
+    def take(self, given: Sequence[Any]) -> list[bytes]:
+        """Put each reply where it belongs, unless a later entry of the same run has forgotten the request; return them.
+        Replies may be any kind of bytes: compiled code would refuse all but one kind, on every member.
         """
-        for given, (session, number, client, client_number) in zip(replies, self.places, strict=True):
-            reply = bytes(given)
+        replies: list[bytes] = [one if type(one) is bytes else bytes(memoryview(one)) for one in given]
+        for position, reply in enumerate(replies):
+            session, number = self.sessions[position], self.numbers[position]
             if number >= session.low:
                 session.outcomes[number] = reply
-            if client is not None and client_number >= client.low:
-                client.outcomes[client_number] = reply
         for session, number, position in self.retries:
             if number >= session.low:
-                session.outcomes[number] = bytes(replies[position])
+                session.outcomes[number] = replies[position]
+        return replies
 
 
 class ReplicaState:
@@ -147,9 +146,7 @@ class ReplicaState:
                 raise ValueError(
                     f"expected {len(commands.requests)} replies from the state machine, got {len(replies)}"
                 )
-            for reply in replies:
-                self.replies_crc = zlib.crc32(reply, self.replies_crc)
-            commands.take(replies)
+            self.replies_crc = zlib.crc32(b"".join(commands.take(replies)), self.replies_crc)
         self._problem = before
         return decided
 

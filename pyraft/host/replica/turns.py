@@ -80,7 +80,8 @@ class Turns:
     def mark(self, group: Group) -> None:
         """Give `group` a turn soon: something has happened to it."""
         self._marked[group] = None
-        self.ask()
+        if not self._is_due:
+            self.ask()
 
     def ask(self) -> None:
         """Take a turn soon."""
