@@ -53,6 +53,7 @@ test-long: $(VENV)/.ready  ## the long tests, all random histories, and each sim
 	@$(PY) -m pytest $(PARALLEL) --hypothesis-profile=$(PROFILE) -m '$(LONG_$(PROFILE))'
 	@$(PY) -m rafttest sim --minutes $(SIM_MINUTES) --jobs $(JOBS)
 	@$(PY) -m rafttest sim-host --minutes $(SIM_MINUTES) --jobs $(JOBS)
+	@$(PY) -m rafttest sim-host --parts --minutes $(SIM_MINUTES) --jobs $(JOBS)
 	@$(PY) -m rafttest lease-search --states 700 --jobs $(JOBS)
 
 check: $(VENV)/.ready  ## lint, format and types, in seconds

@@ -6,9 +6,11 @@ Nothing that comes from outside is an error here: it is counted, and logged in o
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import Callable
 from typing import Final
 
+from pyraft.host.base.system import System
 from pyraft.host.net.acceptor import Acceptor
 from pyraft.host.net.connection import Connection
 from pyraft.host.net.frames import (
@@ -28,6 +30,7 @@ from pyraft.host.net.nodes import Hello, Node, NodeTable, PeerRefusedError, Refu
 from pyraft.host.net.problems import describe
 from pyraft.host.net.quiet_log import QuietLog
 from pyraft.host.net.streams import Streams
+from pyraft.host.net.tcp import TcpStreams
 from pyraft.host.net.tls import TlsFiles, explain
 
 _TO_HTTP: Final = (
@@ -54,6 +57,7 @@ class Listener:
         refused: Callable[[Refusal], None],
         verdict: Callable[[int, Refusal], None] = lambda node, code: None,
         open_ones: dict[Connection, None],
+        make_socket: Callable[[socket.AddressFamily], socket.socket],
     ) -> None:
         self._nodes = nodes
         self._incoming = incoming
@@ -62,13 +66,16 @@ class Listener:
         self._met = met
         self._refused = refused
         self._verdict = verdict
+        self._system = System(make_socket=make_socket)
         self._tls: TlsFiles | None = None
         self._acceptor = Acceptor(self._serve, limits=limits, log=log, open_ones=open_ones)
         self._connections: dict[Connection, tuple[int, Lane]] = {}
 
-    async def start(self, listen: str, streams: Streams, tls: TlsFiles | None) -> str:
-        """Listen, and return where; see `Acceptor.start`."""
+    async def start(self, listen: str, tls: TlsFiles | None, streams: Streams | None = None) -> str:
+        """Listen, by default with TCP, and return where; see `Acceptor.start`."""
         self._tls = tls
+        if streams is None:
+            streams = TcpStreams(tls, self._limits, system=self._system, log=self._log)
         return await self._acceptor.start(listen, streams)
 
     async def close(self) -> None:

@@ -153,6 +153,7 @@ class Transport:
             refused=self._reports.refused,
             verdict=verdict,
             open_ones=self._open_ones,
+            make_socket=self._system.make_socket,
         )
         self._peers: set[int] = set()
         self._links: dict[int, Link] = {}
@@ -174,7 +175,7 @@ class Transport:
         if streams is None:
             streams = TcpStreams(self._tls, self._limits, system=self._system, log=self._log)
         dialer = Dialer(self._nodes, self._limits, self._tls, self._open_ones, streams)
-        address = await self._listener.start(listen, streams, self._tls)
+        address = await self._listener.start(listen, self._tls, streams)
         try:
             if not self._nodes.me.address:
                 self._nodes.advertise(address)
