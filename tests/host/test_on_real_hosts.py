@@ -1,0 +1,113 @@
+"""Drawn calls on real hosts, a few of each kind. `python -m tests.on_real_hosts` goes on with new seeds."""
+
+import asyncio
+import re
+import shutil
+import socket
+import threading
+from contextlib import contextmanager
+
+import pytest
+from hypothesis import settings
+from hypothesis.stateful import run_state_machine_as_test
+
+pytest.importorskip("rocksdict")
+
+from on_real_hosts import cluster, offline
+from on_real_hosts.cluster import GROUP
+from on_real_hosts.steps import LOOPS, SETTINGS, Steps
+
+
+@contextmanager
+def founded(loop="asyncio", size=3, log="sqlite", machine="plain", has_tls=False, blocking_share=0.0):
+    if loop not in LOOPS:
+        pytest.skip(f"{loop} is not installed")
+    steps = Steps()
+    try:
+        steps.found(1, loop, size=size, log=log, machine=machine, has_tls=has_tls, blocking_share=blocking_share)
+        yield steps
+    finally:
+        steps.teardown()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("loop", "log", "machine", "has_tls", "blocking_share", "operations"),
+    [
+        ("asyncio", "sqlite", "sqlite", False, 0.5, (offline.lose_state, offline.recover)),
+        ("asyncio", "segments", "rocksdb", True, 0.0, (offline.move, offline.restore)),
+        ("asyncio", "rocksdb", "files", False, 1.0, (offline.read_damaged_copies, offline.migrate)),
+        ("uvloop", "segments", "plain", True, 0.0, (offline.lose_state, offline.start_wrongly)),
+    ],
+)
+def test_each_part_and_each_operation(loop, log, machine, has_tls, blocking_share, operations):
+    with founded(loop, 3, log, machine, has_tls, blocking_share) as steps:
+        steps.call_many(1)
+        for seed, operation in enumerate(operations):
+            steps.operate(operation, seed, loop)
+        assert steps.cluster.history(GROUP).acknowledged > 0
+
+
+@pytest.mark.long
+def test_drawn_steps():
+    run_state_machine_as_test(
+        Steps, settings=settings(SETTINGS, derandomize=True, max_examples=2, stateful_step_count=4)
+    )
+
+
+def leave_a_task(steps, undo):
+    undo.append(asyncio.get_running_loop().create_task(asyncio.Event().wait()).done)  # the loop's end cancels it
+
+
+def leave_a_thread(steps, undo):
+    end = threading.Event()
+    threading.Thread(target=end.wait).start()
+    undo.append(end.set)
+
+
+def leave_a_socket(steps, undo):
+    undo.append(socket.socket().close)
+
+
+def leave_a_file(steps, undo):
+    undo.append((steps.cluster.nodes[1].directory / "file").open("w").close)
+
+
+def use_a_closed_machine(steps, undo):
+    machine = steps.cluster.sites()[0].machine(GROUP)
+    machine.release()
+    machine.digest()
+
+
+def lose_a_write(steps, undo):
+    steps.cluster.sites()[0].machine(GROUP).install(b"\x80\x04}.")  # an empty dict
+
+
+@pytest.mark.parametrize(
+    ("fault", "law"),
+    [
+        (leave_a_task, "H18: .*tasks are left"),
+        (leave_a_thread, "H18: .*Thread"),
+        (leave_a_socket, "H18: .*socket:"),
+        (leave_a_file, "H18: .*/file"),
+        (use_a_closed_machine, "H17: "),
+        (lose_a_write, "H[13]: "),
+    ],
+)
+def test_a_fault_is_noticed(fault, law, monkeypatch):
+    if "socket" in law or "file" in law:
+        if not cluster.open_files():
+            pytest.skip("this system does not list open files")
+    monkeypatch.setattr(cluster, "LEAVING_SECONDS", 0.1)
+    undo = []
+
+    async def plant():
+        await steps.cluster.settle()
+        fault(steps, undo)
+
+    with pytest.raises(AssertionError) as raised, founded(size=1) as steps:
+        steps._run(plant())
+    for step in undo:
+        step()
+    shutil.rmtree(steps.cluster.directory)
+    assert any(re.match(law, broken) for broken in steps.cluster.broken), raised.value

@@ -1,0 +1,204 @@
+"""One application, a chain of hashes, as each kind of state machine. Equal replies mean equal histories."""
+
+import pickle
+import time
+from contextlib import contextmanager
+from hashlib import blake2b
+from random import Random
+
+from pyraft.host import LargeDict, SqliteStateMachine
+from pyraft.host.durable_rocksdb import RocksStateMachine
+from rafttest.host_sim import Application
+
+_HEAD = b"head"
+
+
+class Chain(Application):
+    """A request names a key, and the length of its new value; 0 deletes it."""
+
+    padding = 0
+    """Blanks at the end of each request."""
+
+    def make_machine(self):
+        return Plain(None)
+
+    def make_request(self, random, number):
+        return b"key-%d %d" % (random.randrange(8), random.choice((0, 1, 1, 100, 100, 20_000))) + b" " * self.padding
+
+
+class Pairs:
+    """What the kinds share. Each has `get`, `put` (None deletes) and `items`."""
+
+    def head(self):
+        """Return the number of requests so far, and the reply to the last one."""
+        head = self.get(_HEAD) or bytes(8)
+        return int.from_bytes(head[:8]), head[8:]
+
+    def step(self, request):
+        place, last = self.head()
+        key, size = request.data[8:].split()  # after its number
+        reply = blake2b(last + request.data + (self.get(key) or b""), digest_size=8).digest()
+        self.put(key, reply * (int(size) // 8 + 1) if int(size) else None)
+        self.put(_HEAD, (place + 1).to_bytes(8) + reply)
+        return reply
+
+    def digest(self):
+        return self.head()[1]
+
+
+class InMemory(Pairs):
+    def __init__(self, directory):
+        self.pairs = {}
+
+    def get(self, key):
+        return self.pairs.get(key)
+
+    def put(self, key, value):
+        if value is not None:
+            self.pairs[key] = value
+        elif key in self.pairs:
+            del self.pairs[key]
+
+    def items(self):
+        return sorted(self.pairs.items())
+
+    def apply(self, requests):
+        return [self.step(request) for request in requests]
+
+    def close(self):
+        pass
+
+
+class Plain(InMemory):
+    def capture(self):
+        pairs = self.pairs.copy()
+        return lambda: pickle.dumps(pairs)
+
+    def install(self, data):
+        self.pairs = pickle.loads(data)
+
+
+class InFiles(InMemory):
+    def __init__(self, directory):
+        self.pairs = LargeDict()
+
+    def capture(self):
+        return _Files(self.pairs.capture())
+
+    def install_files(self, reader):
+        pairs = LargeDict()
+        pairs.update((name.encode(), reader.read(name)) for name in reader.names)
+        self.pairs = pairs
+
+
+class _Files:
+    def __init__(self, pairs):
+        self._pairs = pairs
+        self.close = pairs.close
+
+    def write(self, writer):
+        for key, value in self._pairs.items():
+            with writer.open(key.decode()) as file:
+                file.write(value)
+
+
+class InSqlite(Pairs, SqliteStateMachine):
+    schema = "CREATE TABLE IF NOT EXISTS pairs (key BLOB PRIMARY KEY, value BLOB)"
+
+    def get(self, key):
+        row = self.connection.execute("SELECT value FROM pairs WHERE key = ?", (key,)).fetchone()
+        return row and row[0]
+
+    def put(self, key, value):
+        self.connection.execute("INSERT OR REPLACE INTO pairs VALUES (?, ?)", (key, value))
+
+    def items(self):
+        return self.connection.execute("SELECT * FROM pairs WHERE value NOT NULL ORDER BY key").fetchall()
+
+    def apply_request(self, connection, request):
+        """Use the transaction of a request as applications do; the first writes must leave no trace."""
+        connection.executescript("BEGIN; DELETE FROM pairs; ROLLBACK")
+        connection.executemany("INSERT INTO pairs VALUES (?, ?)", [(b"undone", b"")])
+        connection.rollback()
+        try:
+            with connection:
+                connection.cursor().execute("INSERT INTO pairs VALUES (?, ?)", (b"undone", b""))
+                raise LookupError
+        except LookupError:
+            reply = self.step(request)
+        connection.commit()
+        return reply
+
+
+class InRocksdb(Pairs, RocksStateMachine):
+    def get(self, key):
+        return self.pairs.get(key)
+
+    def put(self, key, value):
+        return self.pairs.delete(key) if value is None else self.pairs.put(key, value)
+
+    def items(self):
+        return list(self.pairs.items())
+
+    def apply_request(self, pairs, request):
+        return self.step(request)
+
+
+KINDS = {"plain": Plain, "files": InFiles, "sqlite": InSqlite, "rocksdb": InRocksdb}
+_IN_THREADS = ("install", "install_files", "save", "sync")
+_ON_THE_LOOP = ("saved", "digest")
+
+
+def watched(kind, directory, world, node, group):
+    """Return a state machine that tells `world` what it applies, and any use after `release`."""
+    machine = KINDS[kind](directory)
+    history, random, users = world.history(group), Random(world.next_number()), []
+    inner_apply, inner_capture, is_released = machine.apply, machine.capture, False
+
+    @contextmanager
+    def use(what, may_be_slow):
+        if is_released:
+            world.report("H17", f"node {node} calls {what} of the closed group {group}")
+        users.append(what)
+        try:
+            if may_be_slow and random.random() < 0.1:
+                time.sleep(random.random() / 20)  # other things happen meanwhile
+            yield
+        finally:
+            users.remove(what)
+
+    def guard(what, function, may_be_slow):
+        def guarded(*arguments):
+            with use(what, may_be_slow):
+                return function(*arguments)
+
+        return guarded
+
+    def apply(requests):
+        place = machine.head()[0]
+        replies = inner_apply(requests)
+        history.apply(node, place, [(int.from_bytes(one.data[:8]), one) for one in requests], replies)
+        return replies
+
+    def capture():
+        captured = inner_capture()
+        if callable(captured):
+            return guard("the function of capture", captured, True)
+        captured.write = guard("Capture.write", captured.write, True)
+        captured.close = guard("Capture.close", captured.close, False)
+        return captured
+
+    def release():
+        nonlocal is_released
+        is_released = True
+        if users:
+            world.report("H17", f"group {group} is closed on node {node}, and a thread is still in {users}")
+        else:
+            machine.close()
+
+    for name in (*_IN_THREADS, *_ON_THE_LOOP):
+        if hasattr(machine, name):
+            setattr(machine, name, guard(name, getattr(machine, name), name in _IN_THREADS))
+    machine.apply, machine.capture = guard("apply", apply, False), guard("capture", capture, False)
+    machine.release = release
+    return machine
