@@ -526,7 +526,7 @@ class Client:
             self._window = decode_welcome(body)
             self._room = self._window.requests
             self._nodes[self._window.node] = address
-            connection.when_writable = self._flush
+            connection.when_writable(self._flush)
             connection.deliver(self._take)
             connection.keep_alive(asks=True)
             self._connection = connection

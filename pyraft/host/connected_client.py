@@ -136,10 +136,10 @@ class ConnectedClient:
         self._is_due = False
         port.clients[self] = None
         limits, longest = port.limits, self.group.options.max_request_bytes
-        connection.longest = BATCH_BYTES + longest + FRAME_REQUESTS * REQUEST_OVERHEAD
+        connection.allow(BATCH_BYTES + longest + FRAME_REQUESTS * REQUEST_OVERHEAD)
         connection.write(encode_welcome(Welcome(self.group.driver.id, limits.requests, limits.bytes, longest)))
         connection.keep_alive(asks=False)
-        connection.when_writable = self._flush
+        connection.when_writable(self._flush)
         connection.when_ended(self._end)
         connection.deliver(self._take)
 

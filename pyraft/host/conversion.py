@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from contextlib import closing
 
+from pyraft.host.base.sessions import Sessions
 from pyraft.host.identity import founding_number, group_number
 from pyraft.host.log.format_1 import CONVERSION_FILE, CONVERTED, is_converted
 from pyraft.host.log.interface import GroupRecord, NodesRecord, Write
@@ -13,6 +14,7 @@ from pyraft.host.machine import FileStateMachine, StateMachine
 from pyraft.host.membership import Goal, Members
 from pyraft.host.net.nodes import table_replacing
 from pyraft.host.replica.state import ReplicaState
+from pyraft.host.snapshots.saved import SavedState
 from pyraft.host.snapshots.store import snapshots_in
 from pyraft.user_input import StrPath, as_path
 from raftpb import ConfState, HardState
@@ -52,7 +54,7 @@ def write_directory(
     """
     directory = as_path(directory, "directory")
     state = ReplicaState(machine)
-    state.index, state.members = index, members
+    state.install_snapshot(SavedState(index, members, 0, 0, Sessions(), Sessions()))
     number = group_number(group)
     record = GroupRecord(number, group, founding_number(cluster_id, group, members.addresses))
     with (

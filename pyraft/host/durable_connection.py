@@ -18,6 +18,7 @@ from __future__ import annotations
 import re
 import sqlite3
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import lru_cache, wraps
 from types import TracebackType
 from typing import Any, Final, Literal, Self
@@ -162,6 +163,9 @@ class StateConnection(sqlite3.Connection):
     def close(self) -> None:
         """As in sqlite3. In a forked child it does nothing."""
         if not forks.is_inherited(self):
+            # While a cursor is unfinished, as in the traceback of a failed request, closing would keep the lock.
+            with suppress(sqlite3.Error):
+                super().rollback()
             super().close()
 
     def commit(self) -> None:

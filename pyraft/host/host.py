@@ -542,7 +542,7 @@ class Host:
             await self._transport.close()
 
         async def close_log() -> None:
-            self._workers.close()
+            await self._workers.join()  # they may be reading for a backup
             await self._log.close()
 
         errors: list[BaseException] = []

@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable, Coroutine, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
@@ -170,6 +170,8 @@ class BlockingHost:
         call = self.call(work)
         try:
             return call.result()
+        except CancelledError:  # nobody else has the future
+            raise NotServedError("the host was closed during the call", may_still_happen=False) from None
         finally:
             call.cancel()
 

@@ -259,3 +259,19 @@ def test_nothing_is_saved_after_rocksdb_could_not_be_read_for_a_request(tmp_path
         for call in (lambda: sums.apply([Request(2, 1, b"")]), lambda: sums.save(b"2")):
             with pytest.raises(RuntimeError, match="on this node alone"):
                 call()
+
+
+def test_a_cursor_that_outlives_a_closed_state_keeps_no_lock(tmp_path):
+    def work(connection):
+        cursor = connection.execute("SELECT name FROM rows")
+        raise LookupError(cursor.fetchone())
+
+    with closing(Rows(tmp_path)) as rows:
+        rows.work = work
+        with pytest.raises(LookupError) as kept:  # as `Host.failure` keeps it, and with it the cursor
+            rows.run("a", "b", "c", "work")
+    with closing(Rows(tmp_path)) as rows:
+        rows.run("d")
+        rows.save(b"saved")
+        assert rows.names() == "d"
+    assert kept.value.args == (("a",),)

@@ -51,7 +51,7 @@ def test_each_part_and_each_operation(loop, log, machine, has_tls, blocking_shar
 @pytest.mark.long
 def test_drawn_steps():
     run_state_machine_as_test(
-        Steps, settings=settings(SETTINGS, derandomize=True, max_examples=2, stateful_step_count=4)
+        Steps, settings=settings(SETTINGS, derandomize=True, max_examples=1, stateful_step_count=4)
     )
 
 

@@ -14,7 +14,6 @@ import trustme
 
 from pyraft.host import HostError, TlsFiles
 from rafttest.host_sim.calls import Choices, SiteEndedError, World, play, serves
-from rafttest.host_sim.calls.turn import CallFailedError
 from rafttest.host_sim.calls.world import OWN_TASK
 
 from .machines import Chain
@@ -27,8 +26,6 @@ LEAVING_SECONDS = 60.0
 """For threads that have no more work, and for sockets that were closed, to go."""
 _ELECTIONS = 5
 """After so many elections without a fault, the election timeout is too short for this machine."""
-_CLIENT_SECONDS = 0.5
-"""A client that is still busy so long after the last step is closed."""
 
 
 class _Locked:
@@ -70,7 +67,7 @@ class Cluster(World):
         self.nodes = {node.id: node for node in self.all_nodes}
         """Those that are not retired."""
         self.founders = {id: node.address for id, node in self.nodes.items()}
-        self._lives, self._calls, self._clients = {}, set(), set()
+        self._lives, self._calls = {}, set()
 
     def tls(self, name):
         if self._authority is None:
@@ -125,15 +122,6 @@ class Cluster(World):
         with self.lock:
             return super().next_number()
 
-    async def run_client(self, work):
-        task = asyncio.create_task(work(), name=OWN_TASK)
-        self._clients.add(task)
-        await asyncio.wait([task])
-        self._clients.discard(task)
-        if task.cancelled():
-            raise CallFailedError
-        return task.result()
-
     def take_exception(self, loop, context):
         self.report("H8", f"the event loop gets: {context['message']}", context.get("exception"))
 
@@ -181,13 +169,10 @@ class Cluster(World):
     async def settle(self):
         """Start all nodes, and wait until all calls have ended, every member serves, and the members are equal."""
         self.note("settle")
-        self.is_calm, begin = True, time.monotonic()
+        self.is_calm = True
         while self._calls and not self.broken:  # each call has a limit of its own
             for node in self.nodes.values():
                 self.switch_on(node)
-            for client in self._clients if time.monotonic() > begin + _CLIENT_SECONDS else ():
-                client.cancel()
-            self._clients = {client for client in self._clients if not client.cancelling()}
             await asyncio.sleep(LOOK_SECONDS)
         deadline = time.monotonic() + PATIENCE_SECONDS
         for name in self.owed():

@@ -14,7 +14,7 @@ from pathlib import Path
 from random import Random
 from typing import ClassVar
 
-from hypothesis import HealthCheck, Phase, assume, settings
+from hypothesis import HealthCheck, Phase, reject, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 
@@ -76,7 +76,8 @@ class Steps(RuleBasedStateMachine):
         blocking_share=st.sampled_from((0.3, 0.0, 1.0)),
     )
     def found(self, seed, loop, **shape):
-        assume(seed)  # Hypothesis begins with its plainest example, which would be the same for all of its seeds
+        if not seed:  # Hypothesis begins with its plainest example, which is the same for all of its seeds
+            reject()
         self.cluster = Cluster(_new_directory(), seed, **shape)
         self.cluster.note(f"found {seed} {loop} {shape}")
         self._seeds = [seed]

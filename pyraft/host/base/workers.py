@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Executor, ThreadPoolExecutor
-from typing import Protocol, TypeVar
+from typing import Any, Protocol, TypeVar, cast
 
 T = TypeVar("T")
 
@@ -31,16 +31,35 @@ class Workers:
     def __init__(self, threads: int = 2) -> None:
         self._executor = ThreadPoolExecutor(max_workers=threads, thread_name_prefix="snapshots")
         self._long = ThreadPoolExecutor(max_workers=threads, thread_name_prefix="making snapshots")
+        self._jobs: dict[asyncio.Future[Any], None] = {}
 
     async def run(self, work: Callable[[], T], *, is_long: bool = False) -> T:
         """Do `work` in a thread, and return or raise what it does. `is_long`: it may take hours, and has threads that
-        nothing else waits for.
+        nothing else waits for. If the caller is cancelled, work that has not begun is dropped.
+
+        Raises RuntimeError if the workers are closed before it begins.
         """
-        return await self.start(work, is_long=is_long)
+        is_wanted = True
+        job = self.start(lambda: work() if is_wanted else None, is_long=is_long)
+        try:
+            await asyncio.wait([job])  # does not cancel it: `join` has to know when its thread is through
+        finally:
+            is_wanted = False
+        if job.cancelled():
+            raise RuntimeError("the host is closed, and its threads take no more work")
+        return cast(T, job.result())
 
     def start(self, work: Callable[[], T], *, is_long: bool = False) -> asyncio.Future[T]:
         """As `run`, but return a future."""
-        return in_thread(self._long if is_long else self._executor, work)
+        job = in_thread(self._long if is_long else self._executor, work)
+        self._jobs[job] = None
+        job.add_done_callback(self._forget)
+        return job
+
+    def _forget(self, job: asyncio.Future[Any]) -> None:
+        del self._jobs[job]
+        if not job.cancelled():
+            job.exception()  # whoever wanted it may have been cancelled
 
     async def open(
         self, work: Callable[[], C], ended: Callable[[], None] = lambda: None, *, is_long: bool = False
@@ -56,6 +75,12 @@ class Workers:
         """Take no more work; what is under way ends by itself."""
         for executor in (self._executor, self._long):
             executor.shutdown(wait=False, cancel_futures=True)
+
+    async def join(self) -> None:
+        """As `close`, and wait for the end of what is under way."""
+        self.close()
+        if self._jobs:
+            await asyncio.wait(self._jobs)
 
 
 def in_thread(executor: Executor | None, work: Callable[[], T]) -> asyncio.Future[T]:

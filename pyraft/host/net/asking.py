@@ -48,7 +48,7 @@ async def _ask(shared: Collaborators, peer: int, ask: Ask) -> Snapshot:
         connection, _ = await shared.dialer.dial(node.address, peer, Lane.SNAPSHOT)
     except FAILURES as error:
         raise NoSnapshotError(describe(error)) from None
-    connection.longest = CONTROL_BYTES
+    connection.allow(CONTROL_BYTES)
     try:
         connection.write(encode_ask(ask))
         kind, body = await shared.transfers.read(connection, shared.limits.snapshot_bytes)  # it may have to make files

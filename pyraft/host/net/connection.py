@@ -38,9 +38,8 @@ class Connection(asyncio.Protocol):
         self.longest = longest
         """The longest frame that is taken, as its `length` counts."""
         self.is_writable = False
-        self.when_writable: Callable[[], None] = _nothing
-        self.when_made: Callable[[str], None] | None = None
-        """Called with the place of the other side once it is open."""
+        self._on_writable: Callable[[], None] = _nothing
+        self._on_made: Callable[[str], None] | None = None
         self.certificate_names: list[str] = []
         """The names that the peer has proved; none without TLS. They stay when it has hung up: what it said before is
         still read."""
@@ -71,6 +70,18 @@ class Connection(asyncio.Protocol):
         self._stall: asyncio.TimerHandle | None = None
         self._watch: asyncio.TimerHandle | None = None
         self._goodbye: asyncio.TimerHandle | None = None
+
+    def allow(self, longest: int) -> None:
+        """Take frames of up to this length from now on."""
+        self.longest = longest
+
+    def when_writable(self, call: Callable[[], None]) -> None:
+        """Call `call`, and no earlier one, whenever writing is resumed."""
+        self._on_writable = call
+
+    def when_made(self, call: Callable[[str], None]) -> None:
+        """Call `call` with the place of the other side once it is open."""
+        self._on_made = call
 
     # -- its beginning
 
@@ -199,7 +210,7 @@ class Connection(asyncio.Protocol):
             if self._ended.done():
                 raise self._ended.result()
             writable = asyncio.Event()
-            self.when_writable = writable.set
+            self.when_writable(writable.set)
             waiting = asyncio.ensure_future(writable.wait())
             try:
                 await asyncio.wait((waiting, self._ended), return_when=asyncio.FIRST_COMPLETED)
@@ -259,7 +270,8 @@ class Connection(asyncio.Protocol):
             return
         self.write(last)
         if self._transport.can_write_eof():
-            self._transport.write_eof()
+            with suppress(OSError):  # a reset that the loop has not seen yet
+                self._transport.write_eof()
         self._is_finished = True
         self._buffer.clear()
         self._resume_reading()
@@ -289,8 +301,8 @@ class Connection(asyncio.Protocol):
         self._open_ones[self] = None
         if self._reason is not None:  # it was given up before it was there
             self._transport.abort()
-        elif self.when_made is not None:
-            call, self.when_made = self.when_made, None
+        elif self._on_made is not None:
+            call, self._on_made = self._on_made, None
             place = transport.get_extra_info("peername")
             call(str(place[0] if isinstance(place, tuple) else place or "somewhere"))
 
@@ -322,7 +334,7 @@ class Connection(asyncio.Protocol):
         self._written, self._written_before = 0, self._written
         if self._stall is not None:
             self._stall.cancel()
-        self.when_writable()
+        self._on_writable()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """See asyncio.Protocol."""

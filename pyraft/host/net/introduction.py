@@ -66,7 +66,7 @@ async def _learn(connection: Connection, shared: Collaborators) -> None:
 
     It is let in by now: what is not heard here, others will tell.
     """
-    connection.longest = CONTROL_BYTES
+    connection.allow(CONTROL_BYTES)
     with suppress(*FAILURES):
         async with asyncio.timeout(shared.limits.handshake_seconds):
             while True:

@@ -111,7 +111,7 @@ class MessageLane:
         """Send over `connection` from now on."""
         self.is_open = True
         self._connection = connection
-        connection.when_writable = self._flush
+        connection.when_writable(self._flush)
         self._flush()
 
     def disconnect(self) -> None:
@@ -193,6 +193,10 @@ class Link:
         self._nudged = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
 
+    def keep(self) -> None:
+        """Stay, also if nobody uses it: the node has become a peer."""
+        self.on_demand = False
+
     def _find(self, shared: Collaborators) -> str:
         node = shared.nodes.get(self.peer)
         return node.address if node is not None else ""
@@ -259,7 +263,7 @@ class Link:
         self.process = hello.node.nonce
         refusals: list[PeerRefusedError] = []
         try:
-            connection.longest = CONTROL_BYTES
+            connection.allow(CONTROL_BYTES)
             connection.deliver(lambda kind, body: self._take(connection, refusals, kind, body))
             connection.keep_alive(asks=True)
             for note in self._shared.first_notes():

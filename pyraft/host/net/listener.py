@@ -171,7 +171,7 @@ class Listener:
     async def _welcome(self, connection: Connection, lane: Lane, node: Node) -> None:
         """Say who this is, and learn from the other if it does not mind. Raises PeerRefusedError, OSError."""
         connection.write(encode_hello(Kind.WELCOME, lane, self._nodes.hello(node.id)))
-        connection.longest = self._incoming.longest
+        connection.allow(self._incoming.longest)
         try:
             async with asyncio.timeout(self._limits.handshake_seconds):
                 kind, body = await connection.read()

@@ -33,10 +33,10 @@ class LocalClient:
         """Welcome whoever is at the other end. `longest`: the most bytes of a request."""
         self._connection = connection
         self._answer = answer
-        connection.longest = 2 * BATCH_BYTES + longest
+        connection.allow(2 * BATCH_BYTES + longest)
         connection.write(encode_welcome(Welcome(_NO_NODE, _WINDOW, BATCH_BYTES, longest)))
         connection.keep_alive(asks=False)
-        connection.when_writable = connection.release
+        connection.when_writable(connection.release)
         connection.deliver(self._take)
 
     def _take(self, kind: int, body: bytes) -> int:

@@ -86,7 +86,7 @@ class SnapshotLane:
         if node is None or not node.address:
             raise ConnectionRefusedError("no address is known")
         connection, _ = await shared.dialer.dial(node.address, self._peer, Lane.SNAPSHOT)
-        connection.longest = CONTROL_BYTES
+        connection.allow(CONTROL_BYTES)
         try:
             kind, body = await shared.transfers.send(connection, self._peer, offer, reader)
         finally:

@@ -213,7 +213,7 @@ class Transport:
             connection.end(ConnectionResetError("this node is stopping"))
             ended.append(connection.wait_ended())
         await asyncio.gather(*ended)
-        self._workers.close()
+        await self._workers.join()  # they may be writing a snapshot that was arriving
         await asyncio.sleep(0)  # the last reports
 
     # -- peers
@@ -226,7 +226,7 @@ class Transport:
         self._peers.add(id)
         link = self._links.get(id)
         if link is not None:
-            link.on_demand = False
+            link.keep()
         elif self._shared is not None:
             self._link(id)
 

@@ -45,7 +45,7 @@ class OwnedState:
 
     def install_files(self, reader: SnapshotReader) -> None:
         """As in FileStateMachine."""
-        reader.saved = with_owner(reader.saved, self._owner)
+        reader.attach_saved(with_owner(reader.saved, self._owner))
         self.machine.install_files(reader)
 
     def saved(self) -> bytes:

@@ -102,5 +102,5 @@ def read_saved(reader: SnapshotReader) -> SavedState:
     """
     manifest, host = reader.manifest, reader.host()
     index = manifest.metadata.index
-    reader.saved = encode_saved(index, manifest.members, host)
+    reader.attach_saved(encode_saved(index, manifest.members, host))
     return SavedState.decode(index, manifest.members, host)

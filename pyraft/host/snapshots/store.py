@@ -88,13 +88,13 @@ class SnapshotStore:
         self._arrived: set[int] = set()
         """Those of them whose snapshot is here, and not copied yet."""
 
-    def begin(self, group: int) -> SnapshotWriter:
-        """Begin to make a snapshot; end it by `finish` or `abandon`."""
+    def begin(self, group: int, is_wanted: Callable[[], bool] = lambda: True) -> SnapshotWriter:
+        """Begin to make a snapshot; end it by `finish` or `abandon`. Writing stops once `is_wanted` says no."""
         directory = f"{group}/tmp-{next(self._numbers)}"
         with self._lock:
             self._busy[directory] += 1
         self._files.remove(directory)  # of an earlier process
-        return SnapshotWriter(self, self._files, group, directory)
+        return SnapshotWriter(self, self._files, group, directory, is_wanted)
 
     def pace(self, size: int) -> None:
         """Wait, in a thread that makes a snapshot, until `size` bytes more may be written."""
@@ -326,7 +326,14 @@ def _place(group: int, metadata: SnapshotMetadata, reference: Reference) -> str:
 class SnapshotWriter:
     """Takes the files of a snapshot that is being made."""
 
-    def __init__(self, store: SnapshotStore, files: Files, group: int, directory: str) -> None:
+    def __init__(
+        self,
+        store: SnapshotStore,
+        files: Files,
+        group: int,
+        directory: str,
+        is_wanted: Callable[[], bool] = lambda: True,
+    ) -> None:
         """Use `SnapshotStore.begin`."""
         self._store = store
         self._files = files
@@ -336,7 +343,7 @@ class SnapshotWriter:
         """Those that are taken, in small letters: some file systems take two spellings for one name."""
         self._made: list[File] = []
         self._written = 0
-        self.is_wanted: Callable[[], bool] = lambda: True
+        self.is_wanted = is_wanted
         """Once it says no, writing raises OSError: a process that is to end does not wait for the thread."""
 
     def open(self, name: str) -> FileWriter:
@@ -442,6 +449,10 @@ class SnapshotReader:
     def names(self) -> list[str]:
         """The names of the state machine's files."""
         return [file.name.removeprefix(MACHINE) for file in self.manifest.files if file.name.startswith(MACHINE)]
+
+    def attach_saved(self, saved: bytes) -> None:
+        """Give the reader its `saved`. The host does so before it hands the reader to a state machine."""
+        self.saved = saved
 
     def snapshot(self) -> Snapshot:
         """Return what the core has of it."""

@@ -187,3 +187,15 @@ def test_a_long_message_has_time_to_arrive_over_a_slow_link() -> None:
         assert connection.has_ended
 
     run_in_virtual_time(scenario())
+
+
+def test_finishing_after_a_reset_that_the_loop_has_not_seen() -> None:
+    async def test() -> None:
+        with socket.create_server(("127.0.0.1", 0)) as listening:
+            ours = Connection(Limits(), 100, {})
+            await asyncio.get_running_loop().create_connection(lambda: ours, *listening.getsockname())
+            listening.accept()[0].close()
+            ours.finish(b"refused")  # which the closed socket answers with a reset
+            assert isinstance(await ours.wait_ended(), OSError)
+
+    run(test())

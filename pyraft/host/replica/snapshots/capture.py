@@ -31,8 +31,7 @@ class Captured:
         """Make a snapshot of it; return what the log shall name. Works in another thread. Raises what the state machine
         does, OSError, also as soon as it is not wanted any more.
         """
-        writer = store.begin(group)
-        writer.is_wanted = is_wanted
+        writer = store.begin(group, is_wanted)
         try:
             if self.machine is not None:
                 self.machine.write(writer)
