@@ -492,13 +492,13 @@ class DrivenNode(Waker):
         gets the others again after the node's next Ready, and the other nodes of the loop, have had their turn. Each
         part counts as a Ready for `ReadyLoop.run`.
 
-        Raises MisuseError outside a duty, and without `Config.async_storage_writes`; ValueError for an index that was
-        applied before.
+        Raises MisuseError outside a duty, and without `Config.async_storage_writes`; ValueError for 0, and for an index
+        before the last one that was applied.
         """
         if not (self._is_serving and self._is_async):
             raise MisuseError("stop_applying_at() is for Duties.apply, with Config.async_storage_writes")
-        if index <= self.applied:
-            raise ValueError(f"index is {index}; expected one of the entries after {self.applied}")
+        if index < self.applied or index == 0:
+            raise ValueError(f"index is {index}; expected that of the last entry that is applied")
         self._stopped_at = index
 
     def make_snapshot(self, data: bytes, keep: int = 0) -> Snapshot:

@@ -29,6 +29,9 @@ SLOW_LINKS = Plan(bytes_per_second=dict.fromkeys(ALL, 200_000), rounds=1, reques
         pytest.param(SLOW_LINKS, 0, "the link from node 1 is slow", id="all links"),
         pytest.param(Plan(apply_seconds=dict.fromkeys(ALL, 0.02), burst=60), 0, "", id="all state machines"),
         pytest.param(Plan(apply_seconds={1: 0.03}, burst=60), 0, "", id="the leader's state machine"),
+        pytest.param(
+            Plan(groups=12, apply_seconds={1: 0.01}, burst=60, is_spread=True), 0, "", id="many state machines"
+        ),
         pytest.param(Plan(apply_seconds={2: 0.6}, rounds=1), 0, "the state machine is slow", id="long requests"),
     ],
 )

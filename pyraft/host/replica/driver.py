@@ -771,13 +771,14 @@ class Driver(Duties):
         """Apply requests in order, in calls that `Pace` sizes and that end at digests; leave the rest for another
         turn once that has taken long.
         """
-        seconds = 0.0
+        applying = self._turns.applying
         while entries:
-            if seconds >= CALL_SECONDS:
+            is_spent = applying.seconds >= CALL_SECONDS
+            if self.state.index and (is_spent or ((applying.is_busy or self._pace.is_slow) and self._waits())):
                 self._driven.stop_applying_at(self.state.index)
                 break
             first = entries[0].index
-            seconds += self._apply_requests(entries[: digests.EVERY - (first - 1) % digests.EVERY])
+            applying.seconds += self._apply_requests(entries[: digests.EVERY - (first - 1) % digests.EVERY])
             if self.state.index % digests.EVERY == 0:
                 self.state.forget_old_replies()
                 self._digest()
@@ -785,6 +786,17 @@ class Driver(Duties):
         self._note_replayed()
         if self.snapshots.is_due() or self.outbox.has_unsent:
             self.wake()
+
+    def _waits(self) -> bool:
+        """Pause applying, and return True, unless it is this group's turn."""
+        if self._turns.applying.admits(self._end_wait):
+            return False
+        self._driven.pause_applying()
+        return True
+
+    def _end_wait(self) -> None:
+        if not self.machine_owner.access.pauses_applying:
+            self._driven.resume_applying()
 
     def allows_change(self, entry: Entry) -> bool:
         """Refuse a membership change that was overtaken."""

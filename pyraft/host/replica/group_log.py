@@ -114,7 +114,7 @@ class GroupLog:
     def on_ticks(self, ticks: int) -> None:
         """Time passed: write a commit index that has waited long enough."""
         if self._writes:
-            self.ticks_under_way += ticks
+            self.ticks_under_way += min(ticks, 1)  # several at once: the event loop was slow, and not the disk
         if self._deferred is not None:
             self._deferred_ticks += ticks
             if self._deferred_ticks >= COMMIT_TICKS:

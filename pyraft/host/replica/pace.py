@@ -45,6 +45,11 @@ class Pace:
         self._shortest = math.inf
         """Seconds of the shortest call. If each call has a high fixed cost, smaller calls would only cost more."""
 
+    @property
+    def is_slow(self) -> bool:
+        """True if the last call took a time that counts."""
+        return self._last > 0
+
     def note_call(self, requests: int, seconds: float) -> None:
         """Take the measure of a call."""
         if seconds < _MEASURABLE_SECONDS:

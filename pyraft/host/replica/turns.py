@@ -16,6 +16,7 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from pyraft import DrivenNode, Duties, NodeProxy, RawNode, ReadyLoop, WritableStorage
+from pyraft.host.replica.apply_queue import ApplyQueue
 from raftpb.errors import reduce_error
 
 _READYS: Final = 256
@@ -63,6 +64,8 @@ class Turns:
         self._is_due = False
         self._has_ended = False
         self._pause_steps = 0
+        self._has_more = False
+        self.applying = ApplyQueue()
 
     @property
     def is_due(self) -> bool:
@@ -108,6 +111,7 @@ class Turns:
         if self._has_ended:
             return
         try:
+            self.applying.begin_turn(was_idle=not self._has_more)
             marked, self._marked = self._marked, {}
             for group in marked:
                 group.prepare()
@@ -120,7 +124,8 @@ class Turns:
                     break
             if seconds >= _LONG_SECONDS:
                 self._pause_steps = _PAUSE_STEPS
-            if has_more:
+            self._has_more = has_more
+            if has_more or self.applying.waiting:
                 self.ask()
         except ApplyError as failure:
             self.ask()  # for the other groups

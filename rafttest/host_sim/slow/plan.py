@@ -29,6 +29,8 @@ class Plan:
     rounds: int = 2
     """Times that each member, and a Client, proposes a burst to the first group, and waits for the replies."""
     burst: int = 1
+    is_spread: bool = False
+    """The requests of a member's burst go to all groups in turn."""
     request_bytes: int = 16
     snapshot_entries: int = 10_000
     lease_reads: bool = False
@@ -64,4 +66,5 @@ def draw(seed: int) -> Plan:
         request_bytes=max(16, int(_BUSY_SECONDS * rate / bursts / burst)) if "link" in kinds else 16,
         snapshot_entries=random.choice((10_000, 10_000, 20)),
         lease_reads=random.random() < 0.2,
+        is_spread=random.random() < 0.3,
     )

@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import cycle, islice
 from random import Random
 from typing import Any, Final, TypeVar
 
@@ -206,25 +207,28 @@ class _Run:
             raise Violation("H4", f"request {int.from_bytes(name)} has got the reply to another")
         self._acknowledged[group].append(name)
 
-    async def _burst(self, propose: Callable[[bytes], Any]) -> None:
-        plan = self.plan
-        await asyncio.gather(*(self._write(self._names[0], propose, plan.request_bytes) for _ in range(plan.burst)))
+    async def _burst(self, proposers: dict[str, Callable[[bytes], Any]]) -> None:
+        chosen = islice(cycle(proposers.items()), self.plan.burst)
+        await asyncio.gather(*(self._write(name, propose, self.plan.request_bytes) for name, propose in chosen))
 
     async def _use_member(self, id: int) -> None:
-        """Propose bursts to the first group; beside each, write a little to any group, and read it."""
+        """Propose bursts; beside each, write a little to any group, and read it."""
         groups = self._hosts[id].groups
+        proposers: dict[str, Callable[[bytes], Any]] = {
+            name: groups[name].propose for name in self._names[: None if self.plan.is_spread else 1]
+        }
         for _ in range(self.plan.rounds):
             await asyncio.sleep(self._random.uniform(0.0, 1.0))
             other = groups[self._random.choice(self._names)]
             small = self._write(other.name, other.propose, _NAME_BYTES)
-            await asyncio.gather(self._burst(groups[self._names[0]].propose), small, self._read(id, other.name))
+            await asyncio.gather(self._burst(proposers), small, self._read(id, other.name))
             self._note(f"node {id} has its replies; terms {self._terms()}")
 
     async def _use_client(self) -> None:
         addresses = [f"10.0.0.{id}:8000" for id in self._founders]
         async with Client(addresses, seconds=_WAIT_SECONDS, random=self._random.random) as client:
             for _ in range(self.plan.rounds):
-                await self._burst(client.propose)
+                await self._burst({self._names[0]: client.propose})
                 self._note("the client has its replies")
 
     async def _read(self, id: int, name: str) -> None:
