@@ -23,10 +23,11 @@ from .meta.cluster_map import ClusterMap, ShardGroup
 from .routes import Routes
 from .serve import SERVERS
 from .slots import META, slot_of
-from .survey import Survey, survey
+from .survey import Survey, newest_map, survey
 
 _LOOK_SECONDS: Final = 0.1
 _PROGRESS_SECONDS: Final = 10.0
+_QUORUM_SECONDS: Final = 8.0
 
 
 def main(arguments: list[str]) -> int:
@@ -90,19 +91,38 @@ def _parser() -> ArgumentParser:
 
 async def _run(given: Namespace) -> int:
     async with Routes(typed_list(given.servers), given.seconds, certificates.read(given)) as routes:
+        if given.command == "status":
+            return await _status(routes, given)
         await routes.refresh()
         if given.command in _KEY_COMMANDS:
             return await _KEY_COMMANDS[given.command](ShardClient(routes, given.seconds), given)
         if given.command in _VIEWS:
             print(_VIEWS[given.command](routes.map))
-        elif given.command == "status":
-            print(show_status(routes.map, await survey(routes.map, routes.tls)))
         elif given.command == "wait":
             while (found := await routes.refresh()).moves or found.is_changing():
                 await asyncio.sleep(_LOOK_SECONDS)
         else:
             await _change(routes, given)
         return 0
+
+
+async def _status(routes: Routes, given: Namespace) -> int:
+    """Print the status, also while the meta group has no quorum: that is when it is needed."""
+    asking = asyncio.ensure_future(routes.refresh())
+
+    def has_answered() -> bool:
+        return asking.done() and asking.exception() is None
+
+    await asyncio.wait([asking], timeout=_QUORUM_SECONDS)
+    found = ClusterMap() if has_answered() else await newest_map(typed_list(given.servers), routes.tls, given.seconds)
+    is_current = has_answered() or not found.version
+    if is_current:
+        found = await asking
+    asking.cancel()
+    print(show_status(found, await survey(found, routes.tls)))
+    if not is_current:
+        print("the meta group does not answer; this is the newest map that a node has", file=sys.stderr)
+    return 0 if is_current else 1
 
 
 async def _change(routes: Routes, given: Namespace) -> None:

@@ -29,11 +29,11 @@ from pyraft.host.support import has_log, refuse_traces
 from .agent import Agent
 from .map_file import MapFile
 from .meta import Meta
-from .moves.mover import Mover
+from .moves.mover import REQUEST_SECONDS, Mover
 from .routes import Routes, group_name, group_number
 from .slots import META, SLOTS
 from .states import StateOptions, States, database_of
-from .survey import REPORT_NAME, Replica, Report
+from .survey import ASK_MAP, REPORT_NAME, Replica, Report
 from .upkeep import Upkeep
 
 MAX_CONNECTIONS: Final = 800
@@ -60,7 +60,7 @@ class Node:
         self.server = ClientServer(ClientLimits(connections=connections), host.system)
         self.meta = Meta(slots)
         """The map here; an empty one on a node that was never a member of the meta group."""
-        self._routes = [Routes(servers, tls=host.options.tls) for _ in range(2)]
+        self._routes = [Routes(servers, REQUEST_SECONDS, host.options.tls), Routes(servers, tls=host.options.tls)]
         self.mover = Mover(self.meta, self._routes[0], host.fail)
         directory = host.options.data_dir
         self.states = States(state, host.node, directory)
@@ -110,7 +110,9 @@ class Node:
 
     async def _start(self) -> None:
         host = self.host
-        self.server.add_local(REPORT_NAME, lambda _: self.report().encode())
+        self.server.add_local(
+            REPORT_NAME, lambda asked: (self.agent.map if asked == ASK_MAP else self.report()).encode()
+        )
         self.server.redirect(self._where)
         await self.server.start(host.options.client_address, host.options.tls)
         if host.options.founders:

@@ -25,6 +25,7 @@ CLUSTER = "1=127.0.0.1:9301,2=127.0.0.1:9302,3=127.0.0.1:9303"
 SERVERS = "127.0.0.1:8301,127.0.0.1:8302,127.0.0.1:8303"
 
 _GRACE_SECONDS: Final = 1.0
+_USE_CTL: Final = "the map decides the members: use `shardkv ctl members` or `shardkv ctl replace`"
 
 
 def main(arguments: list[str]) -> int:
@@ -90,6 +91,9 @@ def main(arguments: list[str]) -> int:
         options, group_options, state = settings.read(given)
     except ValueError as error:
         parser.error(str(error))
+    except DataDirectoryError as error:
+        logging.error("node %d stops: %s", given.id, error)
+        return 1
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         return runner.run(_run_until_signal(_run(options, group_options, state, given), options.node))
 
@@ -125,7 +129,12 @@ async def _run(options: HostOptions, group_options: GroupOptions, state: StateOp
             from .figures import Figures
 
             admin = serve_admin(
-                node.host, given.admin, tokens=given.admin_tokens, tls=options.tls, collectors=[Figures(node)]
+                node.host,
+                given.admin,
+                tokens=given.admin_tokens,
+                tls=options.tls,
+                collectors=[Figures(node)],
+                refuse_changes=_USE_CTL,
             )
             await stack.enter_async_context(await admin)
         raise await node.host.failure

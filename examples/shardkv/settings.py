@@ -9,14 +9,17 @@ from pathlib import Path
 from typing import Final
 
 from pyraft.host import GroupOptions, HostOptions, Limits
+from pyraft.host.support import kind_of
 from pyraft.user_input import argument, quoted, typed_choice, typed_path, typed_text
 
 from . import certificates
 from .states import KINDS, StateOptions
 
-LOGS: Final = ("sqlite", "segments", "rocksdb")
+LOGS: Final = ("segments", "sqlite", "rocksdb")
 STREAMS: Final = ("tcp", "grpc")
 
+_LONG_LOG: Final = GroupOptions(snapshot_bytes=64 << 20, catch_up_bytes=32 << 20, slow_follower_bytes=1 << 30)
+"""A member that lacks entries needs a copy of the whole group, which takes minutes if that is large."""
 _UNITS: Final = {"": 0, "k": 10, "m": 20, "g": 30, "t": 40}
 
 
@@ -30,24 +33,20 @@ def size(text: str) -> int:
 
 def add_kinds(parser: ArgumentParser) -> None:
     """Add the flags that commands with several nodes pass on to them (`kinds`)."""
-    for flag, names, text in (
-        ("--state", KINDS, "where new replicas keep their pairs"),
-        ("--log", LOGS, "the kind of log in a new data directory"),
-        ("--streams", STREAMS, "the connections between nodes; the same on all"),
+    for flag, names, default, text in (
+        ("--state", KINDS, KINDS[0], "where new replicas keep their pairs (%(default)s)"),
+        ("--log", LOGS, None, f"the kind of log (that of the data directory; {LOGS[0]} in a new one)"),
+        ("--streams", STREAMS, STREAMS[0], "the connections between nodes; the same on all (%(default)s)"),
     ):
         parser.add_argument(
-            flag,
-            type=argument(typed_choice, names),
-            default=names[0],
-            metavar="|".join(names),
-            help=f"{text} (%(default)s)",
+            flag, type=argument(typed_choice, names), default=default, metavar="|".join(names), help=text
         )
 
 
 def kinds(given: Namespace) -> list[str]:
     """Return the arguments of `serve` for what `add_kinds` has read. Raises ModuleNotFoundError."""
     _import_extras(given)
-    return ["--state", given.state, "--log", given.log, "--streams", given.streams]
+    return ["--state", given.state, "--streams", given.streams, *(("--log", given.log) if given.log else ())]
 
 
 def add_arguments(parser: ArgumentParser) -> None:
@@ -61,18 +60,19 @@ def add_arguments(parser: ArgumentParser) -> None:
     add("--no-balance", action="store_true", help="leave the leaders where they are elected; the same on all nodes")
     add("--request-seconds", type=float, default=5.0, help="for which this node tries a request (%(default)s)")
     add("--snapshot-entries", type=int, default=10_000, help="the log is shortened after so many (%(default)s)")
-    add("--snapshot-bytes", type=sized, default="64MiB", help="or after so many bytes (%(default)s)")
+    add("--snapshot-bytes", type=sized, help="or after so many bytes (64MiB; 16MiB with a log in sqlite)")
     add("--catch-up-entries", type=int, default=5_000, help="stay in it, for a member that was down (%(default)s)")
-    add("--catch-up-bytes", type=sized, default="32MiB", help="but no more than so many bytes (%(default)s)")
+    add("--catch-up-bytes", type=sized, help="but no more than so many bytes (32MiB; 4MiB in sqlite)")
     add("--snapshot-rate", type=sized, default="0", help="bytes a second for sending snapshots; 0: no limit")
     add("--min-free-bytes", type=sized, default="256MiB", help="with less on a disk, writes are refused (%(default)s)")
     add("--max-group-bytes", type=sized, default="0", help="also if a group has more; 0: no limit, or 48MiB in memory")
 
 
 def read(given: Namespace) -> tuple[HostOptions, GroupOptions, StateOptions]:
-    """Return the options of a node. Raises ValueError, ModuleNotFoundError."""
+    """Return the options of a node. Raises ValueError, DataDirectoryError, ModuleNotFoundError."""
     _import_extras(given)
     founders, data_dir = given.cluster, given.data_dir or Path(f"shardkv-{given.id}")
+    log = given.log or kind_of(data_dir) or LOGS[0]
     host = HostOptions(
         cluster="shardkv",
         node=given.id,
@@ -80,7 +80,7 @@ def read(given: Namespace) -> tuple[HostOptions, GroupOptions, StateOptions]:
         join=() if given.id in founders else tuple(one for one in founders.values() if one != given.advertise),
         advertise=given.advertise,
         data_dir=data_dir,
-        log=given.log,
+        log=log,
         client_address=given.listen or f"127.0.0.1:{8300 + given.id}",
         tls=certificates.read(given),
         tick_seconds=given.tick_seconds,
@@ -89,14 +89,15 @@ def read(given: Namespace) -> tuple[HostOptions, GroupOptions, StateOptions]:
     )
     if given.catch_up_entries < 0:
         raise ValueError(f"catch_up_entries is {given.catch_up_entries}; expected at least 0")
+    sizes = GroupOptions() if log == "sqlite" else _LONG_LOG  # sqlite has all its entries in memory
     group = GroupOptions(
         election_ticks=given.election_ticks,
         request_seconds=given.request_seconds,
         snapshot_entries=given.snapshot_entries,
-        snapshot_bytes=given.snapshot_bytes,
+        snapshot_bytes=sizes.snapshot_bytes if given.snapshot_bytes is None else given.snapshot_bytes,
         catch_up_entries=given.catch_up_entries,
-        catch_up_bytes=given.catch_up_bytes,
-        slow_follower_bytes=max(given.catch_up_bytes, 1 << 30),  # a copy of a large group takes minutes
+        catch_up_bytes=sizes.catch_up_bytes if given.catch_up_bytes is None else given.catch_up_bytes,
+        slow_follower_bytes=sizes.slow_follower_bytes,
     )
     state = StateOptions(
         kind=given.state,

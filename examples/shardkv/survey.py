@@ -15,6 +15,8 @@ from .meta.cluster_map import ClusterMap
 
 REPORT_NAME: Final = "node"
 """The name under which a node reports on itself, at its port for clients."""
+ASK_MAP: Final = b"map"
+"""The question for the map that it knows; the answer to any other is its report."""
 
 _SECONDS: Final = 3.0
 
@@ -105,6 +107,18 @@ async def survey(found: ClusterMap, tls: TlsFiles | None = None, nodes: Iterable
     """Ask `nodes`, by default all in the map, at the same time."""
     asked = [node for node in (found.nodes if nodes is None else nodes) if node in found.nodes]
     return Survey(dict(zip(asked, await asyncio.gather(*(_ask(found, node, tls) for node in asked)), strict=True)))
+
+
+async def newest_map(addresses: Iterable[str], tls: TlsFiles | None, seconds: float) -> ClusterMap:
+    """Return the newest map that the nodes at `addresses` know; an empty one if none answers."""
+
+    async def ask(address: str) -> ClusterMap:
+        with suppress(NotServedError, ValueError):
+            async with Client([address], group=REPORT_NAME, seconds=min(seconds, _SECONDS), tls=tls) as client:
+                return ClusterMap.decode(await client.read(ASK_MAP))
+        return ClusterMap()
+
+    return max(await asyncio.gather(*map(ask, addresses)), key=lambda found: found.version)
 
 
 async def _ask(found: ClusterMap, node: int, tls: TlsFiles | None) -> Report:

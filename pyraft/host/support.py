@@ -1,14 +1,14 @@
 """Parts of the host for the code around it: a server of your own, files beside the log, metrics, a proxy for tests.
 
 outlive, report_crash, QuietLog                       tasks, and log lines that a client can cause
-sync_directory, has_log, refuse_traces                files in or beside a data directory
+sync_directory, has_log, kind_of, refuse_traces       files in or beside a data directory
 LATE_MILLISECONDS                                     the buckets of late ticks in `Host.figures`
 HELLO_BYTES, decode_hello, split_frame, Kind, Lane    what nodes send each other (docs/wire.md)
 """
 
 from pyraft.host.base.figures import LATE_MILLISECONDS
 from pyraft.host.base.workers import outlive
-from pyraft.host.log.directory import has_log, refuse_traces, sync_directory
+from pyraft.host.log.directory import has_log, kind_of, refuse_traces, sync_directory
 from pyraft.host.net.frames import HELLO_BYTES, Kind, Lane, decode_hello, split_frame
 from pyraft.host.net.problems import report_crash
 from pyraft.host.net.quiet_log import QuietLog
@@ -21,6 +21,7 @@ __all__ = [
     "QuietLog",
     "decode_hello",
     "has_log",
+    "kind_of",
     "outlive",
     "refuse_traces",
     "report_crash",

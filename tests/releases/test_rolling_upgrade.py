@@ -3,6 +3,7 @@
 import asyncio
 import random
 from collections import Counter
+from pathlib import Path
 
 import pytest
 from mixed_cluster import SECONDS, Nodes, ShardNodes
@@ -16,6 +17,7 @@ from examples.shardkv.client import ShardClient
 from examples.shardkv.processes import found_groups
 from examples.shardkv.routes import Routes
 from examples.shardkv.slots import slot_of
+from examples.shardkv.survey import survey
 
 pytestmark = pytest.mark.long
 
@@ -169,9 +171,53 @@ async def upgrade_shardkv(nodes):
                 await nodes.end(how, id)
                 await serve()
                 await move(key)
+                assert routes.map.level == 1
                 nodes.run(TODAY, id)
+
+            async def is_raised():
+                seen = await survey(await routes.refresh())
+                return [replica and replica.level for replica in map(seen.replica, (0, 1, 2))] == [2, 2, 2]
+
+            await nodes.until("level 2", is_raised)
             await nodes.end("kill", 1)
             await serve()
             is_ending = True
         expected = values | {key: b"%d" % sums[key] for key in counters}
         assert {key: value async for key, value in client.pairs()} == expected
+
+
+def test_shards_of_both_releases_take_each_others_snapshots(tmp_path):
+    with SnapshottingNodes(tmp_path) as nodes:
+        asyncio.run(exchange_snapshots(nodes))
+        assert nodes.errors() == []
+
+
+class SnapshottingNodes(ShardNodes):
+    """Node 1 runs the release, the others today's code. All keep little of their logs."""
+
+    def arguments(self, id):
+        arguments = super().arguments(id)
+        if id == 1:
+            return [Path(__file__).parent / "programs" / "shard_node.py", *arguments[3:]]
+        return [*arguments, "--snapshot-entries", 40, "--catch-up-entries", 3]
+
+
+async def exchange_snapshots(nodes):
+    async def count(times):
+        for _ in range(times):
+            await client.add(b"sum", 1)
+
+    nodes.run(SECOND, 1)
+    nodes.run(TODAY, 2, 3)
+    async with Routes(nodes.servers, SECONDS) as routes:
+        await asyncio.wait_for(found_groups(routes, 3, 1), SECONDS)
+        client = ShardClient(routes, SECONDS)
+        await nodes.end("kill", 1)
+        await count(100)
+        await nodes.end("kill", 3)
+        nodes.run(SECOND, 1)
+        await count(100)  # node 1 needs the snapshot of node 2 for that
+        await nodes.end("kill", 2)
+        nodes.run(TODAY, 3)
+        assert await client.add(b"sum", 1) == 201  # and node 3 that of node 1
+        assert (await routes.refresh()).level == 1

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from test_store_on_hosts import KEYS, run, store
 
-from examples.shardkv import ctl
+from examples.shardkv import ctl, serve
 from examples.shardkv.chaos import Counted
 from pyraft.processes import free_ports
 
@@ -93,3 +93,24 @@ def test_processes_are_killed_and_nothing_is_lost(tmp_path: Path) -> None:
     assert "additions, " in done.stdout
     assert "0 kills" not in done.stdout
     assert asyncio.run(ctl.run(["--servers", f"127.0.0.1:{port}", "--seconds", "0.2", "status"])) == 1
+
+
+@pytest.mark.parametrize(
+    ("flags", "reason"),
+    [
+        ("--state leveldb", "sqlite, rocksdb, memory"),
+        ("--log file", "segments, sqlite, rocksdb"),
+        ("--min-free-bytes 1,5GB", "such as 4096, 64MiB"),
+        ("--tick-seconds 0", "tick_seconds is 0"),
+        ("--election-ticks 1", "election_ticks is 1"),
+        ("--catch-up-entries -1", "catch_up_entries is -1"),
+    ],
+)
+def test_a_wrong_setting_is_refused_before_anything_is_made(
+    flags: str, reason: str, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(serve.logging, "basicConfig", lambda **_: None)
+    with pytest.raises(SystemExit):
+        serve.main(["--id", "1", "--data-dir", str(tmp_path / "data"), *flags.split()])
+    assert reason in capsys.readouterr().err
+    assert not (tmp_path / "data").exists()

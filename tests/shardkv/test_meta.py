@@ -6,11 +6,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from examples.shardkv.levels import LEVELS
 from examples.shardkv.meta import Meta
 from examples.shardkv.meta.balance import rebalance
 from examples.shardkv.meta.changes import RefusedError
 from examples.shardkv.meta.cluster_map import ClusterMap
-from examples.shardkv.meta.machine import decode_reply, end_command
+from examples.shardkv.meta.machine import USAGE, decode_reply, end_command
+from examples.shardkv.upkeep import spread_leaders
 from pyraft.host import Request
 
 
@@ -188,3 +190,58 @@ def test_members_that_a_group_cannot_have(nodes: str, reason: str) -> None:
     give(meta, "0 members 1 1,2")
     with pytest.raises(RefusedError, match=reason):
         give(meta, f"0 members 1 {nodes}")
+
+
+def upgraded(groups: str) -> Meta:
+    """A map of level 2. Nodes 1 to 3 carry the meta group, node 4 is new too, and node 5 runs the release before."""
+    meta = founded(groups)
+    meta.apply([Request(1, 1, LEVELS.request(2))])
+    give(meta, "0 carried 1,2,3")
+    for node in (1, 4):
+        give(meta, f"0 node {node} host:1 host:2 2")
+    return meta
+
+
+@pytest.mark.parametrize("command", ["replace 1 4", "add 1 4", "remove 1 1", "carried 1", "node 4 a:1 b:1 2"])
+def test_a_command_of_level_2_keeps_its_result_at_level_1(command: str) -> None:
+    meta = founded("1,2,3")
+    assert meta.apply([Request(1, 1, f"0 {command}".encode())]) == [f"{meta.map.version} {USAGE}".encode()]
+    assert b"level" not in meta.map.encode()
+
+
+def test_a_replaced_node_is_forgotten_when_it_has_left_its_last_group() -> None:
+    meta = upgraded("1,2,3 2,3")
+    change = give(meta, "0 replace 1 4")
+    assert [group.nodes for group in meta.map.all_groups().values()] == [(4, 2, 3), (4, 2, 3), (2, 3)]
+    assert give(meta, "0 replace 1 4") == change
+    give(meta, f"0 settled 0 {change}")
+    assert 1 in meta.map.nodes
+    give(meta, f"0 settled 1 {change}")
+    assert 1 not in meta.map.nodes
+    assert ClusterMap.decode(meta.map.encode()) == meta.map
+    for command in ("node 1 a:1 b:1 2", "join 1", "add 2 1"):
+        with pytest.raises(RefusedError, match="node 1 was replaced"):
+            give(meta, f"0 {command}")
+
+
+@pytest.mark.parametrize(
+    ("command", "reason"),
+    [
+        ("members 1 1,2,5", "node 5 has not reported level 2"),
+        ("replace 1 5", "node 5 has not reported level 2"),
+        ("replace 1 2", "node 2 is a member of group 0 already"),
+        ("replace 9 4", "expected a node of the cluster"),
+        ("remove 2 4", "node 4 is the last member"),
+        ("leave 0", "there is no group 0"),
+    ],
+)
+def test_a_change_of_nodes_that_is_refused_changes_nothing(command: str, reason: str) -> None:
+    meta = upgraded("1,2,3 4")
+    before = meta.map
+    with pytest.raises(RefusedError, match=reason):
+        give(meta, f"0 {command}")
+    assert meta.map == before
+
+
+def test_leaders_are_spread_over_the_nodes() -> None:
+    assert spread_leaders(upgraded("1,2,3 1,2,3 1 1,2,3 1,2,3").map) == {3: 1, 1: 2, 2: 3, 4: 1, 5: 2, 0: 3}

@@ -43,10 +43,14 @@ def test_a_node_shows_the_map_and_its_figures(tmp_path: Path) -> None:
             async with ClientSession(f"http://{address}") as http:
                 while ClusterMap.decode(await (await http.get("/map")).read()) != routes.map:
                     pass  # the node looks at the map once in a while
-                assert "slot 47: group" in await (await http.get("/")).text()
+                text = await (await http.get("/")).text()
+                assert "slot 47: group" in text
+                assert f"<td>{nodes[1].server.address}</td><td>up</td>" in text
+                assert text.count("<td>1</td><td>1</td>") == 3, "node 1 is the member and the leader of each group"
                 figures = await (await http.get("/metrics")).text()
                 assert 'shardkv_slots{group="1"} 24.0' in figures
                 assert 'shardkv_is_leader{group="2"} 1.0' in figures
+                assert "pyraft_" in figures
                 assert "shardkv_moves_total 48.0" in figures
             await runner.cleanup()
 

@@ -12,7 +12,7 @@ from typing import Any
 import grpc
 import pytest
 import trustme
-from test_store_on_hosts import KEYS, rest, run, store
+from test_store_on_hosts import KEYS, newcomer, rest, run, store
 
 from examples.shardkv.client import ShardClient
 from examples.shardkv.routes import Routes
@@ -33,6 +33,11 @@ class Stub:
             f"/{NAME}/ProcessClusterShardgroupChange",
             pb.ClusterShardGroupChangeReq.SerializeToString,
             pb.ClusterShardGroupChangeResp.FromString,
+        )
+        self.members = channel.unary_unary(
+            f"/{NAME}/ProcessShardgroupMembersChange",
+            pb.ShardGroupMembersChangeReq.SerializeToString,
+            pb.ShardGroupMembersChangeResp.FromString,
         )
         self.scan = channel.unary_stream(f"/{NAME}/Scan", pb.ScanReq.SerializeToString, pb.ScanPage.FromString)
 
@@ -284,6 +289,48 @@ def test_an_intermediate_authority_in_files_of_windows(tmp_path: Path) -> None:
             assert await ask(port, authority) == routes.map.version
             with pytest.raises(grpc.aio.AioRpcError):
                 await ask(port, root.create_child_ca())
+            await server.stop(None)
+
+    run(scenario())
+
+
+@pytest.mark.long
+def test_a_stock_client_changes_members(tmp_path: Path) -> None:
+    async def change(stub: Stub, change_type: Any, **fields: int) -> list[list[int]]:
+        """Return the members of the meta group and of the others, once the change has ended."""
+        await stub.members(pb.ShardGroupMembersChangeReq(change_type=change_type, **fields))
+        while True:
+            found = await stub.change(pb.ClusterShardGroupChangeReq(change_type=pb.QUERY))
+            groups = [found.meta_group, *found.shard_groups]
+            if not any(group.is_changing for group in groups):
+                return [[*group.servers] for group in groups]
+            await asyncio.sleep(0.05)
+
+    async def scenario() -> None:
+        async with store(tmp_path, 1) as (nodes, routes), newcomer(tmp_path, nodes, routes):
+            server, port = await serve(routes, "127.0.0.1:0")
+            async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
+                stub = Stub(channel)
+                await routes.change("join 1")
+                await rest(routes)
+                await stub.one(pb.PUT, KEYS[0], b"x")
+                fresh = routes.map.version
+                for fields, reason in (
+                    ({"server": 4, "config_version": fresh - 1}, "look at it again"),
+                    ({"server": 9}, "node 9 is not known"),
+                    ({"server": 1}, "already a member"),
+                ):
+                    with pytest.raises(grpc.aio.AioRpcError, match=reason) as raised:
+                        await change(stub, pb.ADD_SERVER, shardgroup_id=1, **fields)
+                    assert raised.value.code() is grpc.StatusCode.FAILED_PRECONDITION
+                    assert NOTHING_DONE in [*raised.value.trailing_metadata()]
+                assert await change(stub, pb.ADD_SERVER, shardgroup_id=1, server=4, config_version=fresh) == [
+                    [1],
+                    [1, 4],
+                ]
+                assert await change(stub, pb.REMOVE_SERVER, shardgroup_id=1, server=1) == [[1], [4]]
+                assert await change(stub, pb.REPLACE_SERVER, server=1, new_server=4) == [[4], [4]]
+                assert (await stub.one(pb.GET, KEYS[0])).value == b"x"
             await server.stop(None)
 
     run(scenario())

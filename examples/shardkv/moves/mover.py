@@ -27,8 +27,8 @@ MOST_AT_ONCE: Final = 32
 _LOOK_SECONDS: Final = 0.05
 _PAUSE_SECONDS: Final = 0.5
 """After a failure the slot waits so long: its groups may have no quorum."""
-_QUIET_SECONDS: Final = 2.0
-"""For so long a group that does not answer is no problem: it is new, or elects a leader."""
+REQUEST_SECONDS: Final = 10.0
+"""For so long a step is tried. If a page fails, the copy of its slot begins again."""
 
 
 class Mover(Listener):
@@ -40,7 +40,6 @@ class Mover(Listener):
         """Moves that ended here."""
         self.problems: dict[int, str] = {}
         """The reason why slots on their way to a group wait, for people; by group."""
-        self._failing_since: dict[int, float] = {}
         self._meta = meta
         self._fail = fail
         self.routes = routes
@@ -52,7 +51,6 @@ class Mover(Listener):
     def leader_started(self, term: int) -> None:
         """Begin to move slots."""
         self.problems.clear()  # another leader may have ended them
-        self._failing_since.clear()
         self._task = asyncio.create_task(self._run())
         self._task.add_done_callback(self._note_end)
 
@@ -97,7 +95,6 @@ class Mover(Listener):
             await Carrier(self.routes, slot, source, move).run(is_cancelled)
             self.done += 1
             self.problems.pop(move.to, None)
-            self._failing_since.pop(move.to, None)
         except Exception as error:  # whatever it is, the other slots go on, and this one is tried again
             self._note_failure(slot, source, move.to, error)
             await asyncio.sleep(_PAUSE_SECONDS)
@@ -106,9 +103,6 @@ class Mover(Listener):
 
     def _note_failure(self, slot: int, source: int, to: int, error: Exception) -> None:
         self._failures[slot] = self._failures.get(slot, 0) + 1
-        now = asyncio.get_running_loop().time()
-        if isinstance(error, HostError) and now - self._failing_since.setdefault(to, now) < _QUIET_SECONDS:
-            return
         if to not in self.problems:
             is_bug = not isinstance(error, HostError) and not str(error).startswith(NO_SPACE)
             way = f"from group {source} to group {to}" if source != META else f"to group {to}"

@@ -12,7 +12,6 @@ from pyraft.host import Request, SnapshotReader, SqliteStateMachine
 from .snapshot import Pairs
 
 _PUT: Final = "INSERT INTO rows VALUES (?, ?) ON CONFLICT (key) DO UPDATE SET value = excluded.value"
-_FEW: Final = 32
 
 
 class _Rows:
@@ -24,8 +23,7 @@ class _Rows:
         """As in Rows."""
         query = "SELECT key, value FROM rows WHERE key >= ? AND key < ? ORDER BY key"
         with closing(self.connection.execute(query, (first, end))) as cursor:
-            while rows := cursor.fetchmany(_FEW):
-                yield from rows
+            yield from cursor
 
 
 class SqliteDatabase(_Rows, SqliteStateMachine):
