@@ -63,8 +63,14 @@ run, or not at all:
     threads    some jobs of threads take long
     minority   some nodes stay down when the other faults end
 """
-_COMPANIONS: Final = {"timings": ("cut", "transfer"), "notes": ("silence", "minority"), "change": ("aim",)}
-"""Faults that mean little without others, and bring those with them in most seeds."""
+_THEMES: Final = (
+    ("timings", "cut", "transfer"),
+    ("notes", "silence", "minority"),
+    ("change", "aim", "slow-disk"),
+    ("group", "stop", "cancel", "threads", "durable", "aim"),
+)
+"""Faults that work on one part of the host. Half of all seeds have those of one theme, twice as often, and few others:
+among all faults together, a cluster seldom lasts long enough to get into a rare state."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -105,9 +111,9 @@ def draw(seed: int) -> Options:
         own = Random(f"{seed} {name}")  # a new kind of fault leaves the others as they are
         if own.random() < likely:
             faults[name] = seconds * own.uniform(0.5, 2.0)
-    for name, companions in _COMPANIONS.items():
-        if chance() < 0.8 and name in faults:
-            faults |= {one: 0.7 * FAULTS[one][0] for one in companions if one not in faults}
+    if theme := (*_THEMES, *[()] * len(_THEMES))[seed % (2 * len(_THEMES))]:
+        faults = {name: mean for name, mean in faults.items() if chance() < 0.15}
+        faults |= {name: FAULTS[name][0] / 2 for name in theme}
     is_tiny = chance() < 0.5
     leases = chance() < 0.15
     return Options(

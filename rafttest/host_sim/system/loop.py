@@ -119,11 +119,11 @@ class _Task(asyncio.Task[Any]):
 class Job:
     """Work for a thread. It has its effect at one moment, and keeps the thread for some time before and after."""
 
-    def __init__(self, work: Callable[[], object], done: asyncio.Future[Any]) -> None:
+    def __init__(self, work: partial[Any], done: asyncio.Future[Any]) -> None:
         self.work = work
         self.done = done
         self.context = copy_context()
-        self.has_ended = False
+        self.has_begun = self.has_ended = False
 
 
 class _Threads:
@@ -323,6 +323,8 @@ class VirtualLoop(_Loop):
         self, executor: Executor | None, func: Callable[..., T], *args: Any
     ) -> asyncio.Future[T]:
         """Do it soon, in this thread, and give the result later; what one executor was given begins in order."""
+        if getattr(executor, "_shutdown", False):
+            raise RuntimeError("cannot schedule new futures after shutdown")
         key = (PROCESS.get(), executor)
         if key not in self._threads:
             self._threads[key] = _Threads(getattr(executor, "_max_workers", 1) if self.runs_jobs_in_parallel else 1)
@@ -337,6 +339,7 @@ class VirtualLoop(_Loop):
     def _work(self, threads: _Threads, job: Job) -> None:
         result: object = None
         failure: Exception | None = None
+        job.has_begun = not job.done.cancelled()
         self._spent, self.job = self._thread_seconds(), job
         try:
             result = job.work()
@@ -368,7 +371,10 @@ class VirtualLoop(_Loop):
         found = []
         for (owner, executor), threads in self._threads.items():
             if owner is process:
-                found += [f"the job {job.work!r:.300}" for job in (*threads.running, *threads.waiting)]
+                jobs = [
+                    job for job in (*threads.running, *threads.waiting) if job.has_begun or not job.done.cancelled()
+                ]
+                found += [f"the job {getattr(job.work.func, '__qualname__', '')}" for job in jobs]
                 if not getattr(executor, "_shutdown", True):
                     found.append(f"the threads for {getattr(executor, '_thread_name_prefix', '')}")
         return found
