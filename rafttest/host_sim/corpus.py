@@ -1,7 +1,7 @@
-"""Corpus: seeds of simulated hosts that once broke a law. Each long run begins with them, and each has a test.
+"""Corpus: seeds of simulated hosts that break a law if a mended fault is put back. Each long run begins with them.
 
 A seed keeps its options and kinds of faults, but gives the same schedule only until the host or the generator changes.
-So each fault also has a test of its own.
+So each fault is also a planted bug (`tests/mutants`), for which other seeds are tried.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ class HostCase:
 
 
 HOST_CORPUS: Final = (
-    HostCase(
-        SeededRun(9),
-        "H8",
-        "a promise of 2^60 ticks was stored as a number that the next start refused (`tests/host/test_promises.py`)",
-    ),
+    HostCase(SeededRun(3), "H6", "a client called a request invalid whose first attempt was applied"),
+    HostCase(SeededRun(19), "H18", "a cancelled `close` cancelled the shutdown, and the log stayed open"),
+    HostCase(SeededRun(27), "H17", "a group was closed while a thread still used its state machine"),
+    HostCase(SeededRun(45), "H3", "the backup of a member that lagged lacked a write"),
+    HostCase(SeededRun(66), "H15", "`change` failed with a small `max_request_bytes`"),
 )
