@@ -25,10 +25,10 @@ from pyraft.host.errors import ChangeRefusedError, NotLeaderError, NotServedErro
 from pyraft.host.identity import normalize_address
 from pyraft.host.membership import ENDED_UNSEEN, Goal, Members, Wish, list_ids
 from pyraft.host.options import GroupOptions
+from pyraft.host.replica.announcements import HOST, PRIORITIES
 from pyraft.host.replica.driver import REMOVED, Driver
 from pyraft.host.replica.outbox import Pending, W
 from pyraft.host.replica.status import GroupStatus as GroupStatus  # noqa: PLC0414
-from pyraft.host.runtime.host_levels import HOST, PRIORITIES
 from pyraft.host.snapshots.archive import About, pack
 from pyraft.host.versions import HasVersions, Versions, VersionStatus
 

@@ -36,7 +36,7 @@ from pyraft.host.net.snapshot_frames import Ask
 from pyraft.host.net.streams import Streams
 from pyraft.host.net.transport import PeerStatus, Transport
 from pyraft.host.options import GroupOptions, HostOptions
-from pyraft.host.replica.announcements import NOTHING, REQUEST_BYTES, Announcements, Levels
+from pyraft.host.replica.announcements import DRAINING, HOST, NOTHING, PRIORITIES, REQUEST_BYTES, Announcements, Levels
 from pyraft.host.replica.driver import Driver
 from pyraft.host.replica.lifecycle import Lifecycle, Phase
 from pyraft.host.replica.owned_state import owned
@@ -50,7 +50,7 @@ from pyraft.host.runtime.doubts import Doubts
 from pyraft.host.runtime.draining import wait_drained
 from pyraft.host.runtime.founding import founders_here
 from pyraft.host.runtime.groups import Entry, GroupTable
-from pyraft.host.runtime.host_levels import DRAINING, HOST, PRIORITIES, HostLevels
+from pyraft.host.runtime.host_levels import HostLevels
 from pyraft.host.runtime.lost_leaders import LostLeaders
 from pyraft.host.runtime.opening import open_store
 from pyraft.host.runtime.peers import GroupPeers
@@ -95,6 +95,8 @@ class Host:
         self._failure: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
         self._make_node = make_node
         self._nonce = self.system.random.getrandbits(63) or 1
+        self._timeouts = Random(self.system.random.getrandbits(64))
+        """Draws the election timeouts of all groups: one for each would be a tenth of its memory."""
         self._turns = Turns(self.fail, self._on_apply_error)
         self._workers = Workers()
         self._life = Lifecycle(f"node {self.node}", self._make_scope())
@@ -119,7 +121,7 @@ class Host:
         self._complaints = complaints = Complaints(options.tick_seconds, self.peers)
         self._doubts = Doubts(self._nodes, self._suspend)
         self._announcements = announcements = Announcements(self.node, self._send_note_to_all, self._note_announcement)
-        self._levels = HostLevels(self.node, announcements, lambda: [node.id for node in self._nodes])
+        self._levels = HostLevels(self.node, announcements)
         rest = self._make_clock()
         self._routing = routing = Routing(
             self.node,
@@ -167,6 +169,7 @@ class Host:
         self._clock = Clock(
             groups,
             self._turns,
+            self._log,
             presence=presence,
             rest=rest,
             lost_leaders=self._lost_leaders,
@@ -384,7 +387,7 @@ class Host:
             founders=founding,
             listener=listener,
             make_node=self._make_node,
-            random=Random(self.system.random.getrandbits(64)),
+            random=self._timeouts,
         )
         group = Group(
             driver,

@@ -10,7 +10,7 @@ from virtual_hosts import Hosts, address, play
 
 from pyraft.host import ChangeRefusedError, GroupOptions, Members, NotServedError
 from pyraft.host.membership import Goal
-from pyraft.host.runtime.host_levels import PRIORITIES
+from pyraft.host.replica.announcements import PRIORITIES
 from raftpb import ConfState
 
 NAMES = [f"g{number}" for number in range(30)]

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from real_hosts import QUICK, TICK, Cluster, cluster, run, until
+from virtual_hosts import Hosts, play
 
 from pyraft.host import GroupOptions
 from pyraft.host.runtime.rest import ASK, RESTS, WAKE
@@ -32,21 +33,26 @@ def rests(nodes: Cluster, name: str = "main") -> bool:
     return all(group.driver.is_resting for group in nodes.groups(name).values())
 
 
-def test_a_group_at_rest_sends_nothing(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        async with at_rest(tmp_path, "main", "other") as nodes:
-            await asyncio.sleep(5 * TICK)
-            before = {id: host.figures() for id, host in nodes.hosts.items()}
-            await asyncio.sleep(20 * TICK)
-            after = {id: host.figures() for id, host in nodes.hosts.items()}
-            for id in nodes.hosts:
-                assert after[id]["sent_messages"] == before[id]["sent_messages"]
-                beats = after[id]["sent_notes"] - before[id]["sent_notes"]
-                ticks = after[id]["ticks"] - before[id]["ticks"] + 1  # one may have been under way
-                assert beats <= 2 * ticks, "one for both groups to each node"
-            assert rests(nodes)
+def test_a_group_at_rest_sends_nothing() -> None:
+    """In virtual time: on a real clock, a process that is held up for a few ticks wakes the groups."""
 
-    run(scenario())
+    async def scenario(hosts: Hosts) -> None:
+        await hosts.start_all("main", "other")
+        groups = [group for host in hosts.hosts.values() for group in host.groups.values()]
+        await hosts.propose(1)
+        await hosts.until(lambda: all(group.driver.is_resting for group in groups))
+        await asyncio.sleep(0.5)
+        before = {id: host.figures() for id, host in hosts.hosts.items()}
+        await asyncio.sleep(2)
+        for id, host in hosts.hosts.items():
+            after = host.figures()
+            assert after["sent_messages"] == before[id]["sent_messages"]
+            beats = after["sent_notes"] - before[id]["sent_notes"]
+            ticks = after["ticks"] - before[id]["ticks"] + 1  # one may have been under way
+            assert beats <= 2 * ticks, "one for both groups to each node"
+        assert all(group.driver.is_resting for group in groups)
+
+    play(scenario)
 
 
 @pytest.mark.parametrize("size", [1, 3])

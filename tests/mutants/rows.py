@@ -36,6 +36,7 @@ FILES: Final = (
     "checker.toml",
     "host.toml",
     "peers.toml",
+    "placement.toml",
     "snapshots.toml",
     "loop.toml",
     "sampled.toml",

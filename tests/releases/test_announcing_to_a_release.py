@@ -7,7 +7,7 @@ import subprocess
 import pytest
 from released_code import SECOND, start
 
-from pyraft.host import GroupOptions, Host, HostOptions
+from pyraft.host import ChangeRefusedError, GroupOptions, Host, HostOptions
 
 pytestmark = pytest.mark.long
 
@@ -61,6 +61,11 @@ async def beside_the_old_node(founders, old):
         await until(lambda: quiet.status().is_resting)
         assert await quiet.propose(b"y") == b"y"
         await leased.read()
+        with pytest.raises(ChangeRefusedError, match="node 2 has not announced"):
+            await quiet.change(priorities={1: 1})
+        await quiet.change(add={2: ""})  # a goal without priorities is one that it reads
+        assert await host.drain(seconds=100) == []
+        assert await quiet.propose(b"z") == b"z"
         return await asyncio.to_thread(old.communicate, "", 60)
 
 

@@ -88,10 +88,16 @@ class LogWriter:
         self._waiting: list[tuple[tuple[Record, ...], Done]] = []
         self._is_busy = False
         """A commit is under way, or begins with the loop's next turn."""
+        self._began: float | None = None
         self._idle = asyncio.Event()
         self._idle.set()
         self._problem: str | None = None
         self._closed = False
+
+    @property
+    def busy_seconds(self) -> float:
+        """The time since the commit that is under way began; 0 if there is none."""
+        return 0.0 if self._began is None else asyncio.get_running_loop().time() - self._began
 
     def submit(self, records: tuple[Record, ...], done: Done) -> None:
         """Write `records` together with what others submit at this time, in one commit; then call `done` on the event
@@ -145,7 +151,8 @@ class LogWriter:
         records = [record for records, _ in batch for record in records]
         loop = asyncio.get_running_loop()
         work = self._in_thread(partial(self._commit, records))
-        work.add_done_callback(partial(self._end, batch, records, loop.time()))
+        self._began = loop.time()
+        work.add_done_callback(partial(self._end, batch, records, self._began))
 
     def _end(
         self, batch: list[tuple[tuple[Record, ...], Done]], records: list[Record], began: float, work: Work
@@ -153,7 +160,7 @@ class LogWriter:
         """Inform those whose records were committed, and go on after what they do next."""
         error = asyncio.CancelledError() if work.cancelled() else work.exception()
         loop = asyncio.get_running_loop()
-        failure = None
+        self._began = failure = None
         if error is None:
             self._count(records, loop.time() - began)
         else:

@@ -135,6 +135,7 @@ class NodeTable:
         self._admission: asyncio.Future[None] | None = None
         self._nodes: dict[int, Node] = {}
         self._removed: set[int] = set()
+        self._has_new_promises = False
         self._promises: dict[int, int] = {}
         self._replaced: set[str] = set()
         """The ids of clusters whose place this one has taken, by a restore, a recovery or a conversion."""
@@ -237,7 +238,15 @@ class NodeTable:
 
     def set_promise(self, group: int, length: int) -> None:
         """Keep for the next start how long this node's promises in `group` last (`pyraft.host.replica.promises`)."""
-        self._promises = {key: value for key, value in {**self._promises, group: length}.items() if value}
+        self._has_new_promises = True
+        self._promises[group] = length
+        if not length:
+            del self._promises[group]
+
+    def take_new_promises(self) -> bool:
+        """Return True if `set_promise` was called since the last call of this; the caller writes them."""
+        has_new, self._has_new_promises = self._has_new_promises, False
+        return has_new
         self._tell()
 
     def note_replaced(self, cluster_id: str) -> None:

@@ -28,6 +28,15 @@ REQUEST_BYTES: Final = "pyraft.request_bytes"
 ENTRY_REQUESTS: Final = "pyraft.entry_requests"
 """The requests that an entry should have at most; only of a node that applies slowly (`pyraft.host.replica.pace`)."""
 
+HOST: Final = 0
+"""No group has this number. The levels below are announced for it, and hold for the whole process."""
+PRIORITIES: Final = "pyraft.priorities"
+"""The node applies changes of `Members.priorities`."""
+DRAINING: Final = "pyraft.draining"
+"""The node is to lead no group (`Host.drain`)."""
+SLOW_DISK: Final = "pyraft.slow_disk"
+"""The node's disk is slow, or was not long ago: it is to get no group for its priority or for balance."""
+
 Levels = Mapping[str, int]
 NOTHING: Final[Levels] = MappingProxyType({})
 
@@ -89,6 +98,10 @@ class Announcements:
     def of(self, group: int, id: int) -> Levels:
         """Return what node `id` has announced for `group`."""
         return self._levels.get(id, {}).get(group, NOTHING)
+
+    def of_all(self, group: int) -> dict[int, Levels]:
+        """Return what the nodes have announced for `group`, by id."""
+        return {id: groups[group] for id, groups in self._levels.items() if group in groups}
 
     def announce(self, group: int, levels: Levels) -> None:
         """Replace what this node announces for `group`."""

@@ -51,10 +51,11 @@ from pyraft.host.options import GroupOptions
 from pyraft.host.replica import digests
 from pyraft.host.replica.access import Mode
 from pyraft.host.replica.admission import Admission
-from pyraft.host.replica.announcements import ENTRY_REQUESTS, PROMISE, REQUEST_BYTES, Levels, with_level
+from pyraft.host.replica.announcements import DRAINING, ENTRY_REQUESTS, HOST, PROMISE, REQUEST_BYTES, Levels, with_level
 from pyraft.host.replica.core_config import core_config
 from pyraft.host.replica.digests import Digests
 from pyraft.host.replica.election_clock import ElectionClock
+from pyraft.host.replica.flag import Flag
 from pyraft.host.replica.group_log import GroupLog, Log
 from pyraft.host.replica.handover import Handover
 from pyraft.host.replica.leadership import Leadership
@@ -125,7 +126,7 @@ class Driver(Duties):
         self.reads = Reads(id, nonce, options.max_reads, patience)
         self.leadership = Leadership(id, name, listener if listener is not None else Listener())
         self.digests = Digests()
-        self.members_changed = asyncio.Event()
+        self.members_changed = Flag()
         self.life = life
         self.replayed = life.settled
         self.dropped_proposals = 0
@@ -360,7 +361,7 @@ class Driver(Duties):
         """As `Group.campaign`."""
         if self.id not in self.members.voters and not self.basic_status().is_member:
             raise ChangeRefusedError(CampaignRefusal.NOT_A_VOTER.value)
-        reason = "the founding of the group is not applied yet"
+        end, reason = self._clock() + seconds, "the founding of the group is not applied yet"
         await self._until(lambda: self.id in self.members.ids, self.members_changed, seconds, reason)
         if (refusal := self.campaign()) not in (None, CampaignRefusal.ALREADY_LEADER):
             raise ChangeRefusedError(refusal.value)
@@ -368,7 +369,8 @@ class Driver(Duties):
         def is_decided() -> bool:
             return self.leader == self.basic_status().soft_state.leader != 0
 
-        await self._until(is_decided, self.leadership.changed, seconds, "no leader is elected yet; a quorum must run")
+        reason = "no leader is elected yet; a quorum must run"
+        await self._until(is_decided, self.leadership.changed, end - self._clock(), reason)
         return self.leader
 
     async def snapshot(self, seconds: float) -> int:
@@ -392,7 +394,7 @@ class Driver(Duties):
     async def _until(
         self,
         condition: Callable[[], bool],
-        changed: asyncio.Event,
+        changed: Flag,
         seconds: float,
         reason: str,
         *,
@@ -436,7 +438,7 @@ class Driver(Duties):
             and not (len(self.outbox) or len(self.reads) or status.pending_reads or status.lead_transferee)
             and not (self.is_removed or self.suspended)
             and self.state.members.goal is None
-            and self.log.is_settled
+            and not self.log.is_writing
             and self.machine_owner.is_settled
             and self.snapshots.is_idle
         )
@@ -458,6 +460,7 @@ class Driver(Duties):
         """Take note that the group gets no ticks, so that `wake` has to ask for them, or that it does again."""
         self.is_resting = is_resting
         if is_resting:
+            self.log.write_commit()
             self._digest()
 
     # -- commands of the host: ticks, messages and reports
@@ -913,7 +916,9 @@ class Driver(Duties):
 
     def _best_other_voter(self) -> int | None:
         progress = self.node.status().progress
-        return best_voter(progress.keys() - {self.id}, progress)
+        others = progress.keys() - {self.id}
+        staying = [id for id in others if DRAINING not in self.announced(id, HOST)]
+        return best_voter(staying, progress) or best_voter(others, progress)
 
     def _needed_from(self) -> int:
         """Return the lowest index that a follower which answers, or to which something is on its way, has not got."""

@@ -57,7 +57,12 @@ class GroupLog:
     @property
     def is_settled(self) -> bool:
         """True if all that the node knows is in the log."""
-        return not self._writes and not self.changes_under_way and self._deferred is None
+        return not self.is_writing and self._deferred is None
+
+    @property
+    def is_writing(self) -> bool:
+        """True if a write is under way that the node waits for."""
+        return bool(self._writes or self.changes_under_way)
 
     def persist(self, write: LogWrite) -> None:
         """Write entries, a term or a vote; remember a commit index. What the node wants to hear of earlier entries with
@@ -118,7 +123,12 @@ class GroupLog:
         if self._deferred is not None:
             self._deferred_ticks += ticks
             if self._deferred_ticks >= COMMIT_TICKS:
-                self._log.submit((self._commit_record(),), self._note_failure)
+                self.write_commit()
+
+    def write_commit(self) -> None:
+        """Write the commit index now, if that was put off."""
+        if self._deferred is not None:
+            self._log.submit((self._commit_record(),), self._note_failure)
 
     async def close(self) -> None:
         """Write what was put off. Raises LogError."""

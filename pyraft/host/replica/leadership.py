@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections import Counter
 
 from pyraft import Role, SoftState
 from pyraft.host.machine import Listener
+from pyraft.host.replica.flag import Flag
 
 logger = logging.getLogger("pyraft.host.leadership")
 
@@ -18,7 +18,7 @@ class Leadership:
     def __init__(self, node: int, name: str, listener: Listener) -> None:
         self.leader = 0
         self.term = 0
-        self.changed = asyncio.Event()
+        self.changed = Flag()
         """Set at each change; for waiting, clear it first."""
         self.events: Counter[str] = Counter()
         """How often each method of the listener was called."""

@@ -18,9 +18,9 @@ import asyncio
 import logging
 import math
 from collections.abc import Awaitable, Callable
-from contextlib import ExitStack
 from enum import Enum, auto
 
+from pyraft.host.replica.flag import Flag
 from pyraft.host.replica.scope import Scope
 
 logger = logging.getLogger(__name__)
@@ -40,6 +40,16 @@ class Phase(Enum):
     CLOSED = auto()
 
 
+def _call_all(callbacks: list[Callable[[], None]]) -> None:
+    """Take the callbacks out of the list, the last one first, and call each, also if another one raises."""
+    while callbacks:
+        try:
+            callbacks.pop()()
+        except BaseException:
+            _call_all(callbacks)
+            raise
+
+
 class Lifecycle:
     """The phase of one group or host. Others read its attributes; only its methods change them."""
 
@@ -52,13 +62,12 @@ class Lifecycle:
         """Why it has stopped; empty until then."""
         self.cause: BaseException | None = None
         """The error with which it has failed."""
-        self.settled = asyncio.Event()
+        self.settled = Flag()
         """Set once it serves, or has stopped."""
         self._on_failure: list[Callable[[BaseException], None]] = []
-        self._on_stop = ExitStack()
-        self._on_stop.callback(scope.cancel)
+        self._on_stop: list[Callable[[], None]] = [scope.cancel]
         self._releases: list[Callable[[], Awaitable[None]]] = []
-        self._on_closed = ExitStack()
+        self._on_closed: list[Callable[[], None]] = []
         self._shutdown: asyncio.Task[None] | None = None
         self._waiters = 0
 
@@ -70,7 +79,7 @@ class Lifecycle:
 
     def on_stop(self, callback: Callable[[], None]) -> None:
         """Call `callback` once, when it fails or begins to close. The last one registered is called first."""
-        self._on_stop.callback(callback)
+        self._on_stop.append(callback)
 
     def on_release(self, step: Callable[[], Awaitable[None]]) -> None:
         """Await `step` after the join and after the steps registered before, unless one of these raises."""
@@ -78,7 +87,7 @@ class Lifecycle:
 
     def on_closed(self, callback: Callable[[], None]) -> None:
         """Call `callback` when it is closed, with or without an error. The last one registered is called first."""
-        self._on_closed.callback(callback)
+        self._on_closed.append(callback)
 
     # -- transitions
 
@@ -130,7 +139,7 @@ class Lifecycle:
 
     def _stop(self) -> None:
         self.settled.set()
-        self._on_stop.close()
+        _call_all(self._on_stop)
 
     async def _shut_down(self) -> None:
         """Join and release. If the event loop cancels all its tasks, the next `close` begins again."""
@@ -147,7 +156,7 @@ class Lifecycle:
         self.phase = Phase.CLOSED
         self._on_failure.clear()
         self._releases.clear()
-        self._on_closed.close()
+        _call_all(self._on_closed)
 
     def _report_unseen_error(self, shutdown: asyncio.Task[None]) -> None:
         if not shutdown.cancelled() and (error := shutdown.exception()) is not None and not self._waiters:

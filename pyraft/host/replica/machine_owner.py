@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 
 from pyraft.host.base.workers import Workers, or_close
 from pyraft.host.replica.access import Access, Mode, Step
+from pyraft.host.replica.flag import Flag
 from pyraft.host.replica.scope import Scope
 from pyraft.host.replica.snapshots.capture import Captured
 from pyraft.host.replica.state import ReplicaState
@@ -46,7 +47,7 @@ class MachineOwner:
         """Between `pause` and `resume` the node must apply nothing and answer no read."""
         self.state = state
         self.access: Access[Job] = Access()
-        self.changed = asyncio.Event()
+        self.changed = Flag()
         """Set at each change of the mode; for waiting, clear it first."""
         self._scope = scope
         self._pause = pause

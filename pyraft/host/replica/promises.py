@@ -57,7 +57,9 @@ async def record_promise(group: int, length: int, nodes: NodeTable, log: LogWrit
     if seconds > 0:
         await asyncio.sleep(seconds)
     nodes.set_promise(group, length)
-    await log.write(NodesRecord(nodes.encode()), log.store.groups[group])  # the second record makes it a synced write
+    await asyncio.sleep(0)  # groups that are opened together share one record, which has the promises of all
+    records = [NodesRecord(nodes.encode())] if nodes.take_new_promises() else []
+    await log.write(*records, log.store.groups[group])  # the group's record makes it a synced write
 
 
 class Promises:

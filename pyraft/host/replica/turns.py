@@ -12,7 +12,7 @@ Source: pyraft.ReadyLoop.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
 from pyraft import DrivenNode, Duties, NodeProxy, RawNode, ReadyLoop, WritableStorage
@@ -61,6 +61,7 @@ class Turns:
         self._apply_failed = apply_failed or (lambda failure: self.fail(failure.error))
         self._loop = ReadyLoop()
         self._marked: dict[Group, None] = {}
+        self._watcher: Callable[[Iterable[Group]], None] | None = None
         self._is_due = False
         self._has_ended = False
         self._pause_steps = 0
@@ -79,6 +80,10 @@ class Turns:
     def remove(self, driven: DrivenNode) -> None:
         """Serve a node no more."""
         self._loop.remove(driven)
+
+    def watch(self, watcher: Callable[[Iterable[Group]], None]) -> None:
+        """Call `watcher` in each turn with the groups that were marked for it."""
+        self._watcher = watcher
 
     def mark(self, group: Group) -> None:
         """Give `group` a turn soon: something has happened to it."""
@@ -113,6 +118,8 @@ class Turns:
         try:
             self.applying.begin_turn(was_idle=not self._has_more)
             marked, self._marked = self._marked, {}
+            if self._watcher is not None:
+                self._watcher(marked)
             for group in marked:
                 group.prepare()
             clock = asyncio.get_running_loop().time

@@ -11,21 +11,23 @@ elect a few hundred at a time. Those that somebody waits for come first, and the
 
 Many awake groups get their tick in slices, and the event loop does what follows from one slice before the next. If such
 a round takes longer than a tick, their cores get one tick for it all the same: on a host that is short of processor
-time, heartbeats and election timeouts slow down alike.
+time, heartbeats and election timeouts slow down alike. Nor does such a host begin the next round at once:
+heartbeats would take the processor from the writes that elections, and requests, wait for.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
-from itertools import chain, islice
 from typing import Final
 
 from pyraft.host.base.figures import Figures
+from pyraft.host.log.writer import LogWriter
 from pyraft.host.replica.driver import Driver
 from pyraft.host.replica.scope import Scope
 from pyraft.host.replica.turns import Turns
 from pyraft.host.runtime.complaints import Complaints
+from pyraft.host.runtime.election_queue import ElectionQueue
 from pyraft.host.runtime.lost_leaders import LostLeaders
 from pyraft.host.runtime.placement import Placement
 from pyraft.host.runtime.presence import Presence
@@ -42,6 +44,8 @@ _MOST_AWAKE: Final = 256
 """Beyond so many awake groups, those without a leader are queued."""
 _LEAST_ROOM: Final = 16
 """Groups that leave the queue in a round, or are woken by the host, however many are awake."""
+_MOST_ROUND_TICKS: Final = 3
+"""No pause makes a round begin later than so many ticks after the one before."""
 _TRIAL_TIMEOUTS: Final = 6
 """Election timeouts after which a group that finds no leader makes way for those in the queue."""
 _RARE_TICKS: Final = 5
@@ -57,6 +61,7 @@ class Clock:
         self,
         groups: Mapping[int, Driver],
         turns: Turns,
+        log: LogWriter,
         *,
         presence: Presence,
         rest: Rest,
@@ -68,6 +73,7 @@ class Clock:
         """Look for open groups in `groups`, by number."""
         self._groups = groups
         self._turns = turns
+        self._log = log
         self._presence = presence
         self._rest = rest
         self._lost_leaders = lost_leaders
@@ -78,29 +84,33 @@ class Clock:
         """Ticks since the start."""
         self._due = 0.0
         """The loop's time at which the last one was due."""
-        self._round_at = 0
+        self._round_at = self._queue_at = 0
+        self._pause_until = 0.0
+        """The loop's time at which the last round of many slices has been over for as long as it took."""
         self._awake: dict[int, Driver] = {}
-        self._first: dict[int, Driver] = {}
-        """Queued groups in which this node is the first to campaign."""
-        self._later: dict[int, Driver] = {}
-        """The other queued groups."""
+        self._queue = ElectionQueue()
+        turns.watch(self._queue.note_events)
         self._ticked_at: dict[int, int] = {}
-        """By group that is awake or queued, the last tick that it has got."""
+        """By awake group, the last tick that it has got."""
         self._trials: dict[int, int] = {}
         """By awake group without a leader, the rounds for which it may stay awake."""
 
     def add(self, number: int) -> None:
         """Give ticks to a group that was opened, or does not rest any more, or whose election another node awaits."""
-        if number in self._first:
-            self._start_election(number, self._first[number])
-        elif number not in self._ticked_at:
-            self._awake[number] = self._groups[number]
-            self._ticked_at[number] = self._now
+        if self._queue.is_first(number):
+            self._start_election(self._groups[number])
+        elif number not in self._awake and number not in self._queue:
+            self._wake(self._groups[number])
+
+    def _wake(self, group: Driver) -> None:
+        self._awake[group.group] = group
+        self._ticked_at[group.group] = self._now
 
     def remove(self, number: int) -> None:
         """Give no more ticks to a group that rests, or is about to be closed."""
-        for table in (self._awake, self._first, self._later, self._ticked_at, self._trials):
+        for table in (self._awake, self._ticked_at, self._trials):
             table.pop(number, None)
+        self._queue.remove(number)
         self._lost_leaders.forget(number)
 
     async def run(self, tick_seconds: float, figures: Figures, scope: Scope) -> None:
@@ -118,14 +128,15 @@ class Clock:
                 for _ in range(_TURNS_TO_TAKE_MESSAGES):
                     await asyncio.sleep(0)
             self._look_at_nodes(ticks)
-            is_free = unfinished is None or unfinished.done()
+            is_free = (unfinished is None or unfinished.done()) and not self._has_to_pause(ticks, tick_seconds)
             if is_free:
                 self._let_in()
             self._now, self._due = self._now + ticks, due - tick_seconds
             if is_free and (left := self._begin_round()):
                 unfinished = scope.spawn(self._finish_round(left))
-            if self._now % _RARE_TICKS < ticks:
-                self._time_queued()
+            if (waited := self._now - self._queue_at) >= _RARE_TICKS:
+                self._queue_at = self._now
+                self._queue.on_ticks(waited)
                 self._placement.watch_disk(self._awake.values())
             self._placement.on_ticks(ticks)
 
@@ -142,6 +153,12 @@ class Clock:
 
     # -- rounds
 
+    def _has_to_pause(self, ticks: int, tick_seconds: float) -> bool:
+        """Return True if many groups are awake, and the host does not keep up with them."""
+        if len(self._awake) <= _CROWD or self._now + ticks - self._round_at >= _MOST_ROUND_TICKS:
+            return False
+        return asyncio.get_running_loop().time() < self._pause_until or self._log.busy_seconds > tick_seconds / 2
+
     def _begin_round(self) -> list[int]:
         """Give the first slice of the awake groups their tick; return the others."""
         self._complaints.on_ticks(self._now - self._round_at, self._awake)
@@ -152,6 +169,7 @@ class Clock:
         return numbers[_SLICE:]
 
     async def _finish_round(self, numbers: list[int]) -> None:
+        loop, began = asyncio.get_running_loop(), self._due
         for start in range(0, len(numbers), _SLICE):
             for _ in range(_TURNS_A_SLICE):
                 await asyncio.sleep(0)
@@ -159,6 +177,7 @@ class Clock:
                     break
             for number in numbers[start : start + _SLICE]:
                 self._tick(number, True)
+        self._pause_until = 2 * loop.time() - began
 
     def _tick(self, number: int, is_sliced: bool) -> None:
         group = self._awake.get(number)
@@ -167,12 +186,12 @@ class Clock:
         leader = group.leader
         if leader and not self._lost_leaders.is_vacant(number, group):
             self._trials.pop(number, None)
-        elif self._queue(number, group):
+        elif self._makes_way(number, group):
             return
         ticks, self._ticked_at[number] = self._now - self._ticked_at[number], self._now
         if leader == group.id:
             self._placement.watch(number, group)
-        if not self._rest.try_to_rest(number, group, len(self._ticked_at) > _CROWD):
+        if not self._rest.try_to_rest(number, group, len(self._awake) + len(self._queue) > _CROWD):
             if self._slowness.congested:
                 group.note_congested(ticks, self._slowness.congested)
             group.tick(ticks, self._due, is_sliced)
@@ -180,60 +199,39 @@ class Clock:
 
     # -- the queue
 
-    def _queue(self, number: int, group: Driver) -> bool:
+    def _makes_way(self, number: int, group: Driver) -> bool:
         """Queue a group without a leader, and return True, if it has to make way for others."""
         trial = self._trials.get(number)
         if trial is None and len(self._awake) <= _MOST_AWAKE:
             trial = _TRIAL_TIMEOUTS * group.options.election_ticks
-        is_crowded = len(self._awake) > _MOST_AWAKE or bool(self._first or self._later)
+        is_crowded = len(self._awake) > _MOST_AWAKE or len(self._queue)
         if trial or not is_crowded or group.has_leases:  # promises have to end, or it could not vote
             self._trials[number] = max(0, (trial or 0) - 1)
             return False
         is_new = self._trials.pop(number, None) is None
-        (self._first if is_new and self._lost_leaders.first(group) == group.id else self._later)[number] = group
-        del self._awake[number]
+        self._queue.add(group, is_new and self._lost_leaders.first(group) == group.id)
+        del self._awake[number], self._ticked_at[number]
         return True
 
     def _let_in(self) -> None:
         """Give ticks to the queued groups that have a leader, and to as many others as there is room for."""
-        for queue in (self._first, self._later):
-            for number in [number for number, group in queue.items() if group.leader]:
-                self._awake[number] = queue.pop(number)
-        room = max(_LEAST_ROOM, _MOST_AWAKE - len(self._awake))
-        if self._first or self._later:
-            room -= self._start_elections(room)
-        for number in self._rest.overdue(max(_LEAST_ROOM, room)):
+        for group in self._queue.take_led():
+            self._wake(group)
+        for group in self._queue.next(self._room()):
+            self._start_election(group)
+            if (first := self._lost_leaders.first(group)) not in (0, group.id):
+                self._rest.wake_at(first, group.group)  # or the node whose queue moves faster would win all groups
+        for number in self._rest.overdue(self._room()):
             self._rest.wake(number)
             if self._groups[number].leader != self._groups[number].id:  # it has not heard its leader for so long
                 self._ticked_at[number] -= SILENT_TICKS
 
-    def _start_elections(self, most: int) -> int:
-        """Take up to `most` groups out of the queue; return how many."""
-        queued = chain(self._first.items(), self._later.items())
-        chosen = dict(islice(((number, group) for number, group in queued if group.is_awaited), most))
-        for number, group in islice(chain(self._first.items(), self._later.items()), most):
-            if len(chosen) < most:
-                chosen[number] = group
-        for number, group in chosen.items():
-            self._start_election(number, group)
-            if (first := self._lost_leaders.first(group)) not in (0, group.id):
-                self._rest.wake_at(first, number)  # or the node whose queue moves faster would win all groups
-        return len(chosen)
+    def _room(self) -> int:
+        return max(_LEAST_ROOM, _MOST_AWAKE - len(self._awake))
 
-    def _start_election(self, number: int, group: Driver) -> None:
-        del (self._first if number in self._first else self._later)[number]
-        self._awake[number] = group
-        self._time(number, group)
-        self._trials[number] = _TRIAL_TIMEOUTS * group.options.election_ticks
+    def _start_election(self, group: Driver) -> None:
+        self._queue.remove(group.group)
+        self._wake(group)
+        self._trials[group.group] = _TRIAL_TIMEOUTS * group.options.election_ticks
         if not group.leader:
-            self._lost_leaders.begin(number, group)
-
-    def _time_queued(self) -> None:
-        for number, group in chain(self._first.items(), self._later.items()):
-            self._time(number, group)
-
-    def _time(self, number: int, group: Driver) -> None:
-        """Let the time pass for the requests and reads of a queued group."""
-        if group.is_awaited:
-            group.time_requests(self._now - self._ticked_at[number])
-        self._ticked_at[number] = self._now
+            self._lost_leaders.begin(group.group, group)

@@ -6,33 +6,19 @@ one note, however many groups there are.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import Final
-
-from pyraft.host.replica.announcements import Announcements
-
-HOST: Final = 0
-"""No group has this number."""
-PRIORITIES: Final = "pyraft.priorities"
-"""The node applies changes of `Members.priorities`."""
-DRAINING: Final = "pyraft.draining"
-"""The node is to lead no group (`Host.drain`)."""
-SLOW_DISK: Final = "pyraft.slow_disk"
-"""The node's disk is slow, or was not long ago: it is to get no group for its priority or for balance."""
+from pyraft.host.replica.announcements import DRAINING, HOST, PRIORITIES, SLOW_DISK, Announcements
 
 
 class HostLevels:
     """The nodes that announce each level, this one among them."""
 
-    def __init__(self, node: int, announcements: Announcements, others: Callable[[], Iterable[int]]) -> None:
-        """`others` returns the nodes that are known."""
+    def __init__(self, node: int, announcements: Announcements) -> None:
         self.with_priorities: frozenset[int] = frozenset()
         self.draining: frozenset[int] = frozenset()
         self.with_slow_disk: frozenset[int] = frozenset()
         self._own: dict[str, int] = {}
         self._node = node
         self._announcements = announcements
-        self._others = others
 
     def announce(self, name: str, holds: bool) -> None:
         """Announce a level of this node, or withdraw it."""
@@ -42,7 +28,7 @@ class HostLevels:
 
     def note_change(self) -> None:
         """Take note that some node announces something else."""
-        levels = {id: self._announcements.of(HOST, id) for id in (self._node, *self._others())}
+        levels = self._announcements.of_all(HOST)
         self.with_priorities = frozenset(id for id, one in levels.items() if PRIORITIES in one)
         self.draining = frozenset(id for id, one in levels.items() if DRAINING in one)
         self.with_slow_disk = frozenset(id for id, one in levels.items() if SLOW_DISK in one)

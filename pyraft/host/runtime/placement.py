@@ -21,8 +21,9 @@ from itertools import islice
 from typing import Final
 
 from pyraft import ProgressState
+from pyraft.host.replica.announcements import SLOW_DISK
 from pyraft.host.replica.driver import Driver
-from pyraft.host.runtime.host_levels import SLOW_DISK, HostLevels
+from pyraft.host.runtime.host_levels import HostLevels
 from pyraft.host.runtime.presence import Presence
 from pyraft.host.runtime.ranking import Ranking
 
@@ -87,8 +88,8 @@ class Placement:
         self._balances = balances
         self._now = 0
         self._draining = levels.draining
-        self._slow: Driver | None = None
-        """A group for which this node's disk was too slow."""
+        self._slow: list[Driver] = []
+        """The groups for which this node's disk was too slow at the last look, or had not finished a write."""
         self._watches: dict[int, _Watch] = {}
         self._transfers: dict[int, _Transfer] = {}
         """Those under way, by group."""
@@ -108,9 +109,10 @@ class Placement:
 
     def watch_disk(self, awake: Iterable[Driver]) -> None:
         """Announce whether this node's disk is too slow for a leader."""
-        if self._slow is None or self._slow.life.reason or not self._slow.is_unfit_to_lead:
-            self._slow = next((group for group in awake if group.is_unfit_to_lead), None)
-            self._levels.announce(SLOW_DISK, self._slow is not None)
+        suspects = dict.fromkeys([*self._slow, *(group for group in awake if group.write_ticks)])
+        unfit = [group for group in suspects if not group.life.reason and group.is_unfit_to_lead]
+        self._slow = [group for group in suspects if group.write_ticks and not group.life.reason] + unfit
+        self._levels.announce(SLOW_DISK, bool(unfit))
 
     def watch(self, number: int, group: Driver) -> None:
         """See which of the better voters keep up; before each tick of a group that this node leads."""

@@ -9,8 +9,7 @@ from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from pyraft.host.net.transport import PeerStatus
-from pyraft.host.replica.announcements import Announcements
-from pyraft.host.runtime.host_levels import HOST
+from pyraft.host.replica.announcements import HOST, Announcements
 
 
 class _Seen(NamedTuple):

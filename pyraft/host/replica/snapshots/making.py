@@ -17,6 +17,7 @@ from pyraft import NO_LIMIT, WritableStorage
 from pyraft.host.log.interface import Record, Write
 from pyraft.host.machine import DurableStateMachine
 from pyraft.host.options import GroupOptions
+from pyraft.host.replica.flag import Flag
 from pyraft.host.replica.lifecycle import Lifecycle
 from pyraft.host.replica.machine_owner import MachineOwner
 from pyraft.host.replica.snapshots.begun import BegunSnapshots
@@ -79,7 +80,7 @@ class Snapshots:
         """
         self.wanted = False
         """Somebody needs one that is newer than the last, however little has happened since."""
-        self.made = asyncio.Event()
+        self.made = Flag()
         """Set whenever one is ready, or was installed; for waiting, clear it first."""
         self.is_being_named = False
         """The core has one that the log does not name yet."""

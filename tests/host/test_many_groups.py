@@ -1,0 +1,134 @@
+"""Many groups on a host. The limits of the clock are made small, so that a few dozen groups are many."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+
+import pytest
+from virtual_hosts import Hosts, address, play
+
+from pyraft.host import GroupOptions, NotServedError
+from pyraft.host.log.interface import NodesRecord
+from pyraft.host.replica.driver import Driver
+from pyraft.host.runtime import clock
+
+NAMES = [f"g{number}" for number in range(40)]
+
+
+@pytest.fixture
+def small_limits(monkeypatch):
+    for name, value in {"_SLICE": 2, "_CROWD": 3, "_MOST_AWAKE": 4, "_LEAST_ROOM": 1}.items():
+        monkeypatch.setattr(clock, name, value)
+
+
+@pytest.fixture
+def ticked(monkeypatch):
+    """The names of the groups that got a tick, by node."""
+    names = {id: [] for id in (1, 2, 3)}
+    tick = Driver.tick
+
+    def counted(self, *arguments):
+        names[self.id].append(self.name)
+        tick(self, *arguments)
+
+    monkeypatch.setattr(Driver, "tick", counted)
+    return names
+
+
+def all_rest(hosts, names=NAMES):
+    return all(hosts.group(id, name).driver.is_resting for id in hosts.hosts for name in names)
+
+
+async def until_rest(hosts, names=NAMES):
+    async with asyncio.timeout(60):
+        while not all_rest(hosts, names):
+            await asyncio.sleep(0.2)
+
+
+def test_groups_start_spread_and_rest_without_a_dead_node(small_limits, ticked, caplog):
+    async def scenario(hosts: Hosts):
+        await hosts.start_all(*NAMES)
+        await until_rest(hosts)
+        assert not caplog.messages
+        for name in NAMES:
+            await hosts.lead(3, name)
+        await until_rest(hosts)
+        hosts.kill(3)
+        await asyncio.sleep(0.3)
+        await asyncio.gather(*(hosts.serves(1, name) for name in NAMES))  # all clients are at one survivor
+        led = Counter(hosts.group(1, name).leader for name in NAMES)
+        assert led.keys() == {1, 2}
+        assert max(led.values()) <= 0.65 * len(NAMES)
+        await until_rest(hosts)
+        ticked[1].clear()
+        await hosts.propose(1, name="g7")
+        await until_rest(hosts)
+        assert set(ticked[1]) == {"g7"}
+        await hosts.start(3, *NAMES)
+        await until_rest(hosts)
+        assert hosts.notebooks[3, "g7"].lines == [b"x"]
+
+    play(scenario)
+
+
+def test_groups_without_a_quorum_take_turns_and_keep_no_other_from_its_election(small_limits, ticked):
+    async def scenario(hosts: Hosts):
+        await hosts.start(1, *NAMES, options=GroupOptions(request_seconds=1))
+        await asyncio.sleep(1)
+        ticked[1].clear()
+        await asyncio.sleep(0.5)
+        assert 0 < len(set(ticked[1])) < len(NAMES) / 2
+        began = hosts.loop.time()
+        ended = await asyncio.gather(*(hosts.propose(1, name=name) for name in NAMES), return_exceptions=True)
+        assert {type(one) for one in ended} == {NotServedError}
+        assert hosts.loop.time() - began < 2, "the requests of queued groups time out, too"
+        await hosts.open_group(1, "alone", founders=[1])
+        assert await hosts.serves(1, "alone", seconds=2)
+        await hosts.open_group(1, "unasked", founders=[1])
+        await hosts.until(lambda: hosts.group(1, "unasked").leader == 1)
+
+    play(scenario)
+
+
+def test_groups_at_rest_elect_when_their_leader_loses_power(small_limits):
+    async def scenario(hosts: Hosts):
+        names = NAMES[:15]
+        await hosts.start_all(*names)
+        await until_rest(hosts, names)
+        hosts.kill(3, loses_power=True)
+        await hosts.until(lambda: all(hosts.group(1, name).leader in (1, 2) for name in names))
+        await until_rest(hosts, names)
+
+    play(scenario)
+
+
+def test_a_learner_that_returns_catches_up_with_a_group_at_rest():
+    """It never campaigns, so only the leader can notice it."""
+
+    async def scenario(hosts: Hosts):
+        await hosts.start_all("main")
+        await hosts.start(2, "main")
+        await hosts.on(1, hosts.group(1).change(learners={2: address(2)}))
+        await hosts.read(2)
+        hosts.kill(2)
+        await hosts.propose(1)
+        await until_rest(hosts, ["main"])
+        await hosts.start(2, "main")
+        await hosts.until(lambda: hosts.notebooks[2, "main"].lines == [b"x"])
+
+    play(scenario, size=1)
+
+
+def test_groups_that_are_opened_together_write_their_promises_together(monkeypatch):
+    async def scenario(hosts: Hosts):
+        host = await hosts.start(1)
+        written, submit = [], host._log.submit
+        monkeypatch.setattr(host._log, "submit", lambda records, done: (written.extend(records), submit(records, done)))
+        await asyncio.gather(*(hosts.open_group(1, name, options=GroupOptions(promise_lease=True)) for name in NAMES))
+        assert 1 <= sum(isinstance(record, NodesRecord) for record in written) < len(NAMES) / 4
+        hosts.kill(1, loses_power=True)
+        host = await hosts.start(1)
+        assert all(host._nodes.promise(number) for number in host._store.groups)
+
+    play(scenario, size=1)
