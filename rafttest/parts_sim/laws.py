@@ -149,11 +149,12 @@ class Judge:
             self.report("P3", f"{change.key} has expired at {virtual_loop().now:.3f}; it had until {earliest}")
 
     def check_watches(self) -> None:
-        """Compare all watches and acknowledged writes with `changes`, which is complete."""
+        """Compare all watches and acknowledged writes with `changes`, as far as that goes: a write may still come."""
         for write in self._acknowledged:
-            if self.changes.get(write.revision) != write:
+            if write.revision <= self.revision and self.changes.get(write.revision) != write:
                 self.report("P5", f"{write} was acknowledged; watches have {self.changes.get(write.revision)}")
-        for prefix, after, seen in self._watches:
+        for prefix, after, brought in self._watches:
+            seen = [one for one in brought if one.revision <= self.revision]
             due = [one for one in self.changes.values() if one.revision > after and one.key.startswith(prefix)]
             if seen != due[: len(seen)]:
                 got, expected = ([one.revision for one in changes] for changes in (seen, due))

@@ -10,7 +10,7 @@ from random import Random
 from typing import Final
 
 from pyraft.host import GroupOptions
-from pyraft.service import HostError, NewerVersionError
+from pyraft.service import HostError, LockLostError, NewerVersionError
 from rafttest import service
 from rafttest.parts_sim.faults import FAULTS, Nemesis
 from rafttest.parts_sim.laws import Judge
@@ -181,7 +181,7 @@ async def _demand(judge: Judge, law: str, failure: str, attempt: Callable[[], Aw
         nonlocal problem
         try:
             return await attempt()
-        except HostError as error:
+        except (HostError, LockLostError) as error:
             problem = f": {error}"
             return False
 

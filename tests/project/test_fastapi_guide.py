@@ -29,6 +29,7 @@ if not (ROOT / "setup.py").is_file():
 INSTALL = ["python3 -m venv env", "env/bin/pip install '../pyraft[service]' fastapi uvicorn flask gunicorn"]
 """The first commands of the page, which the test follows without a package registry."""
 FILE = re.compile(r"Save this as\s`([\w.]+)`:\n\n```\w+\n(.*?)^```", re.M | re.S)
+UNSET = ("PYTHONPATH", "PYTHONDONTWRITEBYTECODE")  # forty processes would each compile the package
 FLASK = 0
 PATIENCE = 180
 
@@ -151,7 +152,7 @@ def test_the_service_has_at_most_thirty_lines():
 
 @pytest.fixture
 def reader(tmp_path_factory, monkeypatch):
-    for name in [name for name in os.environ if name.startswith("PYRAFT_") or name == "PYTHONPATH"]:
+    for name in [name for name in os.environ if name.startswith("PYRAFT_") or name in UNSET]:
         monkeypatch.delenv(name)
     source, folder = tmp_path_factory.mktemp("source"), tmp_path_factory.mktemp("shop")
     install(build_wheel(copy_source(source), "--wheel", PYRAFT_COMPILE="0"), folder)
