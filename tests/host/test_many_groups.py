@@ -11,6 +11,7 @@ from virtual_hosts import Hosts, address, play
 from pyraft.host import GroupOptions, NotServedError
 from pyraft.host.log.interface import NodesRecord
 from pyraft.host.replica.driver import Driver
+from pyraft.host.replica.promises import record_promise
 from pyraft.host.runtime import clock
 
 NAMES = [f"g{number}" for number in range(40)]
@@ -130,5 +131,21 @@ def test_groups_that_are_opened_together_write_their_promises_together(monkeypat
         hosts.kill(1, loses_power=True)
         host = await hosts.start(1)
         assert all(host._nodes.promise(number) for number in host._store.groups)
+
+    play(scenario, size=1)
+
+
+def test_a_promise_is_written_though_its_opening_was_cancelled():
+    async def scenario(hosts: Hosts):
+        host = await hosts.start(1, "main")
+        number = hosts.group(1).driver.group
+        await asyncio.sleep(1)
+        recording = hosts.on(1, record_promise(number, 7, host._nodes, host._log))
+        while not host._nodes.promise(number):
+            await asyncio.sleep(0)
+        recording.cancel()
+        await asyncio.sleep(1)
+        hosts.kill(1, loses_power=True)
+        assert (await hosts.start(1))._nodes.promise(number) == 7
 
     play(scenario, size=1)

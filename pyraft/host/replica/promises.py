@@ -15,11 +15,12 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Final
 
 from pyraft import NodeProxy, RawNode
 from pyraft.host.log.interface import NodesRecord
-from pyraft.host.log.writer import LogWriter
+from pyraft.host.log.writer import LogError, LogWriter
 from pyraft.host.net.nodes import NodeTable
 from pyraft.host.options import GroupOptions
 from pyraft.host.replica.lease_clock import promise_seconds
@@ -57,7 +58,12 @@ async def record_promise(group: int, length: int, nodes: NodeTable, log: LogWrit
     if seconds > 0:
         await asyncio.sleep(seconds)
     nodes.set_promise(group, length)
-    await asyncio.sleep(0)  # groups that are opened together share one record, which has the promises of all
+    try:
+        await asyncio.sleep(0)  # groups that are opened together share one record, which has the promises of all
+    except asyncio.CancelledError:  # the next opening takes the length for written
+        with suppress(LogError):
+            log.submit((NodesRecord(nodes.encode()), log.store.groups[group]), lambda _: None)
+        raise
     records = [NodesRecord(nodes.encode())] if nodes.take_new_promises() else []
     await log.write(*records, log.store.groups[group])  # the group's record makes it a synced write
 
