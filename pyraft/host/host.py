@@ -135,29 +135,32 @@ class Host:
             self._levels,
             rest,
         )
-        self._transport = Transport(
+        self._transport = self._make_transport(routing, streams)
+        self._peers = GroupPeers(self._transport)
+        self._loads = asyncio.Semaphore(_LOADS)
+        self._levels.announce(PRIORITIES, True)
+
+    def _make_transport(self, routing: Routing, streams: Streams | None) -> Transport:
+        return Transport(
             self._nodes,
             receive=routing.receive,
             unreachable=routing.note_unreachable,
             snapshot_done=routing.note_snapshot,
             note=routing.take_note,
             group_refused=routing.note_refusal,
-            snapshots=snapshots,
+            snapshots=self._snapshots,
             offered=routing.take_offer,
             asked=routing.take_ask,
             snapshot_damaged=routing.note_damaged_snapshot,
             verdict=self._doubts.note_verdict,
-            met=announcements.note_process,
-            first_notes=announcements.first_notes,
-            limits=options.limits,
-            tls=options.tls,
+            met=self._announcements.note_process,
+            first_notes=self._announcements.first_notes,
+            limits=self.options.limits,
+            tls=self.options.tls,
             streams=streams,
-            system=system,
+            system=self.system,
             figures=self._figures,
         )
-        self._peers = GroupPeers(self._transport)
-        self._loads = asyncio.Semaphore(_LOADS)
-        self._levels.announce(PRIORITIES, True)
 
     def _make_clock(self) -> Rest:
         """Make the clock and the parts that it drives; return the one that the routing needs."""

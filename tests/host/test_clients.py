@@ -56,6 +56,7 @@ class StandIn:
 
     name = "main"
     closed = ""
+    versions = None
     options = GroupOptions(max_request_bytes=1000)
 
     def __init__(self) -> None:

@@ -146,17 +146,13 @@ class Driver(Duties):
         self._turns = turns
         self._held_reads: list[ReadState] = []
         """Reads that the core has answered while a snapshot is being installed."""
-        self._lease_clock = LeaseClock(tick_seconds, options)
         self._kept: list[Message] = []
         """Messages that wait until a membership change is durable."""
-        self._steps = Steps(id, options.learner_margin, options.election_ticks, name)
         hard_state, _ = storage.initial_state()
         self._replay_to = hard_state.commit
         self.log = GroupLog(group, log, turns, hard_state)
         self.node = make_node(core_config(id, name, loaded, options, random))
-        self._promises = Promises(name, self.node, tick_seconds, options)
-        self._make_pacing(options.election_ticks, tick_seconds, patience)
-        self._levels: Levels = {PROMISE: self._promises.own} if self._promises.own else {}
+        self._make_timers(tick_seconds, patience)
         if founders is not None:
             self.node.bootstrap([Peer(peer, context) for peer, context in founding_contexts(founders).items()])
         self._driven = turns.add(self.node, storage, self)
@@ -167,8 +163,13 @@ class Driver(Duties):
         self.leadership.term = hard_state.term
         self._start()
 
-    def _make_pacing(self, timeout: int, tick_seconds: float, patience: int) -> None:
-        """Make the parts that deal with what is slow (docs/slowness.md)."""
+    def _make_timers(self, tick_seconds: float, patience: int) -> None:
+        """Make the parts that keep time: for leases, for membership changes, and for what is slow."""
+        options, timeout = self.options, self.options.election_ticks
+        self._lease_clock = LeaseClock(tick_seconds, options)
+        self._promises = Promises(self.name, self.node, tick_seconds, options)
+        self._levels: Levels = {PROMISE: self._promises.own} if self._promises.own else {}
+        self._steps = Steps(self.id, options.learner_margin, timeout, self.name)
         self._retries = Retries(self.node, self.outbox, self.reads, timeout, tick_seconds)
         self._admission = Admission(self.name, self.node, self.state, self.outbox, patience)
         self._handover = Handover(self.id, self.name, self.node, timeout, tick_seconds)
