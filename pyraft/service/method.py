@@ -142,7 +142,10 @@ class Method:
 
     def run(self, state: object, request: bytes) -> bytes:
         """Call the method, and return the reply. Raises what it raises and does not declare; NewerVersionError."""
-        args = self.arguments(request)
+        try:  # `arguments`, without the cost of its call
+            args = self._decoders[request[self._start]](request[self._start :])
+        except Exception:
+            args = self.arguments(request)
         try:
             if not self._has_keywords:
                 result = self._function(state, *args)

@@ -9,6 +9,7 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AsyncExitStack, suppress
 from contextvars import ContextVar, copy_context
+from threading import get_ident
 from typing import Any, Concatenate, Final
 
 from pyraft.host import ClientLimits, Group, Host, HostError, Listener, NotServedError, serve_clients
@@ -58,6 +59,8 @@ class Node(AsyncParts):
         self._find = machine.schema.find
         self._loop = asyncio.get_running_loop()
         self._process = os.getpid()
+        self._thread = get_ident()
+        """Cheaper to compare than the loop. In a forked child the group refuses the call."""
         self._version = 0
         """A version that is known to be in force; 0 until the state is known to have begun in this cluster."""
         self._term = 0
@@ -79,7 +82,7 @@ class Node(AsyncParts):
 
     def _send(self, method: Method, request: bytes) -> Awaitable[bytes]:
         """Return what awaits the reply. Each coroutine on the way of a command would cost a few percent."""
-        if method not in self._gate.open_commands or asyncio._get_running_loop() is not self._loop:
+        if method not in self._gate.open_commands or get_ident() != self._thread:
             return self._prepare_and_send(method, request)
         return self.group.propose(request)
 
