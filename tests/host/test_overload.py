@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from random import Random
 
 import pytest
 from host_cluster import Cluster, Notebook
 from virtual_hosts import Hosts, play
 from virtual_time import run
 
-from pyraft.host import GroupOptions, NotServedError
+from pyraft.host import Client, GroupOptions, NotServedError, serve_clients
+from pyraft.host.base.system import System
 from raftpb import MessageType
 
 
@@ -173,3 +175,21 @@ def test_a_membership_change_on_slow_disks_costs_no_term() -> None:
         await cluster.end()
 
     run(scenario())
+
+
+def test_a_client_stays_with_a_node_that_is_only_busy() -> None:
+    async def scenario(hosts: Hosts) -> None:
+        await hosts.start_all("main", options=GroupOptions(max_requests=4))
+        await hosts.lead(1)
+        system = System(Random(1), hosts.network.make_socket)
+        server = await hosts.on(1, serve_clients(hosts.group(1), "10.0.0.1:8000", system=system))
+        async with Client([server.address], seconds=60, random=Random(1).random) as client:
+            await client.propose(b"first")
+            connected = list(server.clients)
+            for disk in hosts.disks.values():
+                disk.slow_seconds = 1.5
+            await asyncio.gather(*(client.propose(b"x") for _ in range(40)))
+            assert list(server.clients) == connected
+        assert len(await hosts.read(1)) == 41
+
+    play(scenario)
