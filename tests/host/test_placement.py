@@ -6,9 +6,10 @@ import asyncio
 from collections import Counter
 
 import pytest
+from host_cluster import Notebook
 from virtual_hosts import Hosts, address, play
 
-from pyraft.host import ChangeRefusedError, GroupOptions, Members, NotServedError
+from pyraft.host import BlockingHost, ChangeRefusedError, GroupOptions, HostOptions, Members, NotServedError
 from pyraft.host.membership import Goal
 from pyraft.host.replica.announcements import PRIORITIES
 from raftpb import ConfState
@@ -278,3 +279,13 @@ def test_snapshots_by_time_are_made_at_rest_and_only_after_a_change():
             assert indexes() == made
 
     play(scenario)
+
+
+def test_a_blocking_host_has_the_same_calls():
+    with BlockingHost(HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"})) as host:
+        group = host.open_group("main", Notebook(), options=GroupOptions(election_ticks=10**6, request_seconds=60))
+        assert group.campaign(seconds=60).result() == 1
+        assert group.change(priorities={1: 3}).result().priorities == {1: 3}
+        assert host.drain().result() == ["main"]
+        host.end_drain()
+        assert not host.host.is_draining
