@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
 from itertools import count
 from types import TracebackType
 from typing import Final
@@ -29,17 +30,19 @@ from pyraft.host.support import has_log, refuse_traces
 from .agent import Agent
 from .map_file import MapFile
 from .meta import Meta
+from .meta.cluster_map import ClusterMap
 from .moves.mover import REQUEST_SECONDS, Mover
 from .routes import Routes, group_name, group_number
 from .slots import META, SLOTS
 from .states import StateOptions, States, database_of
-from .survey import ASK_MAP, REPORT_NAME, Replica, Report
+from .survey import ASK_MAP, REPORT_NAME, Replica, Report, newest_map
 from .upkeep import Upkeep
 
 MAX_CONNECTIONS: Final = 800
 """Each client program, mover and agent has one for each group that this node leads. A process may usually open 1,024
 files."""
 _MAP_FILE: Final = "shardkv-map"
+_ASK_SECONDS: Final = 1.5
 
 
 class Node:
@@ -53,7 +56,7 @@ class Node:
         slots: int,
         connections: int,
         state: StateOptions,
-        file: MapFile | None,
+        file: MapFile,
     ) -> None:
         """Use `Node.open`."""
         self.host = host
@@ -62,9 +65,7 @@ class Node:
         """The map here; an empty one on a node that was never a member of the meta group."""
         self._routes = [Routes(servers, REQUEST_SECONDS, host.options.tls), Routes(servers, tls=host.options.tls)]
         self.mover = Mover(self.meta, self._routes[0], host.fail)
-        directory = host.options.data_dir
-        self.states = States(state, host.node, directory)
-        file = file or MapFile(directory / _MAP_FILE if directory is not None else None)
+        self.states = States(state, host.node, host.options.data_dir)
         self.agent = Agent(host, self.server, self._routes[1], options, self.meta, file, self.states, self.mover)
         self._options = options
         self._tasks: list[asyncio.Task[None]] = []
@@ -98,6 +99,9 @@ class Node:
         database_of(state.kind)
         if options.data_dir is not None and (options.data_dir / _MAP_FILE).exists() and not has_log(options.data_dir):
             refuse_traces(options.data_dir, [_MAP_FILE])
+        map_file = map_file or MapFile(options.data_dir / _MAP_FILE if options.data_dir is not None else None)
+        if options.join:
+            options = await _with_present_nodes(options, servers, map_file.load())
         node = cls(
             await open_host(options), servers, group_options or GroupOptions(), slots, connections, state, map_file
         )
@@ -180,3 +184,10 @@ class Node:
             self.states.close()
             raise
         self.states.close()
+
+
+async def _with_present_nodes(options: HostOptions, servers: Sequence[str], known: ClusterMap) -> HostOptions:
+    """Add the nodes in the map to `join`: those in the options may have been replaced, and one must let this one in."""
+    found = known if known.version else await newest_map(servers, options.tls, _ASK_SECONDS)
+    present = {found.peers[id] for id in found.nodes if id != options.node} - {options.own_address(), *options.join}
+    return replace(options, join=(*options.join, *sorted(present)))

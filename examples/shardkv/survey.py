@@ -118,7 +118,7 @@ async def newest_map(addresses: Iterable[str], tls: TlsFiles | None, seconds: fl
                 return ClusterMap.decode(await client.read(ASK_MAP))
         return ClusterMap()
 
-    return max(await asyncio.gather(*map(ask, addresses)), key=lambda found: found.version)
+    return max(await asyncio.gather(*map(ask, addresses)), default=ClusterMap(), key=lambda found: found.version)
 
 
 async def _ask(found: ClusterMap, node: int, tls: TlsFiles | None) -> Report:

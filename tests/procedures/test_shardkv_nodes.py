@@ -30,7 +30,7 @@ class Store(Shards):
 
     def __init__(self, *arguments, **options):
         super().__init__(*arguments, **options)
-        self.kinds, self.places = {}, {}
+        self.kinds, self.places, self.servers = {}, {}, self.meta
 
     def address(self, id):
         return super().address(self.places.get(id, id))
@@ -41,7 +41,7 @@ class Store(Shards):
         node.founders, node.join = (founders, []) if node.id in founders else ({}, others)
         options = self.options_of(node, client_address=self.server(node.id), balance_leaders=True)
         state = StateOptions(kind=self.kinds.get(node.id, "sqlite"), min_free_bytes=1)
-        servers, open_host = list(map(self.server, self.meta)), partial(self.open_host, node)
+        servers, open_host = list(map(self.server, self.servers)), partial(self.open_host, node)
         opened = await Node.open(options, servers, OPTIONS, open_host=open_host, slots=SLOTS, state=state)
         node.machines["states"] = opened.states
 
@@ -79,7 +79,7 @@ def test_all_founders_are_replaced(tmp_path):
 
     async def scenario(cluster):
         cluster.kinds[5] = OTHER
-        await cluster.found_store(6, "1,2,3", "2,3,1")
+        await cluster.found_store(7, "1,2,3", "2,3,1")
         async with Routes(list(map(cluster.server, (1, 2, 3)))) as idle:
             await idle.refresh()
             cluster.kill(1)
@@ -100,6 +100,12 @@ def test_all_founders_are_replaced(tmp_path):
         assert re.findall(r"node (\d) at \S+ is up\n", text) == ["4", "5", "6"]
         await asyncio.sleep(2)
         assert not cluster.nodes[1].host.groups, "it was down, and has learned of it since"
+        cluster.kill(1, 2)
+        cluster.servers = (4,)
+        await cluster.start(7)
+        await cluster.until_status(r"node 7 at \S+ is up", to=(4,))
+        await cluster.say("join", "7", to=(4,))
+        await cluster.say("wait", to=(4,))  # a group of a node that no founder could let in has got its slots
 
     simulate(scenario, tmp_path, kind=Store)
 
