@@ -1,5 +1,6 @@
 """Hosts on each kind of log: a node that was away gets from the disks of others what they have in memory no more."""
 
+import gc
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -8,6 +9,7 @@ from real_hosts import cluster, run, until
 
 from pyraft.host import GroupOptions
 from pyraft.host.log import tail
+from raftpb import Entry
 
 ALL_KEPT = GroupOptions(request_seconds=10.0)
 KINDS = [
@@ -40,5 +42,23 @@ def test_a_node_that_was_away_catches_up_from_the_log(
             await nodes.open_group(away, options=ALL_KEPT)
             await until(lambda: nodes.notebooks[away, "main"].lines == lines)
             assert nodes.group(away).status().snapshot_index == 0, "all of it came as entries"
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("kind", KINDS[-2:])
+def test_a_new_group_does_not_keep_its_whole_log_in_memory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    """Only a group that was opened again had the bound."""
+    monkeypatch.setattr(tail, "MEMORY_BYTES", 4096)
+    line = b"an entry of this test " * 500
+
+    async def scenario() -> None:
+        async with cluster(tmp_path, size=1, log=kind) as nodes:
+            await nodes.open_group(1, options=ALL_KEPT)
+            for _ in range(20):
+                await nodes.group(1).propose(line)
+            assert sum(type(one) is Entry and line in one.data for one in gc.get_objects()) < 5
 
     run(scenario())

@@ -96,7 +96,7 @@ def decode_records(data: bytes, position: int = 0) -> list[tuple[bytes, bytes]]:
 class BaseRecords(ABC):
     """Records by key, wherever they are kept."""
 
-    __slots__ = ()
+    __slots__ = ("is_shared", "size")
 
     size: int
     """Bytes of keys and values."""
@@ -168,7 +168,7 @@ class BaseRecords(ABC):
 class Records(BaseRecords):
     """Records in memory."""
 
-    __slots__ = ("_changed", "_sums", "_values", "is_shared", "size")
+    __slots__ = ("_changed", "_sums", "_values")
 
     def __init__(self) -> None:
         self._values: SortedDict[bytes, bytes] = SortedDict()

@@ -17,7 +17,7 @@ _FIGURES: Final = Struct(">QQQ")
 class StoredRecords(BaseRecords):
     """The rows with one prefix. `discard` is given the prefix of rows that nobody needs any more."""
 
-    __slots__ = ("_count", "_discard", "_generation", "_slot", "_sums", "_table", "is_shared", "prefix", "size")
+    __slots__ = ("_count", "_discard", "_generation", "_slot", "_sums", "_table", "prefix")
 
     def __init__(self, table: CachedTable, discard: Callable[[bytes], None], slot: int, figures: bytes = b"") -> None:
         """`figures`: what `figures` returned; empty for a new slot."""

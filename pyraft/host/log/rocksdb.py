@@ -209,6 +209,9 @@ class RocksLog(CheckedStore):
     def _read(self, group: int) -> WritableStorage:
         return self._logs.load(self._contents.logs[group])
 
+    def _new_log(self, group: int) -> WritableStorage:
+        return self._logs.load(LogSummary(group))
+
 
 class _Logs:
     """Reads the logs of groups from an open database."""

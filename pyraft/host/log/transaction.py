@@ -252,7 +252,7 @@ class CheckedStore(ABC):
         self._check_usable()
         record = self.groups.get(group)
         if record is None:
-            return MemoryStorage()
+            return self._new_log(group)
         if record.is_destroyed:
             raise ValueError(f"group {group} was destroyed: nothing is left of its log")
         return self._read(group)
@@ -306,6 +306,10 @@ class CheckedStore(ABC):
     @abstractmethod
     def _read(self, group: int) -> WritableStorage:
         """Return the log of a group that is there."""
+
+    def _new_log(self, group: int) -> WritableStorage:
+        """Return the empty log of a group that is not there yet. The group uses it for as long as it is open."""
+        return MemoryStorage()
 
 
 def needs_sync(record: Record) -> bool:

@@ -35,7 +35,7 @@ from pyraft.host.log.segments.files import Segment
 from pyraft.host.log.segments.frames import Item
 from pyraft.host.log.segments.logs import Logs
 from pyraft.host.log.segments.reading import Found, read_segments
-from pyraft.host.log.transaction import CheckedStore, Contents, Transaction, View
+from pyraft.host.log.transaction import CheckedStore, Contents, LogSummary, Transaction, View
 from pyraft.user_input import StrPath, as_path
 
 SEGMENT_BYTES: Final = 64 << 20
@@ -231,6 +231,9 @@ class SegmentLog(CheckedStore):
 
     def _read(self, group: int) -> WritableStorage:
         return self._logs.load(self._contents.logs[group])
+
+    def _new_log(self, group: int) -> WritableStorage:
+        return self._logs.load(LogSummary(group))
 
 
 def _open(path: Path, asked: Identity | None, random: Callable[[int], int]) -> SegmentLog:
