@@ -214,7 +214,7 @@ def test_a_snapshot_that_the_disk_did_not_take_is_made_later_though_nothing_else
         leader = await cluster.leader()
         await leader.group.propose(b"x")
 
-        def fail(_: int) -> None:
+        def fail(*_: object) -> None:
             raise OSError("no space left")
 
         with monkeypatch.context() as full:

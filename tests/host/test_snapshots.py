@@ -365,7 +365,7 @@ def test_files_for_others_are_not_removed_before_they_are_opened() -> None:
         snapshots = snapshots_of(state, storage, disk, life := life_of(workers))
         go_on = threading.Event()
         busy = asyncio.create_task(workers.run(go_on.wait, is_long=True))
-        opening = asyncio.create_task(snapshots.open_files())
+        opening = asyncio.create_task(snapshots.files.open_files())
         for _ in range(10):
             await asyncio.sleep(0)  # the thread is to make them next
         named = storage.create_snapshot(15, CONF_STATE, Reference(bytes(16), 0, has_machine=True).encode())
@@ -389,7 +389,7 @@ def test_copies_for_others_are_shared_and_removed() -> None:
         snapshots = snapshots_of(state, stored_copy(disk, 20), disk, life := life_of(workers))
         for index in range(11, 16):
             state.index = index
-            readers = await asyncio.gather(*(snapshots.open_files() for _ in range(3)))
+            readers = await asyncio.gather(*(snapshots.files.open_files() for _ in range(3)))
             assert {reader.manifest.metadata.index for reader in readers} == {index}
             for reader in readers:
                 reader.close()

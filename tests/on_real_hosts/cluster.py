@@ -183,6 +183,7 @@ class Cluster(World):
                 term = term or self._term(name)
                 if self.speed > 0.5 and self._term(name) > term + _ELECTIONS:
                     self.speed, term = self.speed / 2, self._term(name)  # the nodes start again
+                    deadline = time.monotonic() + PATIENCE_SECONDS
                     self.count("times that the machine was too slow for the ticks")
                 for node in self.nodes.values():
                     self.switch_on(node)

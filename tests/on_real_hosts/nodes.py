@@ -75,9 +75,7 @@ class Node:
         self.take_ports()
 
     def take_ports(self):
-        port = self.ports.reserve_port()
-        self.listen, self.client_address = f"{LOOPBACK}:{port}", f"{LOOPBACK}:{self.ports.reserve_port()}"
-        self.address = f"localhost:{port}" if self._random.random() < 0.3 else self.listen
+        self.address, self.client_address = (f"{LOOPBACK}:{self.ports.reserve_port()}" for _ in range(2))
 
     def state_directory(self, group):
         return self.directory / f"state-{group}"
@@ -92,7 +90,6 @@ class Node:
             log=self.log,
             founders=world.founders if self.id in world.founders else {},
             join=() if self.id in world.founders else others,
-            listen=self.listen,
             advertise=self.address,
             client_address=self.client_address,
             tls=world.tls(f"node-{self.id}"),
@@ -139,7 +136,7 @@ class Node:
             name for name in open_files() if name.startswith(f"{self.directory}/") or name == str(self.directory)
         ):
             self.world.report("H18", f"node {self.id} is closed, and has {left} open")
-        for address in (self.listen, self.client_address):
+        for address in (self.address, self.client_address):
             try:
                 socket.create_server((LOOPBACK, int(address.rpartition(":")[2]))).close()
             except OSError as error:

@@ -195,6 +195,41 @@ def test_only_a_driver_uses_its_parts_and_changes_its_state() -> None:
     assert found == []
 
 
+RECORDS: Final = {
+    "figures _figures": "counters of the whole host, to which every part adds",
+    "transaction": "what one commit is to write, filled in by whoever has begun it",
+    "contents _contents log segment": "a log's summary, filled in by the code that reads or holds that log",
+    "session client": "the replies of a session, which ReplicaState owns; a call for each would slow every request",
+    "message item error": "values that are being made",
+    "connection.text_factory context info sys": "objects of the standard library",
+    "_driven.wants_snapshot": "the core's request, which whoever drives it takes back",
+}
+"""By their names, the objects whose fields a module of the host may assign though another defines them."""
+
+
+def assignments_to_others(tree: ast.Module) -> Iterator[ast.Attribute]:
+    """Yield each `x.name = `, `x.name[key] = ` and the like, unless a class of this module has a field of that name."""
+    changed = [node for node in ast.walk(tree) if isinstance(getattr(node, "ctx", None), ast.Store | ast.Del)]
+    own = {node.attr for node in changed if isinstance(node, ast.Attribute) and ast.unparse(node.value) == "self"}
+    for kind in (node for node in ast.walk(tree) if isinstance(node, ast.ClassDef)):
+        own |= {ast.unparse(line.target) for line in kind.body if isinstance(line, ast.AnnAssign)}
+    for node in (node.value if isinstance(node, ast.Subscript) else node for node in changed):
+        if isinstance(node, ast.Attribute) and ast.unparse(node.value) != "self" and node.attr not in own:
+            yield node
+
+
+def test_no_module_of_the_host_assigns_the_state_of_another() -> None:
+    allowed = {name for names in RECORDS for name in names.split()}
+    found = []
+    for name, tree in HOST.items():
+        for node in assignments_to_others(tree):
+            owner = ast.unparse(node.value).rpartition(".")[2]
+            if allowed.isdisjoint({owner, f"{owner}.{node.attr}"}):
+                found.append(f"{name}:{node.lineno}: {ast.unparse(node)}")
+    assert found == []
+    assert len([*assignments_to_others(ast.parse("self.a = x.a = 1; self.b.c += 1; del x.d[0]"))]) == 2
+
+
 def test_what_a_group_has_knows_no_socket() -> None:
     """The layers themselves are import-linter's: see pyproject.toml."""
     net = {name for name in HOST if name.startswith("pyraft.host.net.")} - {"pyraft.host.net.nodes"}

@@ -40,6 +40,10 @@ class ApplyQueue:
         self.waiting[resume] = None
         return False
 
+    def spend(self, seconds: float) -> None:
+        """Count time that a state machine has taken in this turn."""
+        self.seconds += seconds
+
     def begin_turn(self, was_idle: bool) -> None:
         """Let the next group in once all have been served since the last. `was_idle`: the last turn has done that."""
         if self.seconds or self._has_begun:

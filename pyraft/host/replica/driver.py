@@ -124,7 +124,8 @@ class Driver(Duties):
         self.forget = self.outbox.forget
         """Drop a request whose outcome nobody wants any more."""
         self.reads = Reads(id, nonce, options.max_reads, patience)
-        self.leadership = Leadership(id, name, listener if listener is not None else Listener())
+        hard_state, _ = storage.initial_state()
+        self.leadership = Leadership(id, name, listener if listener is not None else Listener(), hard_state.term)
         self.digests = Digests()
         self.members_changed = Flag()
         self.life = life
@@ -148,7 +149,6 @@ class Driver(Duties):
         """Reads that the core has answered while a snapshot is being installed."""
         self._kept: list[Message] = []
         """Messages that wait until a membership change is durable."""
-        hard_state, _ = storage.initial_state()
         self._replay_to = hard_state.commit
         self.log = GroupLog(group, log, turns, hard_state)
         self.node = make_node(core_config(id, name, loaded, options, random))
@@ -160,7 +160,6 @@ class Driver(Duties):
         self.snapshots = Snapshots(
             group, self.machine_owner, storage, log, snapshots, life, options, self._needed_from, self.wake
         )
-        self.leadership.term = hard_state.term
         self._start()
 
     def _make_timers(self, tick_seconds: float, patience: int) -> None:
@@ -390,7 +389,7 @@ class Driver(Duties):
 
     async def open_state(self) -> SnapshotReader:
         """Return the present state as files; close it after use. Raises OSError, SnapshotDamagedError."""
-        return await self.snapshots.open_files()
+        return await self.snapshots.files.open_files()
 
     async def _until(
         self,
@@ -480,7 +479,7 @@ class Driver(Duties):
         """Give the node the requests and reads that wait for it, and see to snapshots; part of a turn."""
         if self.life.reason:
             return
-        self.outbox.entry_requests = min(self._pace.requests, self._others_requests)
+        self.outbox.limit_entries(min(self._pace.requests, self._others_requests))
         while (entry := self.outbox.next_entry()) is not None:
             try:
                 self.node.propose(entry.encode())
@@ -599,7 +598,7 @@ class Driver(Duties):
         """Return a snapshot at `index` or later for `to`, which has lost its state. Raises StepError, OSError."""
         if self.state.index < index:
             raise StepError(f"expected a question for at most index {self.state.index}, got {index}; ask again later")
-        reader = await self.snapshots.open_files(index)
+        reader = await self.snapshots.files.open_files(index)
         return Message(MSG_SNAP, to, self.id, self.node.basic_status().term, snapshot=reader.snapshot()), reader
 
     def report_unreachable(self, id: int) -> None:
@@ -610,13 +609,13 @@ class Driver(Duties):
 
     def report_snapshot(self, id: int, ok: bool) -> None:
         """Report to the core whether a snapshot has arrived at `id`."""
-        self.snapshots.begun.report(id, ok)
+        self.snapshots.files.begun.report(id, ok)
         self.node.report_snapshot(id, SnapshotStatus.SnapshotFinish if ok else SnapshotStatus.SnapshotFailure)
         self.wake()
 
     def note_damaged_snapshot(self) -> None:
         """Take note that the last snapshot cannot be read: followers get another."""
-        self.snapshots.note_damage()
+        self.snapshots.files.note_damage()
 
     def compare_digest(self, member: int, index: int, digest: bytes) -> None:
         """Take the digest of another member's state."""
@@ -739,11 +738,11 @@ class Driver(Duties):
     async def _send_files(self, message: Message) -> None:
         assert message.snapshot is not None
         try:
-            message.snapshot = (await self.snapshots.open_for(message.to, message.snapshot)).snapshot()
+            message.snapshot = (await self.snapshots.files.open_for(message.to, message.snapshot)).snapshot()
         except (OSError, SnapshotDamagedError) as error:
             logger.warning("group %s: no snapshot can be sent to node %d: %s", self.name, message.to, error)
             if isinstance(error, SnapshotDamagedError):
-                self.snapshots.note_damage()
+                self.snapshots.files.note_damage()
             self.report_snapshot(message.to, False)
         else:
             self._network.send(self.group, message)
@@ -754,7 +753,7 @@ class Driver(Duties):
         if self.leadership.note(self.node.basic_status().term, soft_state):
             self._retries.note_leader()
             self._election_clock.stop()
-            self.snapshots.begun.clear()
+            self.snapshots.files.begun.clear()
             self.wake()
 
     def answer_reads(self, reads: Sequence[ReadState]) -> None:
@@ -782,7 +781,7 @@ class Driver(Duties):
                 self._driven.stop_applying_at(self.state.index)
                 break
             first = entries[0].index
-            applying.seconds += self._apply_requests(entries[: digests.EVERY - (first - 1) % digests.EVERY])
+            applying.spend(self._apply_requests(entries[: digests.EVERY - (first - 1) % digests.EVERY]))
             if self.state.index % digests.EVERY == 0:
                 self.state.forget_old_replies()
                 self._digest()
@@ -926,7 +925,7 @@ class Driver(Duties):
         if self.leadership.leader != self.id:
             return self.state.index + 1
         needed = needed_from(self.node.status().progress, self.id, self.state.index)
-        return min(needed, self.snapshots.begun.needed_from(self.state.index))
+        return min(needed, self.snapshots.files.begun.needed_from(self.state.index))
 
     def _do_step(self, ticks: int) -> None:
         """On the leader: do the next step towards the members that the group shall have."""

@@ -15,9 +15,9 @@ logger = logging.getLogger("pyraft.host.leadership")
 class Leadership:
     """The leader and the term of one group. `leader`: 0 if none is known."""
 
-    def __init__(self, node: int, name: str, listener: Listener) -> None:
+    def __init__(self, node: int, name: str, listener: Listener, term: int = 0) -> None:
         self.leader = 0
-        self.term = 0
+        self.term = term
         self.changed = Flag()
         """Set at each change; for waiting, clear it first."""
         self.events: Counter[str] = Counter()

@@ -107,7 +107,7 @@ class Outbox:
         """The number of this process's session; 0 until the group has registered it."""
         self.why_waiting = "no quorum answers"
         """The reason why the last requests could not be sent, for people."""
-        self.entry_requests = options.max_requests
+        self._entry_requests = options.max_requests
         """The requests that one entry holds at most."""
         self.answers = 0
         """Outcomes that have come so far, also too late."""
@@ -240,6 +240,10 @@ class Outbox:
 
     # -- to the log
 
+    def limit_entries(self, requests: int) -> None:
+        """Put at most so many requests into one entry from now on."""
+        self._entry_requests = requests
+
     def next_entry(self) -> Registration | Batch | None:
         """Return what to propose next; None if there is nothing. Follow it by `note_sent` or `put_back`."""
         if not self.session:
@@ -365,7 +369,7 @@ class Outbox:
         taken: list[Pending[Any]] = []
         size = passed = 0
         for pending in self._unsent:
-            if len(taken) >= self.entry_requests:
+            if len(taken) >= self._entry_requests:
                 break
             if pending.item.number in self._waiting:
                 size += REQUEST_BYTES + len(pending.item.data)

@@ -3,7 +3,7 @@
     captured ─> files, in a thread ─> named by the log ─> the log is shortened ─> older ones are removed
 
 A durable state machine keeps its state itself: then the log names the host's part alone, once the state machine has
-synced its own, and files of the whole state are made when a follower needs them.
+synced its own, and `state_files` makes files of the whole state when a follower needs them.
 """
 
 from __future__ import annotations
@@ -20,18 +20,16 @@ from pyraft.host.options import GroupOptions
 from pyraft.host.replica.flag import Flag
 from pyraft.host.replica.lifecycle import Lifecycle
 from pyraft.host.replica.machine_owner import MachineOwner
-from pyraft.host.replica.snapshots.begun import BegunSnapshots
 from pyraft.host.replica.snapshots.capture import Captured
-from pyraft.host.snapshots.inline import is_inline
+from pyraft.host.replica.snapshots.state_files import StateFiles
 from pyraft.host.snapshots.manifest import Reference
 from pyraft.host.snapshots.saved import SavedState
-from pyraft.host.snapshots.store import SnapshotReader, SnapshotStore
+from pyraft.host.snapshots.store import SnapshotStore
 from raftpb import Entry, Snapshot
 
 logger = logging.getLogger("pyraft.host.snapshots.making")
 
 _WRITING: Final = "writing a snapshot"
-_READING: Final = "reading a snapshot"
 _REMOVING: Final = "removing snapshots"
 _LEAST_PAGE: Final = 16
 _MOST_PAGE: Final = 2048
@@ -84,8 +82,6 @@ class Snapshots:
         """Set whenever one is ready, or was installed; for waiting, clear it first."""
         self.is_being_named = False
         """The core has one that the log does not name yet."""
-        self._is_damaged = False
-        self.begun = BegunSnapshots()
         self._group = group
         self._state = owner.state
         self._storage = storage
@@ -108,16 +104,14 @@ class Snapshots:
         """What `_task` has not handed to a thread yet; it may be cancelled before it does."""
         self._unused_ticks = 0
         """Ticks for which a snapshot that has arrived was not asked for by the core."""
-        self._files: SnapshotReader | None = None
-        """The last one that was made for followers, of a durable state machine."""
-        self._making_files: asyncio.Task[None] | None = None
-        self._is_clearing = False
-        """One that was made for followers is being removed. None is begun meanwhile: it could be equal."""
+        self.files = StateFiles(
+            group, owner, storage, store, life, lambda: self._task is None and not self.is_installing
+        )
 
     @property
     def is_making(self) -> bool:
         """Files are written here, and the log does not name them yet."""
-        return any(task is not None and not task.done() for task in (self._task, self._making_files))
+        return (self._task is not None and not self._task.done()) or self.files.is_making
 
     @property
     def is_installing(self) -> bool:
@@ -128,7 +122,7 @@ class Snapshots:
     def is_idle(self) -> bool:
         """True if no snapshot work is running or due."""
         is_waiting = self._pause_ticks or self._unused_ticks
-        return not (self.is_making or self.is_installing or len(self.begun) or is_waiting or self.is_due())
+        return not (self.is_making or self.is_installing or len(self.files.begun) or is_waiting or self.is_due())
 
     def note_applied(self, entry: Entry) -> None:
         """Count an entry that was applied since the last one."""
@@ -147,14 +141,14 @@ class Snapshots:
         options = self._options
         if not (self.wanted or self._entries >= options.snapshot_entries or self._bytes >= options.snapshot_bytes):
             return False
-        if self._task is not None or self.is_installing or self._is_clearing or self._pause_ticks > 0:
+        if self._task is not None or self.is_installing or self.files.is_clearing or self._pause_ticks > 0:
             return False
         return self._state.index > self._storage.snapshot().metadata.index
 
     def on_ticks(self, ticks: int) -> None:
         """Time passed."""
         self._pause_ticks = max(0, self._pause_ticks - ticks)
-        self.begun.on_ticks(ticks)
+        self.files.begun.on_ticks(ticks)
         if self._store.awaits_copy(self._group) and self._owner.access.admits_readers:
             self._unused_ticks += 1
             if self._unused_ticks >= _UNUSED_TICKS:
@@ -185,8 +179,7 @@ class Snapshots:
             self._unwritten.close()
             self._unwritten = None
         self._restart()
-        self.begun.clear()
-        self._drop_files()
+        self.files.close()
         self._store.end_copy(self._group)
 
     def _restart(self) -> None:
@@ -216,7 +209,7 @@ class Snapshots:
         # Its files are durable. The core has it before entries go: a log may read them from the disk, and a follower
         # that needs one which is gone has to be sent something.
         storage.create_snapshot(index, snapshot.metadata.conf_state, snapshot.data)
-        self._is_damaged = False
+        self.files.note_snapshot()
         self.is_being_named = True
         # From here on the disk's order is fixed: what the leader sends is written after this.
         await self._log.write(Write(self._group, snapshot=snapshot, compact_to=compact_to))
@@ -225,8 +218,7 @@ class Snapshots:
             return 0
         if compact_to > 0:
             storage.compact(compact_to)
-        if self._files is not None and self._files.manifest.metadata.index < storage.first_index() - 1:
-            self._drop_files()
+        self.files.note_compacted()
         await self.sweep()
         return index
 
@@ -244,10 +236,6 @@ class Snapshots:
     def _is_open(self) -> bool:
         """Return False once the group has stopped. Threads ask between two blocks, and give up."""
         return not self._life.reason
-
-    def _check_open(self) -> None:
-        if self._life.reason:
-            raise OSError("the group was closed meanwhile")
 
     async def sweep(self) -> None:
         """Remove the snapshots that nobody needs any more."""
@@ -285,86 +273,12 @@ class Snapshots:
             await asyncio.sleep(0)
         return 0
 
-    # -- files for others
-
-    async def open_for(self, to: int, snapshot: Snapshot) -> SnapshotReader:
-        """Return what follower `to` shall get for `snapshot`: that, or the one that it has in part, or, if it has
-        no files, the state as it is now. Raises OSError, SnapshotDamagedError.
-        """
-        reader = self.begun.find(to, self._storage.first_index())
-        if reader is None:
-            if self.has_files(snapshot):
-                reader = await self._open(snapshot)
-            else:
-                reader = await self.open_files(snapshot.metadata.index)
-            self.begun.add(to, reader)
-        return reader
-
-    def note_damage(self) -> None:
-        """Take note that the last snapshot cannot be read: followers get another."""
-        self._is_damaged = True
-        self.begun.clear()
-        self._drop_files()
-
-    async def open_files(self, index: int = 0) -> SnapshotReader:
-        """Return the whole state in files, as of `index` or later; 0: as it is now. Close it after use.
-
-        Raises OSError, SnapshotDamagedError.
-        """
-        self._check_open()
-        wanted = max(index or self._state.index, self._storage.first_index() - 1)
-        while self._files is None or self._files.manifest.metadata.index < wanted:
-            making = self._making_files
-            if making is None or making.done():
-                making = self._making_files = self._scope.start(self._make_files())
-            await asyncio.wait([making])  # others may wait for it too, and want a newer one
-            self._check_open()
-            making.result()
-        return self._files.again()
-
-    async def _make_files(self) -> None:
-        await self._clear_files()  # first: the disk may have no space for both
-        captured = await self._owner.capture(lambda: self._storage.term(self._state.index))
-
-        def work() -> SnapshotReader:  # in one go: the log may name a newer one, and a sweep would remove this
-            return self._store.open(self._group, captured.write(self._store, self._group, self._is_open))
-
-        self._files = await self._scope.open(_WRITING, work, is_long=True, ended=captured.close)
-
-    async def _clear_files(self) -> None:
-        """Remove the files that were made last for others, unless somebody reads them."""
-        older = self._files
-        self._drop_files()
-        if older is not None and self._task is None and not self.is_installing:
-            named = self._storage.snapshot()
-            self._is_clearing = True
-            try:
-                await self._scope.run(_REMOVING, lambda: self._store.clear(older, named))
-            except OSError as error:
-                logger.warning("group %d: an old snapshot cannot be removed: %s", self._group, error)
-            finally:
-                self._is_clearing = False
-
-    async def _open(self, snapshot: Snapshot) -> SnapshotReader:
-        return await self._scope.open(_READING, lambda: self._store.open(self._group, snapshot))
-
-    def _drop_files(self) -> None:
-        if self._files is not None:
-            self._files.close()
-            self._files = None
-
     # -- snapshots of the leader
 
     def check(self, snapshot: Snapshot) -> None:
         """Raise ValueError unless `snapshot` refers to files."""
         if not Reference.decode(snapshot.data).has_machine:
             raise ValueError("expected a snapshot with the state machine's files, got one without")
-
-    def has_files(self, snapshot: Snapshot) -> bool:
-        """Return True if the state machine's files belong to `snapshot`, and can be read."""
-        if self._is_damaged or is_inline(snapshot):
-            return False
-        return Reference.decode(snapshot.data).has_machine
 
     def restore(self, snapshot: Snapshot) -> SavedState:
         """Put the state machine into the state of a snapshot that the log names; return the rest of the state. Runs in
