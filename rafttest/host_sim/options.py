@@ -118,7 +118,7 @@ def draw(seed: int) -> Options:
     leases = chance() < 0.15
     return Options(
         seed=seed,
-        founders=random.choice((1, 2, 3, 3, 3, 3, 3, 4, 5)),
+        founders=max(random.choice((1, 2, 3, 3, 3, 3, 3, 4, 5)), 3 if {"timings", "notes"} & {*theme} else 1),
         seconds=random.uniform(4.0, 9.0),
         latency=random.choice((0.0005, 0.002, 0.02)),
         jitter=random.choice((0.2, 1.0, 5.0)),

@@ -13,7 +13,7 @@ from pyraft.host import Host, HostOptions, MemoryLog, SnapshotStore, cluster_id
 from pyraft.host.base.system import System
 from pyraft.host.identity import group_number
 from pyraft.host.log.interface import Record
-from pyraft.host.runtime.rest import BEAT
+from pyraft.host.runtime.rest import BEAT, WAKE
 from pyraft.host.snapshots.files import Files
 from raftpb import Message
 from rafttest.host_sim.calls import Settings, SiteEndedError, World
@@ -185,10 +185,10 @@ class Node:
         """Lose notes, as a connection does whose buffer is full; few beats, or no group would stay at rest."""
         sim, transport = self.sim, host._transport
         send, random = transport.send_note, Random(f"{sim.options.seed} notes {self.id} {self.lives}")
-        share = Random(f"{sim.options.seed} notes").choice((0.3, 0.9))
+        shares = {BEAT: 0.05, WAKE: Random(f"{sim.options.seed} notes").choice((0.3, 1.0, 1.0))}
 
         def lose_some(id: int, kind: int, data: bytes) -> None:
-            if not sim.loses_notes or random.random() > (0.05 if kind == BEAT else share):
+            if not sim.loses_notes or random.random() > shares.get(kind, 0.2):
                 send(id, kind, data)
             else:
                 sim.count("notes lost")
