@@ -20,6 +20,9 @@ class ElectionQueue:
         self._later: dict[int, Driver] = {}
         self._touched: dict[int, Driver] = {}
         """Those that may have a leader by now, or requests."""
+        self._awaited_first: dict[int, Driver] = {}
+        """Those of `_first` that had requests or reads at the last look."""
+        self._awaited_later: dict[int, Driver] = {}
 
     def __len__(self) -> int:
         return len(self._first) + len(self._later)
@@ -34,7 +37,7 @@ class ElectionQueue:
 
     def remove(self, number: int) -> None:
         """Take a group out, if it is queued."""
-        for table in (self._first, self._later, self._touched):
+        for table in (self._first, self._later, self._touched, self._awaited_first, self._awaited_later):
             table.pop(number, None)
 
     def is_first(self, number: int) -> bool:
@@ -50,20 +53,26 @@ class ElectionQueue:
 
     def on_ticks(self, ticks: int) -> None:
         """Time passed for the requests and reads that wait."""
-        for group in self._touched.values():
-            if group.is_awaited:
-                group.time_requests(ticks)
+        for awaited in (self._awaited_first, self._awaited_later):
+            for number, group in list(awaited.items()):
+                if group.is_awaited:
+                    group.time_requests(ticks)
+                else:
+                    del awaited[number]
 
     def take_led(self) -> list[Driver]:
-        """Take out the groups that have got a leader."""
-        led = [group for group in self._touched.values() if group.leader]
-        for group in led:
-            self.remove(group.group)
-        self._touched = {number: group for number, group in self._touched.items() if group.is_awaited}
+        """Look at the groups to which something has happened; take out those that have got a leader."""
+        touched, self._touched, led = self._touched, {}, []
+        for number, group in touched.items():
+            if group.leader:
+                self.remove(number)
+                led.append(group)
+            elif group.is_awaited:
+                (self._awaited_first if number in self._first else self._awaited_later)[number] = group
         return led
 
     def next(self, most: int) -> list[Driver]:
         """Return up to `most` groups whose turn it is, and leave them queued."""
-        awaited = sorted(self._touched, key=self._later.__contains__)[:most]
-        numbers = dict.fromkeys(islice(chain(awaited, self._first, self._later), 2 * most))
-        return [self._first.get(number) or self._later[number] for number in islice(numbers, most)]
+        tables = (self._awaited_first, self._awaited_later, self._first, self._later)
+        groups = dict(islice(chain.from_iterable(table.items() for table in tables), 2 * most))
+        return list(groups.values())[:most]

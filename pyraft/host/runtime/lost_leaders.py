@@ -80,7 +80,7 @@ class LostLeaders:
 
     def after_tick(self, number: int, group: Driver) -> None:
         """Campaign if it is this node's turn, or if it has waited long enough for a better voter."""
-        if self.is_vacant(number, group):
+        if self.is_vacant(number, group) and not _is_starting(group):
             vacancy, candidates = self._vacancies[number], self._candidates(group)
             if candidates and candidates[vacancy.age // _TURN_TICKS % len(candidates)] == group.id:
                 _campaign(group)
@@ -110,7 +110,13 @@ class LostLeaders:
         return [id for id in order if id == group.id or not (id == group.last_leader or is_absent(group.group, id))]
 
 
+def _is_starting(group: Driver) -> bool:
+    """Return True if a group that has had no leader yet still applies its founding, or its log: the core refuses."""
+    status = group.basic_status()
+    return not group.last_leader and status.applied < status.commit
+
+
 def _campaign(group: Driver) -> None:
-    """Campaign, unless the group has not applied its founding yet, or must not elect itself."""
+    """Campaign, unless this node is no voter, or must not elect itself."""
     if group.id in group.members.voters and not (group.suspended or group.is_removed):
         group.campaign()
