@@ -152,7 +152,7 @@ def test_shrinking_leaves_what_matters(monkeypatch: pytest.MonkeyPatch) -> None:
         return Broken if "crash" in options.faults and options.seconds >= 2.0 else Result
 
     monkeypatch.setattr("rafttest.host_sim.seeded_run.simulate", pretend)
-    small = shrink(SeededRun(2), "H1")
+    small = shrink(SeededRun(next(seed for seed in range(1, 50) if "crash" in draw(seed).faults)), "H1")
     assert (list(small.options().faults), small.until) == (["crash"], 20)
 
 
