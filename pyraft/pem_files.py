@@ -88,7 +88,7 @@ class Reloading(Generic[T]):
 
     def __init__(self, read: Callable[[], T], *paths: StrPath) -> None:
         self._read = read
-        self._paths = tuple(map(os.fspath, paths))
+        self._paths = tuple(os.fspath(path) for path in paths)
         self._stamps = self._stamp()
         self._value = read()
 

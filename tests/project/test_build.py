@@ -31,6 +31,7 @@ NOT_COMPILED = {
     "processes": "applications derive from it",
     "state_trace": "only state traces need it",
     "command": "only commands need it",
+    "serve_command": "only commands need it",
     "pem_files": "only TLS needs it",
     "user_input": "only commands and options need it",
     "pb": "converts to and from protobuf's own objects",
