@@ -1,9 +1,9 @@
 """`python -m benchmarks.overload`: what a cluster completes when it is offered more than it can do.
 
-Three durable nodes, a process each, have a state machine that sleeps for a millisecond a request. First each keeps a
-few requests waiting, which gives the best rate. Then each proposes its third of a multiple of that rate, whatever
-becomes of the requests. Exit code: 0 if the cluster completes at least 80 % of its best rate, without an election and
-with flat memory. It needs Linux.
+Three durable nodes, a process each, have a state machine that sleeps for a millisecond a request, and a short log.
+First each keeps a few requests waiting, which gives the best rate. Then each proposes its third of a multiple of that
+rate, whatever becomes of the requests. Exit code: 0 if the cluster completes at least 80 % of its best rate, without an
+election and with flat memory. It needs Linux.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
-from pyraft.host import Group, Host, HostOptions, NotServedError, Request
+from pyraft.host import Group, GroupOptions, Host, HostOptions, NotServedError, Request
 from pyraft.host.event_loop import new_event_loop
 from pyraft.processes import Child, NodeDiedError, Supervisor
 from rafttest.cli.progress_bar import ProgressBar
@@ -31,6 +31,8 @@ MOST_GROWTH: Final = 1.1
 """The memory of a node at the end, over that after half the time. Until then its log is still growing."""
 
 _REQUEST: Final = bytes(128)
+_OPTIONS: Final = GroupOptions(snapshot_entries=1000, catch_up_entries=500)
+"""At this rate the default log, which is in memory too, would grow for minutes before its first snapshot."""
 _CALLERS: Final = 64
 """Requests that each node keeps waiting for the best rate."""
 
@@ -112,7 +114,7 @@ async def _run_node(options: argparse.Namespace) -> None:
     founders = {one: f"127.0.0.1:{port}" for one, port in zip(NODES, options.node[2:], strict=True)}
     host = await Host.open(HostOptions(cluster="overload", node=id, founders=founders, data_dir=home / f"data-{id}"))
     machine = SlowMachine(options.apply_ms / 1000)
-    group = await host.open_group("main", machine)
+    group = await host.open_group("main", machine, options=_OPTIONS)
     group.submit(b"")
     while machine.count < len(NODES):  # all begin together
         await asyncio.sleep(0.01)
