@@ -67,6 +67,24 @@ class Process:
         return entries
 
 
+def test_requests_leave_again_in_their_order_whatever_was_queued_again_first() -> None:
+    """One that comes before the request that it follows is skipped, and a leader never sends its own again."""
+
+    async def scenario() -> None:
+        process = Process()
+        outbox = process.outbox
+        outbox.limit_entries(2)
+        outbox.add_all([b"a", b"b", b"c"], 0)
+        outbox.add(b"d")
+        assert process.send() == [[1, 2], [3, 4]]
+        outbox.take_outcomes([(4, b"")])  # the first entry was lost
+        outbox.send_overtaken_again()
+        outbox.send_all_again()  # there was no leader meanwhile, and now there is another
+        assert process.send() == [[1, 2], [3]]
+
+    run(scenario())
+
+
 @pytest.mark.parametrize("is_given_up", [False, True], ids=["answered", "given up"])
 def test_an_outbox_sends_in_order_and_forgets(is_given_up: bool) -> None:
     async def scenario() -> None:

@@ -65,6 +65,7 @@ class Admission:
         self._timeouts = 0
         self._abandoned = 0
         """Requests that have timed out, and are still on their way: the next answers are theirs."""
+        self._answered_entry = 0
         self._late_until = 0
 
     def on_ticks(self, ticks: int) -> None:
@@ -110,6 +111,8 @@ class Admission:
         answers = self._answers
         timeouts, self._timeouts = outbox.timeouts - self._timeouts, outbox.timeouts
         self._abandoned = max(0, self._abandoned + timeouts - (outbox.answers - answers[-1][1]))
+        if outbox.answered_entry != self._answered_entry:  # those that timed out earlier are answered, or lost
+            self._answered_entry, self._abandoned = outbox.answered_entry, min(self._abandoned, timeouts)
         if outbox.answers != answers[-1][1]:
             self._answered_at = clock
             answers.append((clock, outbox.answers))

@@ -436,7 +436,7 @@ class Driver(Duties):
         return (
             last == status.last_index == status.commit == self.state.index
             and not (len(self.outbox) or len(self.reads) or status.pending_reads or status.lead_transferee)
-            and not (self.is_removed or self.suspended)
+            and not (self.is_removed or self.suspended or self.outbox.overload)
             and self.state.members.goal is None
             and not self.log.is_writing
             and self.machine_owner.is_settled

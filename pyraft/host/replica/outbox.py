@@ -151,6 +151,11 @@ class Outbox:
         return self._is_registering or len(self._waiting) > len(self._unsent)
 
     @property
+    def answered_entry(self) -> int:
+        """Changes when a request that still waits is answered: nothing that left before it is on its way any more."""
+        return self._answered_entry
+
+    @property
     def size(self) -> int:
         """The bytes of all requests."""
         return self._bytes
@@ -381,9 +386,11 @@ class Outbox:
         return taken
 
     def _send_again(self, requests: Iterable[Pending[Any]]) -> None:
-        queued = {pending.item.number for pending in self._unsent}
-        again = [pending for pending in requests if pending.item.number not in queued]
-        self._unsent = again + self._unsent
+        """Queue `requests` by their numbers: one that comes before the request that it follows is not applied."""
+        queued = {pending.item.number: pending for pending in self._unsent}
+        for pending in requests:
+            queued[pending.item.number] = pending
+        self._unsent = [queued[number] for number in sorted(queued)]
 
     def _fail(self, pending: Pending[Any], error: NotServedError) -> None:
         self.forget(pending)

@@ -193,7 +193,8 @@ class Clock:
             self._placement.watch(number, group)
         if not self._rest.try_to_rest(number, group, len(self._awake) + len(self._queue) > _CROWD):
             if self._slowness.congested:
-                group.note_congested(ticks, self._slowness.congested)
+                has_closed = self._presence.has_closed
+                group.note_congested(ticks, [id for id in self._slowness.congested if not has_closed(number, id)])
             group.tick(ticks, self._due, is_sliced)
             self._lost_leaders.after_tick(number, group)
 

@@ -56,8 +56,12 @@ class Presence:
 
     def is_absent(self, group: int, id: int) -> bool:
         """Return True if node `id` is not connected, or is known not to have `group` open."""
-        seen, announced = self._seen.get(id, _NEVER), self._announcements.of
-        return not seen.connected or (seen.heard and bool(announced(HOST, id)) and not announced(group, id))
+        return not self.is_connected(id) or self.has_closed(group, id)
+
+    def has_closed(self, group: int, id: int) -> bool:
+        """Return True if node `id` is heard, and known not to have `group` open."""
+        announced = self._announcements.of
+        return self._seen.get(id, _NEVER).heard and bool(announced(HOST, id)) and not announced(group, id)
 
     def steady_ticks(self, id: int) -> int:
         """Return for how long the process and the connections of node `id` have been the same."""
