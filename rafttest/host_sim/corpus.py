@@ -24,7 +24,7 @@ class HostCase:
 HOST_CORPUS: Final = (
     HostCase(SeededRun(3), "H6", "a client called a request invalid whose first attempt was applied"),
     HostCase(SeededRun(19), "H18", "a cancelled `close` cancelled the shutdown, and the log stayed open"),
-    HostCase(SeededRun(27), "H17", "a group was closed while a thread still used its state machine"),
-    HostCase(SeededRun(45), "H3", "the backup of a member that lagged lacked a write"),
+    HostCase(SeededRun(51), "H17", "a group was closed while a thread still used its state machine"),
+    HostCase(SeededRun(84), "H3", "the backup of a member that lagged lacked a write"),
     HostCase(SeededRun(66), "H15", "`change` failed with a small `max_request_bytes`"),
 )

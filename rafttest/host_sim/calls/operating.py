@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from pyraft.host import ChangeRefusedError, Members, NotServedError, SnapshotDamagedError, VersionError
 from pyraft.host.snapshots.archive import Archive
+from rafttest.host_sim.calls.requests import propose
 from rafttest.host_sim.calls.turn import NOT_SERVED, CallFailedError, Turn
 
 _REFUSED: Final = (*NOT_SERVED, ChangeRefusedError)
@@ -127,7 +128,9 @@ async def snapshot(turn: Turn) -> None:
 
 
 async def backup(turn: Turn) -> None:
-    """Take a backup, or its first pieces. A whole one has all that was applied anywhere before."""
+    """Take a backup, or its first pieces. A whole one has all that was applied anywhere before, also just before."""
+    with suppress(CallFailedError):
+        await propose(turn.at(turn.choose.pick(turn.world.sites())))
     group, applied = turn.group, turn.history.applied
     max_age, most = turn.choose.rarely(0.0, 0.5, math.inf), turn.choose.rarely(math.inf, 1, 2)
     floor = applied[-1].index if applied else 0
