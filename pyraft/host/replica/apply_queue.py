@@ -16,6 +16,8 @@ Resume = Callable[[], None]
 
 _MOST_TURNS: Final = 4
 """Turns for messages alone between two groups that are let in, if the host never gets through with them."""
+_ABSENT_TURNS: Final = 16
+"""After so many, the next is let in although the last has not come: it may be closed, or need no turn any more."""
 
 
 class ApplyQueue:
@@ -27,15 +29,15 @@ class ApplyQueue:
         self.is_busy = False
         """The last turn that applied anything took long for it."""
         self.waiting: dict[Resume, None] = {}
-        self._admitted: Resume | None = None
-        self._has_begun = False
+        self._admitted: dict[Resume, bool] = {}
+        """Those that were let in, and whether they have begun to apply."""
         self._turns = 0
-        """Turns since a group was let in, and has applied."""
+        """Turns since a group was let in, or has applied."""
 
     def admits(self, resume: Resume) -> bool:
         """Return True if a group may apply in this turn. If not, it pauses until `resume` is called."""
-        if resume == self._admitted:
-            self._has_begun = True
+        if resume in self._admitted:
+            self._admitted[resume] = True
             return True
         self.waiting[resume] = None
         return False
@@ -46,13 +48,15 @@ class ApplyQueue:
 
     def begin_turn(self, was_idle: bool) -> None:
         """Let the next group in once all have been served since the last. `was_idle`: the last turn has done that."""
-        if self.seconds or self._has_begun:
+        has_begun = any(self._admitted.values())
+        if self.seconds or has_begun:
             self.is_busy = self.seconds >= CALL_SECONDS
         self.seconds = 0.0
-        self._turns = 0 if self._has_begun else self._turns + 1
-        if self._has_begun or was_idle:
-            self._admitted, self._has_begun = None, False
-        if self.waiting and self._admitted is None and (was_idle or self._turns >= _MOST_TURNS):
-            self._admitted = resume = next(iter(self.waiting))
+        self._turns = 0 if has_begun else self._turns + 1
+        if self._admitted:
+            self._admitted = {one: False for one, begun in self._admitted.items() if not (begun or was_idle)}
+        if self.waiting and (was_idle or self._turns >= (_ABSENT_TURNS if self._admitted else _MOST_TURNS)):
+            resume = next(iter(self.waiting))
             del self.waiting[resume]
+            self._admitted[resume], self._turns = False, 0
             resume()

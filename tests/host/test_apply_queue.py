@@ -1,0 +1,20 @@
+"""Groups that wait to apply get their turn, also on a host that never gets through with its messages."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from pyraft.host.replica.apply_queue import ApplyQueue
+
+
+def test_a_group_that_is_let_in_and_does_not_apply_holds_up_no_other() -> None:
+    """It may have been closed, or a thread may have its state machine, or it needs no turn any more."""
+    queue, resumed = ApplyQueue(), []
+    groups = [partial(resumed.append, number) for number in range(3)]
+    assert not any(map(queue.admits, groups))
+    for _ in range(100):
+        queue.begin_turn(was_idle=False)
+    assert resumed == [0, 1, 2]
+    assert queue.admits(groups[0]), "the loop may only have been slow to reach it"
+    queue.begin_turn(was_idle=False)
+    assert not queue.admits(groups[0])
