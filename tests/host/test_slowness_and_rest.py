@@ -1,13 +1,16 @@
-"""What a host concludes from slowness ends with its cause: in groups that rest, and in groups that were closed."""
+"""What a host concludes from slowness ends with its cause: at rest, in a closed group, under another leader."""
 
 from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
 
+from host_cluster import Cluster
 from virtual_hosts import Hosts, play
+from virtual_time import run
 
 from pyraft.host import GroupOptions, NotServedError
+from raftpb import MessageType
 
 
 async def flood(group, size: int, rate: int) -> None:
@@ -70,3 +73,26 @@ def test_data_of_another_group_is_no_heartbeat_of_a_leader_that_has_closed_this_
         load.cancel()
 
     play(scenario)
+
+
+def test_a_retry_does_not_wait_for_entries_that_the_leader_has_replaced() -> None:
+    async def scenario() -> None:
+        cluster = Cluster()
+        old = await cluster.leader()
+        await old.group.propose(b"first")
+        cluster.cut = {old.id}
+        for _ in range(10):  # an entry each
+            old.group.submit(b"x")
+            await asyncio.sleep(0.01)
+        await asyncio.sleep(5)
+        new = next(node.group.leader for node in cluster.nodes.values() if node is not old)
+        cluster.lose = lambda message: message.type in (MessageType.MsgProp, MessageType.MsgApp)
+        cluster.cut = set()
+        await cluster.until(lambda: old.group.leader == new)
+        await asyncio.sleep(4)
+        cluster.lose = lambda _: False
+        await asyncio.sleep(10)
+        assert old.notebook.lines == [b"first", *[b"x"] * 10]
+        await cluster.end()
+
+    run(scenario())

@@ -90,7 +90,8 @@ class Retries:
         self._reads.ask_again()
 
     def _retry_silent(self, applied: int) -> None:
-        self._mark = self._mark or self._node.basic_status().last_index
+        last = self._node.basic_status().last_index
+        self._mark = min(self._mark or last, last)  # the leader may have replaced the end of this log
         if applied >= self._mark:
             self._back_off = min(2 * self._back_off, _LAST_TIMEOUTS * self._timeout)
             self._has_retried = True
