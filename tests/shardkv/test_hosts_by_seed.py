@@ -8,12 +8,12 @@ from run_seeds import POINTS, SeededShards, main, simulate
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [1, 2, 4, 6])
-def test_nothing_is_lost_when_processes_die_while_slots_move(seed: int) -> None:
-    outcome = simulate(SeededShards(seed))
-    assert outcome.violation is None
-    assert outcome.counts["additions"] > 0
-    assert outcome.counts["move"] > 0
+def test_nothing_is_lost_when_processes_die_while_slots_move() -> None:
+    """What one seed draws changes with the host's code, so only the sums are expected to have everything."""
+    outcomes = [simulate(SeededShards(seed)) for seed in (1, 2, 4, 6)]
+    assert [outcome.violation for outcome in outcomes] == [None] * 4
+    for name, least in (("additions", 80), ("move", 4), ("crashes", 4)):
+        assert sum(outcome.counts.get(name, 0) for outcome in outcomes) >= least, name
 
 
 @pytest.mark.long
