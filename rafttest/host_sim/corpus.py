@@ -22,8 +22,8 @@ class HostCase:
 
 
 HOST_CORPUS: Final = (
-    HostCase(SeededRun(3), "H6", "a client called a request invalid whose first attempt was applied"),
-    HostCase(SeededRun(19), "H18", "a cancelled `close` cancelled the shutdown, and the log stayed open"),
+    HostCase(SeededRun(150), "H6", "a client called a request invalid whose first attempt was applied"),
+    HostCase(SeededRun(19), "H10", "a cancelled call cancelled the shutdown, and the group could not be opened again"),
     HostCase(SeededRun(51), "H17", "a group was closed while a thread still used its state machine"),
     HostCase(SeededRun(84), "H3", "the backup of a member that lagged lacked a write"),
     HostCase(SeededRun(66), "H15", "`change` failed with a small `max_request_bytes`"),
