@@ -277,3 +277,13 @@ def test_an_answer_nobody_waits_for_any_more_is_no_error() -> None:
         await asyncio.sleep(0)
 
     run(scenario())
+
+
+def test_an_overload_refuses_commands_and_not_a_change_of_members() -> None:
+    outbox = Outbox(1, 1, GroupOptions(), 50)
+    outbox.limit(1, "the group is overloaded")
+    outbox.add_and_forget(b"first")
+    with pytest.raises(NotServedError, match="overloaded"):
+        outbox.add_and_forget(b"second")
+    outbox.add_and_forget(b"goal", Kind.SET_GOAL)
+    assert len(outbox) == 2

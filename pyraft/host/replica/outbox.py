@@ -215,7 +215,8 @@ class Outbox:
         follows: bool = False,
     ) -> Pending[W]:
         """Take a request whose outcome is for `done`, as `add` does."""
-        is_full = len(self._waiting) >= self._room or self._bytes + len(data) > self._options.max_waiting_bytes
+        room = self._room if kind is _COMMAND else self._options.max_requests  # an operator can act in an overload
+        is_full = len(self._waiting) >= room or self._bytes + len(data) > self._options.max_waiting_bytes
         if is_full and self._waiting:
             self.has_refused = True
             raise NotServedError(self.overload or "too many requests are waiting here", may_still_happen=False)
