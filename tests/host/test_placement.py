@@ -12,7 +12,8 @@ from virtual_hosts import Hosts, address, play
 from pyraft.host import BlockingHost, ChangeRefusedError, GroupOptions, HostOptions, Members, NotServedError
 from pyraft.host.membership import Goal
 from pyraft.host.replica.announcements import PRIORITIES
-from raftpb import ConfState
+from raftpb import ConfState, Message
+from raftpb.enums import MSG_HEARTBEAT
 
 NAMES = [f"g{number}" for number in range(30)]
 
@@ -248,6 +249,24 @@ def test_campaign_elects_at_once_and_leaves_a_working_leader_alone():
         hosts.cut_off(1)
         with pytest.raises(NotServedError, match="no leader"):
             await hosts.on(1, hosts.group(1).campaign(seconds=1))
+
+    play(scenario)
+
+
+def test_campaign_returns_a_leader_that_is_heard_again_in_the_same_turn():
+    async def scenario(hosts: Hosts):
+        await hosts.start_all("main", options=GroupOptions(election_ticks=1000))
+        await asyncio.sleep(0.5)
+        await hosts.on(2, hosts.group(2).campaign())
+        await hosts.propose(1)
+
+        async def campaign_as_a_heartbeat_arrives(group):
+            calling = asyncio.ensure_future(group.campaign())
+            await asyncio.sleep(0)
+            group.driver.node.step(Message(MSG_HEARTBEAT, 1, 2, group.status().term))
+            return await calling
+
+        assert await hosts.on(1, campaign_as_a_heartbeat_arrives(hosts.group(1))) == 2
 
     play(scenario)
 

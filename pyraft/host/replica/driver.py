@@ -502,6 +502,7 @@ class Driver(Duties):
         `is_crowded` with groups, only one tick does.
         """
         self.was_told_to_campaign = False
+        self.leadership.changed.set()  # for `elect`: no Ready shows a campaign that the old leader ended in its turn
         if self.suspended and not self.leadership.leader:  # it must not elect itself
             return
         options = self.options

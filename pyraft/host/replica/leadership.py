@@ -19,7 +19,7 @@ class Leadership:
         self.leader = 0
         self.term = term
         self.changed = Flag()
-        """Set at each change; for waiting, clear it first."""
+        """Set at each change, and at each tick; for waiting, clear it first."""
         self.events: Counter[str] = Counter()
         """How often each method of the listener was called."""
         self._node = node
