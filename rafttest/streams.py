@@ -95,6 +95,10 @@ async def _pairs(make: MakeStreams, listen: str, count: int) -> AsyncIterator[li
         return made[-1]
 
     server = await make(2).listen(listen, make_end)
+    if not isinstance(getattr(server, "address", None), str):
+        if isinstance(server, asyncio.AbstractServer):
+            server.close()
+        raise AssertionError(f"listen has returned a {type(server).__name__}, which has no `address`")
     streams = make(1)
     try:
         for number in range(count):

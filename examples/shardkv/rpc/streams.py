@@ -53,6 +53,10 @@ class GrpcStreams:
             call = channel.stream_stream(f"/{_SERVICE}/Carry")()
             if await _as_socket(call.read()) != b"!":
                 raise ConnectionResetError("the call has ended before it began")
+        except ConnectionResetError as error:
+            await channel.close()
+            needed = "gRPC streams" if self._tls is None else "gRPC streams, and trust the certificate of this node"
+            raise ConnectionError(f"it takes no gRPC call; all nodes must use {needed} ({error})") from None
         except BaseException:
             await channel.close()
             raise

@@ -129,12 +129,21 @@ async def _read_first(connection: Connection) -> tuple[int, bytes]:
     try:
         return await connection.read()
     except FrameError as error:
-        stranger = name_stranger(connection.peek())
-        raise FrameError(f"expected a node, got {stranger}") if stranger is not None else error from None
+        raise FrameError(why_no_node(connection.peek(), error)) from None
+
+
+def why_no_node(first: bytes, error: FrameError) -> str:
+    """Return why the other side, which began with `first`, is not taken for a node."""
+    stranger = name_stranger(first)
+    if stranger == "HTTP/2":
+        return "expected a node, got HTTP/2: if that is a node with gRPC, give all nodes the same kind of streams"
+    return str(error) if stranger is None else f"expected a node, got {stranger}"
 
 
 def name_stranger(first: bytes) -> str | None:
     """Return what speaks to this port, if it begins with `first` and is known; None if not."""
     if first[:2] == b"\x16\x03":
         return "TLS, which this node does not use"
+    if first[:2] + first[3:9] == b"\0\0\x04\0\0\0\0\0":  # a server begins with its SETTINGS
+        return "HTTP/2"
     return _STRANGERS.get(first[:4])

@@ -23,7 +23,7 @@ from pyraft.host.net.frames import (
     encode_nodes,
     encode_refusal,
 )
-from pyraft.host.net.handshake import check_name, name_stranger, read_hello
+from pyraft.host.net.handshake import check_name, name_stranger, read_hello, why_no_node
 from pyraft.host.net.incoming import Incoming
 from pyraft.host.net.limits import Limits
 from pyraft.host.net.nodes import Hello, Node, NodeTable, PeerRefusedError, Refusal, RefusedByPeerError, removed
@@ -140,9 +140,7 @@ class Listener:
             try:
                 kind, body = await connection.read()
             except FrameError as error:
-                stranger = name_stranger(connection.peek())
-                text = f"expected a node, got {stranger}" if stranger is not None else str(error)
-                raise PeerRefusedError(Refusal.MALFORMED, text) from None
+                raise PeerRefusedError(Refusal.MALFORMED, why_no_node(connection.peek(), error)) from None
         return read_hello(Kind.HELLO, kind, body)
 
     def _enter(self, key: tuple[int, Lane], connection: Connection) -> None:

@@ -110,6 +110,37 @@ asyncio.run(check_streams(make, authenticated={tls}))
 """
 
 
+@pytest.mark.long
+def test_nodes_with_different_streams_both_say_so():
+    done = subprocess.run([sys.executable, "-c", MIXED], capture_output=True, text=True, check=False, cwd=ROOT)
+    assert done.returncode == 0, done.stderr
+
+
+MIXED = """
+import asyncio
+from examples.shardkv.rpc.streams import GrpcStreams
+from pyraft.host import Host, HostOptions
+from pyraft.processes import free_ports
+
+class Nothing:
+    def apply(self, requests): return [b"" for _ in requests]
+    def capture(self): return bytes
+    def install(self, data): pass
+
+async def main():
+    founders = {id: f"127.0.0.1:{port}" for id, port in enumerate(free_ports(2), 1)}
+    options = [HostOptions(cluster="c", node=id, founders=founders) for id in founders]
+    async with await Host.open(options[0]) as tcp, await Host.open(options[1], streams=GrpcStreams()) as grpc:
+        for host in (tcp, grpc):
+            await host.open_group("main", Nothing())
+        for host, peer, text in ((tcp, 2, "the same kind of streams"), (grpc, 1, "must use gRPC streams")):
+            while text not in host.peers()[peer].problem:
+                await asyncio.sleep(0.01)
+
+asyncio.run(asyncio.wait_for(main(), 60))
+"""
+
+
 class WithoutBackPressure(UnixStreams):
     async def carry(self, protocol, reader, writer):
         protocol.pause_writing = protocol.resume_writing = lambda: None
@@ -128,9 +159,15 @@ class NeverRefused(UnixStreams):
         raise ConnectionRefusedError("no errno")
 
 
+class BareServer(UnixStreams):
+    async def listen(self, address, protocol_factory):
+        return await asyncio.get_running_loop().create_server(protocol_factory, "127.0.0.1", 0)
+
+
 @pytest.mark.parametrize(
     ("broken", "check", "text"),
     [
+        (BareServer, "order", "has no `address`"),
         (WithoutBackPressure, "stalled_reader", "reads nothing"),
         (LosingBytes, "order", "bytes came"),
         (NeverRefused, "refused", "no errno"),
