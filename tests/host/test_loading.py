@@ -173,9 +173,10 @@ def test_a_node_whose_snapshot_is_damaged_asks_another_for_its_own(
             assert await nodes.group(2).propose(b"last") == b"63"
             assert not nodes.group(2).status().differing
 
-    with caplog.at_level(logging.WARNING):
+    with caplog.at_level(logging.INFO):
         run(scenario())
     assert caplog.text.count("its state is lost here, and another member is asked for it") == 1
+    assert "group main: a snapshot from node" in caplog.text
     assert "came to nothing" not in caplog.text, "the member that has sent it has no reason to complain"
 
 

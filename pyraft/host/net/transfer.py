@@ -72,6 +72,7 @@ class Progress:
     began: float
     done: int = 0
     reported: float = 0.0
+    name: str = ""
 
     def add(self, size: int) -> None:
         """Count a block, and log how far it is now and then."""
@@ -87,8 +88,8 @@ class Progress:
         way = f"to node {self.peer}" if self.is_outgoing else f"from node {self.peer}"
         rate = (self.done - self.resumed) / seconds / 2**20
         logger.info(
-            "group %d: a snapshot %s %s: %.1f of %.1f MiB, %.1f of them were there before, %.1f MiB/s",
-            self.group,
+            "group %s: a snapshot %s %s: %.1f of %.1f MiB, %.1f of them were there before, %.1f MiB/s",
+            self.name,
             way,
             text,
             self.done / 2**20,
@@ -133,7 +134,8 @@ class Transfers:
         size = reader.manifest.size
         missing = sum(file.block_size(block) for one in wanted for file, block in map(blocks.find, one))
         now = asyncio.get_running_loop().time()
-        sender.progress = Progress(offer.group, peer, True, size, size - missing, now, size - missing)
+        name = self.store.name_of(offer.group)
+        sender.progress = Progress(offer.group, peer, True, size, size - missing, now, size - missing, name=name)
         self.active.append(sender.progress)
         try:
             answer = await sender.run(wanted)
@@ -151,7 +153,9 @@ class Transfers:
         partial = await self.work(connection, self.workers.open(lambda: self.store.receive(group, manifest)))
         size, missing = manifest.size, partial.missing_bytes
         now = asyncio.get_running_loop().time()
-        progress = Progress(group, peer, False, size, size - missing, now, size - missing)
+        progress = Progress(
+            group, peer, False, size, size - missing, now, size - missing, name=self.store.name_of(group)
+        )
         self.active.append(progress)
         self.figures.snapshot_resumed_bytes += size - missing
         try:

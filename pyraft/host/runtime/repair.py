@@ -59,6 +59,7 @@ class Opening:
         self._log = log
         self._scope = scope
         self._send = send
+        snapshots.note_name(group, name)
         if isinstance(machine, DurableStateMachine):
             snapshots.copied.add(group)
 

@@ -87,6 +87,15 @@ class SnapshotStore:
         """Bytes that they will need for that, by group."""
         self._arrived: set[int] = set()
         """Those of them whose snapshot is here, and not copied yet."""
+        self._names: dict[int, str] = {}
+
+    def note_name(self, group: int, name: str) -> None:
+        """Remember the name of a group, for the log."""
+        self._names[group] = name
+
+    def name_of(self, group: int) -> str:
+        """Return what the log calls a group."""
+        return self._names.get(group, str(group))
 
     def begin(self, group: int, is_wanted: Callable[[], bool] = lambda: True) -> SnapshotWriter:
         """Begin to make a snapshot; end it by `finish` or `abandon`. Writing stops once `is_wanted` says no."""

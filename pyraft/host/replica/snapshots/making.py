@@ -199,7 +199,9 @@ class Snapshots:
         try:
             snapshot = await self._write(captured)
         except OSError as error:
-            logger.warning("group %d: no snapshot was made at index %d: %s", self._group, index, error)
+            logger.warning(
+                "group %s: no snapshot was made at index %d: %s", self._store.name_of(self._group), index, error
+            )
             self.wanted = True
             self._pause_ticks = _PAUSE_TICKS
             return 0
@@ -244,7 +246,7 @@ class Snapshots:
         try:
             await self._scope.run(_REMOVING, lambda: self._store.sweep(self._group, named, keep))
         except OSError as error:
-            logger.warning("group %d: old snapshots cannot be removed: %s", self._group, error)
+            logger.warning("group %s: old snapshots cannot be removed: %s", self._store.name_of(self._group), error)
 
     def _is_overtaken(self, index: int) -> bool:
         """Tell whether a snapshot at `index` is of no use any more: one of the leader has come."""

@@ -134,7 +134,9 @@ class StateFiles:
             try:
                 await self._scope.run(_REMOVING, lambda: self._store.clear(older, named))
             except OSError as error:
-                logger.warning("group %d: an old snapshot cannot be removed: %s", self._group, error)
+                logger.warning(
+                    "group %s: an old snapshot cannot be removed: %s", self._store.name_of(self._group), error
+                )
             finally:
                 self.is_clearing = False
 
