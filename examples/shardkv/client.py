@@ -231,6 +231,8 @@ class ShardClient:
                 if not self._is_elsewhere(slot, reply):
                     return reply, is_doubtful
                 problem = f"slot {slot}: group {group} says {reply.code.name}"
+                if group == META:
+                    problem = f"slot {slot} belongs to no group yet: add one, with `shardkv ctl join NODE,NODE,NODE`"
                 if reply.code is Code.MOVED:
                     gone.add(group)
                 owner = self._routes.map.owners[slot]

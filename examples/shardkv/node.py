@@ -153,7 +153,7 @@ class Node:
         if host.failure.done():
             problem = f"it has failed: {host.failure.result()}"
         own = [number for number, group in self.agent.map.groups.items() if host.node in group.members()]
-        notes = [self.states.shortage, *(f"group {number} is not open" for number in own if number not in groups)]
+        notes = [self.states.shortage, *(self.states.why_not_open(number) for number in own if number not in groups)]
         refusals = {id: "" if peer.connected else peer.problem or "no connection" for id, peer in host.peers().items()}
         return Report(host.node, problem, "; ".join(filter(None, notes)), groups, refusals)
 

@@ -75,6 +75,8 @@ class States:
             self._directory = options.directory / f"node-{node}" if options.directory else data_dir / "shards"
         self._disks = [path for path in (data_dir, self._directory) if path is not None]
         self._durable: dict[int, DurableShard] = {}
+        self._found_empty: dict[int, Path] = {}
+        """The place of each state that had nothing when it was opened, by group."""
         self._lock = threading.Lock()
         """A thread goes on when the task that waits for it is cancelled."""
 
@@ -87,13 +89,24 @@ class States:
     def _open(self, number: int, kind: str) -> DurableShard:
         with self._lock:
             if number not in self._durable:
-                database = database_of(kind)(self._paths(number)[kind])
+                path = self._paths(number)[kind]
+                database = database_of(kind)(path)
                 try:
+                    is_empty = not database.saved()
                     self._durable[number] = DurableShard(database)
                 except BaseException:
                     database.close()
                     raise
+                if is_empty:
+                    self._found_empty[number] = path
             return self._durable[number]
+
+    def why_not_open(self, number: int) -> str:
+        """Return what to say of a group that belongs here and is not open."""
+        text, path = f"group {number} is not open", self._found_empty.get(number)
+        if path is None:
+            return text
+        return f"{text}, and had no pairs in {path}: if they are elsewhere, start the node with that --state-dir"
 
     def _paths(self, number: int) -> dict[str, Path]:
         if self._directory is None:
@@ -111,6 +124,7 @@ class States:
                     shutil.rmtree(path, ignore_errors=True)  # the next start tries again
 
         self.kinds.pop(number, None)
+        self._found_empty.pop(number, None)
         if self._directory is not None:
             await asyncio.to_thread(work)
 

@@ -19,7 +19,8 @@ from examples.shardkv.node import Node
 from examples.shardkv.routes import Routes
 from examples.shardkv.shard.slot import SlotStatus
 from examples.shardkv.slots import slot_of
-from pyraft.host import GroupOptions, HostOptions, Members
+from examples.shardkv.states import StateOptions
+from pyraft.host import GroupOptions, HostOptions, Members, NotServedError
 from pyraft.processes import free_ports
 
 SLOTS = 48
@@ -277,5 +278,42 @@ def test_a_node_is_waited_for_until_it_serves_its_groups(tmp_path: Path) -> None
             assert not (await asyncio.wait([waiting], timeout=0.2))[0]
             await routes.change("join 1")
             await waiting
+
+    run(scenario())
+
+
+def test_a_store_without_a_group_says_how_to_add_one(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with store(tmp_path, 1) as (_, routes):
+            problem = ""
+            while "ctl join" not in problem:  # a busy machine may time out before the answer
+                with pytest.raises(NotServedError) as caught:
+                    await ShardClient(routes, 0.3).get(KEYS[0])
+                problem = str(caught.value)
+                assert "NOT_HERE" not in problem
+
+    run(scenario())
+
+
+@pytest.mark.long
+def test_the_only_member_with_another_state_directory_says_so_and_loses_nothing(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def scenario() -> None:
+        async with store(tmp_path, 3) as (nodes, routes):
+            options, servers = nodes[3].host.options, [node.server.address for node in nodes.values()]
+            await routes.change("join 3")
+            await ShardClient(routes).put(KEYS[0], b"x")
+            await rest(routes)
+            await nodes[3].host.groups["shard-1"].snapshot()
+            await nodes[3].close()
+            state = StateOptions(directory=tmp_path / "other")
+            async with await Node.open(options, servers, QUICK, slots=SLOTS, state=state) as wrong:
+                while "correct that and start again" not in caplog.text:
+                    await asyncio.sleep(0.02)
+                assert f"had no pairs in {tmp_path / 'other'}" in wrong.report().note
+            async with await Node.open(options, servers, QUICK, slots=SLOTS) as right:
+                assert await ShardClient(routes).get(KEYS[0]) == b"x"
+                assert "not open" not in right.report().note
 
     run(scenario())

@@ -66,7 +66,10 @@ def _load(group: int, storage: WritableStorage, snapshot: Snapshot, machine: Mac
             return Loaded(storage, state)
     if not snapshot.is_empty():
         if not Reference.decode(snapshot.data).has_machine:
-            raise SnapshotDamagedError("the state machine has lost what it had saved")
+            raise SnapshotDamagedError(
+                "the state machine lacks what it had saved (if its directory is only not mounted, or another one than "
+                "before, correct that and start again)"
+            )
         with store.open(group, snapshot) as reader:
             state.install_snapshot(state.restore(reader))
     return Loaded(storage, state)
