@@ -25,7 +25,7 @@ from pyraft.host.base.system import System
 from pyraft.host.base.workers import Workers
 from pyraft.host.errors import GroupError, NewerVersionError
 from pyraft.host.group import Group, NodeAddresses
-from pyraft.host.identity import MAX_ID, cluster_id, founding_number
+from pyraft.host.identity import MAX_ID, cluster_id, founding_number, group_number
 from pyraft.host.log.interface import Admission, GroupRecord, LogStore, NodesRecord
 from pyraft.host.log.memory import MemoryLog
 from pyraft.host.log.writer import LogError, LogWriter
@@ -268,6 +268,12 @@ class Host:
     def cluster_id(self) -> str:
         """The id of the cluster; empty while a joiner waits to be let in. A restored cluster has a new one."""
         return self._nodes.identity.cluster_id
+
+    def founding_of(self, name: str) -> int:
+        """Return the founding number of a group; 0 while this node has received nothing of it. It is the same on all
+        members, and another one after a restore or a recovery, which may have lost acknowledged writes.
+        """
+        return self._routing.founding_of(group_number(name))
 
     @property
     def groups(self) -> Mapping[str, Group]:

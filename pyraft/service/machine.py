@@ -4,8 +4,8 @@
                 BEGIN | cluster, epoch, version
     snapshot    MAGIC | FORMAT | cluster, epoch, version, and the bytes of each state by name, as MessagePack
 
-BEGIN is logged once for each cluster that the state lives in: after the founding, and after each restore. No call is
-proposed before it.
+BEGIN is logged once for each cluster that the state lives in: after the founding, and after each restore or
+recovery. No call is proposed before it.
 """
 
 from __future__ import annotations

@@ -63,6 +63,7 @@ class Node(AsyncParts):
         """Cheaper to compare than the loop. In a forked child the group refuses the call."""
         self._version = 0
         """A version that is known to be in force; 0 until the state is known to have begun in this cluster."""
+        self._known_cluster = ""
         self._term = 0
         """The term that this node leads; 0 if it does not."""
         self._running: dict[asyncio.Task[None], None] = {}
@@ -144,14 +145,22 @@ class Node(AsyncParts):
             )
 
     def _has_begun(self) -> bool:
-        return self.machine.cluster == self.host.cluster_id != ""
+        return self.machine.cluster == self._cluster() != ""
+
+    def _cluster(self) -> str:
+        """Return the id under which the state begins here; empty while a joiner does not know it. A recovery of the
+        group alone keeps the id of the cluster, and may have lost tokens all the same.
+        """
+        if not self._known_cluster and (founding := self.host.founding_of(GROUP)):
+            self._known_cluster = f"{self.host.cluster_id}-{founding:x}"
+        return self._known_cluster
 
     def _begin_request(self) -> bytes:
         """A new cluster begins at the newest version of the founders that are there."""
         status = self.group.version_status()
         assert status is not None
         version = min(filter(None, status.members.values()), default=status.newest)
-        return begin(self.host.cluster_id, self.settings.epoch or int(time.time()), version)
+        return begin(self._cluster(), self.settings.epoch or int(time.time()), version)
 
     # -- the state on this node
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import shutil
 import subprocess
 import sys
 import threading
@@ -18,6 +19,7 @@ from shops import Order, Shop, Shop2, SoldOutError
 import pyraft.__main__
 from pyraft.host import DataDirectoryError, TlsFiles
 from pyraft.host.backup import save
+from pyraft.host.recovery import recover
 from pyraft.processes import Child, Supervisor, free_ports
 from pyraft.service import AsyncClient, NotServedError, Service, Settings, VersionError, connect
 
@@ -98,6 +100,25 @@ def test_a_backup_is_restored_by_the_command_and_begins_a_higher_epoch(tmp_path)
     line = ["restore", str(tmp_path / "backup"), str(tmp_path / "new"), "--name=pyraft", "--node=1"]
     assert pyraft.__main__.main([*line, f"1={settings.listen}"]) == 0
     assert asyncio.run(main(replace(settings, data_dir=tmp_path / "new", epoch=5), 4)) == first + 1
+
+
+@pytest.mark.parametrize("groups", [None, ["service"]])
+def test_tokens_rise_after_a_recovery_that_has_lost_some(tmp_path, groups):
+    settings, names = local(tmp_path), iter(range(3))
+
+    async def token(settings, has_learner=False):
+        async with Service(settings=settings) as service:
+            await settled(service)
+            if has_learner:  # a group of one needs no recovery
+                await service.node.group.change(learners={2: addresses(1)[0]}, seconds=60)
+            async with service.lock(str(next(names)), ttl=600) as held:
+                return held.token
+
+    first = asyncio.run(token(settings, has_learner=True))
+    shutil.copytree(settings.data_dir, tmp_path / "survivor")
+    lost = asyncio.run(token(settings))
+    recover(tmp_path / "survivor", groups)
+    assert first + 1 == lost < asyncio.run(token(replace(settings, data_dir=tmp_path / "survivor")))
 
 
 @pytest.mark.long

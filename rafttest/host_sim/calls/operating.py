@@ -201,6 +201,8 @@ async def inspect(turn: Turn) -> None:
             turn.report("H9", f"the host is at {host.address}, and counts {host.figures()}")
         if group.members.ids and not host.cluster_id:
             turn.report("H9", "the host has a group with members, and no cluster")
+        if group.members.ids and not host.founding_of(group.name):
+            turn.report("H9", "the group has members, and no founding number")
         if server.served > server.limits.connections:
             turn.report("H9", f"the port serves {server.served} clients, more than its limit")
 
