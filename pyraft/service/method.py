@@ -20,12 +20,13 @@ from msgspec.msgpack import Decoder, Encoder
 from pyraft.host import NewerVersionError
 from pyraft.service.errors import ArgumentError, ResultError
 from pyraft.service.state import Mark
-from pyraft.service.value_types import check_type, has_floats
+from pyraft.service.value_types import check_depth, check_type, has_any_depth, has_floats, has_varying_defaults
 
 FORMAT: Final = 1
 
-NOT_ENCODED: Final = (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError)
-"""What msgspec raises for a value that it cannot encode, or for bytes that are not of a type."""
+NOT_ENCODED: Final = (TypeError, ValueError, ArithmeticError, RecursionError, msgspec.MsgspecError)
+"""What msgspec raises for a value that it cannot encode, or for bytes that are not of a type; and `Decimal` for a
+comparison with a signalling NaN."""
 
 _RESULT: Final = b"\0"
 _RAISED: Final = b"\1"
@@ -65,6 +66,8 @@ class Method:
         check_type(result, f"the result of {title}", may_have_sets=self.is_query)
         self._decode_result = Decoder(result).decode
         self._has_floats = not self.is_query and has_floats(result)
+        self._has_any_depth = any(map(has_any_depth, types))
+        self._has_varying_defaults = any(map(has_varying_defaults, types))
         self._positional = sum(one.kind is not one.KEYWORD_ONLY for one in parameters)
         self._has_keywords = self._positional < len(parameters)
         self._least = max((n for n, one in enumerate(parameters, 1) if one.default is one.empty), default=0)
@@ -83,7 +86,11 @@ class Method:
             if kwargs or not self._least <= len(args) <= self._positional:
                 args = self._by_position(args, kwargs)
             data = _encode(args)
-            self._decoders[data[0]](data)
+            if self._has_any_depth:
+                check_depth(data)
+            decoded = self._decoders[data[0]](data)
+            if self._has_varying_defaults:  # a dict may stand for a record, and lack a field
+                data = _encode(decoded)
         except NOT_ENCODED as error:
             raise ArgumentError(f"{self.title}: {self._with_names(error)}") from None
         return self.head + data
@@ -139,6 +146,14 @@ class Method:
                 "that has made it. A method must keep its parameters; add a new one with since="
             ) from None
         return arguments
+
+    def check_depth(self, request: bytes) -> None:
+        """Raise ArgumentError if the arguments in a client's request are nested too deep."""
+        if self._has_any_depth:
+            try:
+                check_depth(request[self._start :])
+            except NOT_ENCODED as error:
+                raise ArgumentError(f"{self.title}: {error}") from None
 
     def run(self, state: object, request: bytes) -> bytes:
         """Call the method, and return the reply. Raises what it raises and does not declare; NewerVersionError."""

@@ -59,6 +59,9 @@ class Port:
             method.arguments(request)
         except NewerVersionError as error:
             raise ValueError(f"{_VERSION}node {self._node} does not know the call: {error}") from None
+        except Exception as error:  # of the `__post_init__` of an argument
+            raise ValueError(f"{_ARGUMENT}an argument cannot be made: {error!r}") from None
+        method.check_depth(request)
         try:
             self._gate.check(method, request, self._machine.version)
         except VersionError as error:

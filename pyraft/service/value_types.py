@@ -9,6 +9,12 @@ import msgspec
 from msgspec import inspect as info
 
 _RECORDS: Final = (info.StructType, info.DataclassType)
+_OF_ANY_DEPTH: Final = (info.AnyType, info.RawType, info.TypedDictType, info.NamedTupleType, *_RECORDS)
+"""A record may contain itself, and fields that it does not know are skipped."""
+
+_MOST_DEPTH: Final = 100
+_NO_CONTAINER: Final = bytes(byte for byte in range(256) if not (0x80 <= byte <= 0x9F or 0xDC <= byte <= 0xDF))
+"""The bytes that no array or map of MessagePack begins with."""
 
 
 def check_type(annotation: object, what: str, *, may_have_sets: bool = False) -> None:
@@ -31,6 +37,37 @@ def check_type(annotation: object, what: str, *, may_have_sets: bool = False) ->
 def has_floats(annotation: object) -> bool:
     """Return True if there is a float within the type. An int may stand in its place until it is decoded."""
     return any(isinstance(part, info.FloatType) for part in _parts(info.type_info(annotation), set()))
+
+
+def has_any_depth(annotation: object) -> bool:
+    """Return True if the type does not limit how deep its values are nested."""
+    return any(isinstance(part, _OF_ANY_DEPTH) for part in _parts(info.type_info(annotation), set()))
+
+
+def has_varying_defaults(annotation: object) -> bool:
+    """Return True if decoding may call a factory that has another result on each node, such as `uuid4`."""
+    records = (part for part in _parts(info.type_info(annotation), set()) if isinstance(part, _RECORDS))
+    optional = (field for record in records for field in record.fields if not field.required)
+    return any(_default(field) is msgspec.NODEFAULT for field in optional)
+
+
+def check_depth(data: bytes) -> None:
+    """Raise ValueError or RecursionError if MessagePack is nested too deep. Whether that can be decoded depends on the
+    depth of the stack: the caller might succeed, and every node fail.
+    """
+    if len(data) <= _MOST_DEPTH or len(data.translate(None, _NO_CONTAINER)) <= _MOST_DEPTH:
+        return
+    try:
+        level = [msgspec.msgpack.decode(data)]
+    except (TypeError, msgspec.DecodeError):  # a record may be a key; then it must leave much of the stack to spare
+        msgspec.msgpack.decode(b"\x91" * 5 * _MOST_DEPTH + data, type=msgspec.Raw)
+        return
+    for _ in range(_MOST_DEPTH + 1):
+        containers = [value for value in level if type(value) in (list, tuple, dict)]
+        if not containers:
+            return
+        level = [inner for one in containers for inner in ((*one, *one.values()) if type(one) is dict else one)]
+    raise ValueError(f"a value is nested more than {_MOST_DEPTH} levels deep")
 
 
 def _parts(kind: info.Type, seen: set[int]) -> Iterator[info.Type]:

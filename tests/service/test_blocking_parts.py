@@ -7,6 +7,7 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
 
@@ -50,6 +51,18 @@ def node(tmp_path_factory):
 def client(node):
     with connect(addresses=node.address) as client:
         yield client
+
+
+def test_a_watch_that_is_polled_without_waiting_gets_its_changes(client):
+    watch = client.kv.watch("p/", after=client.kv.items().revision, timeout=0)
+    for value in range(2):
+        client.kv.set("p/a", value)
+        for _ in range(600):
+            with suppress(TimeoutError):
+                assert next(watch).value == value
+                break
+        else:
+            pytest.fail("the change has not come")
 
 
 def test_keys_and_a_watch(client):

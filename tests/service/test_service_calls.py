@@ -2,6 +2,10 @@
 
 import asyncio
 import logging
+from dataclasses import dataclass, field
+from decimal import Decimal
+from typing import Any
+from uuid import UUID, uuid4
 
 import pytest
 from shops import Order, Shop, Shop2, SoldOutError, app, app2
@@ -14,9 +18,11 @@ from pyraft.service import (
     NotServedError,
     ResultError,
     Service,
+    State,
     TermChangedError,
     VersionError,
     command,
+    query,
 )
 
 pytest_plugins = ["pytest_pyraft"]
@@ -85,6 +91,80 @@ async def test_the_client_port_takes_only_commands_that_every_node_can_apply(raf
     with pytest.raises(VersionError, match="no method 'double'"):
         await nodes.client(app2).call(Shop2.double, "tea")
     assert await nodes[1].call(Shop.items) == {}
+
+
+@dataclass
+class Note:
+    body: Any = None
+    id: UUID = field(default_factory=uuid4)
+    price: Decimal = Decimal(0)
+
+    def __post_init__(self):
+        assert self.body != "spam"
+
+
+@dataclass(frozen=True)
+class Tag:
+    number: int
+
+
+class Notes(State):
+    notes: list[Note] = []  # noqa: RUF012
+
+    @command
+    def add(self, note: Note) -> None:
+        self.notes.append(note)
+
+    @query
+    def count(self, tags: dict[Tag, Any]) -> int:
+        return len(tags)
+
+
+def nested(levels):
+    value = 0
+    for level in range(levels):
+        value = [value] if level % 2 else {"a": value}
+    return value
+
+
+async def test_a_value_that_a_deeper_stack_could_not_decode_is_refused(raft_cluster):
+    service = Service(Notes)
+    nodes = await raft_cluster(service, replay=False)
+    for caller in [await nodes.leader(), nodes.client()]:
+        for levels in [101, *range(1000, 850, -7)]:
+            with pytest.raises(ArgumentError, match=r"nested|recursion"):
+                await caller.call(Notes.add, Note(nested(levels)))
+            with pytest.raises(TypeError, match=r"nested|recursion"):
+                await caller.kv.set("a", nested(levels))
+        await caller.call(Notes.add, Note([nested(90)] * 5))
+        assert await caller.call(Notes.count, dict.fromkeys(map(Tag, range(200)))) == 200
+        await caller.kv.set("a", nested(100))
+        assert await caller.kv.items() == {"a": nested(100)}
+    async with Client([node.settings.client_listen for node in nodes]) as client:
+        with pytest.raises(ValueError, match="nested"):  # in a field that is skipped
+            await client.propose(service.schema.find(Notes.add).head + b"\x91\x81\xa1x" + b"\x91" * 500 + b"\0")
+
+
+async def test_a_number_that_cannot_be_compared_stops_no_digest(raft_cluster):
+    nodes = await raft_cluster(Service(Notes), replay=False)
+    await nodes[1].call(Notes.add, Note(price=Decimal("sNaN")))
+    await asyncio.sleep(30)
+    assert [await node.call(Notes.count, {}) for node in nodes] == [0] * 3
+
+
+async def test_a_client_is_told_that_an_argument_refuses_its_values(raft_cluster):
+    service = Service(Notes)
+    nodes = await raft_cluster(service, replay=False)
+    async with Client([node.settings.client_listen for node in nodes]) as client:
+        with pytest.raises(ValueError, match="cannot be made: AssertionError"):
+            await client.propose(service.schema.find(Notes.add).head + b"\x91\x81\xa4body\xa4spam")
+
+
+async def test_the_caller_fills_in_a_default_that_differs_from_call_to_call(raft_cluster):
+    nodes = await raft_cluster(Service(Notes), replay=False)
+    await nodes[1].call(Notes.add, {"body": "a dict in place of the dataclass"})
+    await nodes.until(lambda: all(node.state(Notes).notes for node in nodes))
+    assert len({node.state(Notes).notes[0].id for node in nodes}) == 1
 
 
 async def test_arguments_and_results_share_nothing_with_the_state(raft_cluster):

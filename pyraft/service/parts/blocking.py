@@ -9,14 +9,17 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractAsyncContextManager, suppress
 from types import TracebackType
-from typing import Any, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from pyraft.blocks import LockLostError
 from pyraft.host import HostError
 from pyraft.service.callers import BlockingCaller
 from pyraft.service.parts.keys import Change, Item, Items, Keys, Position
+from pyraft.service.parts.timing import milliseconds
 
 T = TypeVar("T")
+
+_LEAST_WATCH_SECONDS: Final = 0.1
 
 
 class BlockingKeys:
@@ -47,9 +50,12 @@ class BlockingKeys:
         return self._run(lambda client: Keys(client).delete(key, if_revision=if_revision))
 
     def watch(self, prefix: str = "", *, after: int | None = None, timeout: float | None = None) -> Iterator[Change]:
-        """As `Keys.watch`, for `for`. `timeout`: raise TimeoutError after so many seconds without a change; the
-        iterator can be used further.
+        """As `Keys.watch`, for `for`. `timeout`: raise TimeoutError after so many seconds without a change, but no
+        sooner than 0.1, so that there is time to ask; the iterator can be used further.
         """
+        if timeout is not None:
+            milliseconds("timeout", timeout, 0)
+            timeout = max(timeout, _LEAST_WATCH_SECONDS)
         return _BlockingWatch(self._run, prefix, after, timeout)
 
 

@@ -13,6 +13,7 @@ from pyraft.blocks import Event, HistoryLostError
 from pyraft.service.callers import Caller
 from pyraft.service.parts.state import PartsState
 from pyraft.service.parts.timing import milliseconds, wait_for
+from pyraft.service.value_types import check_depth
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,6 +150,7 @@ def _encode(value: Any) -> bytes:
     try:
         data = msgspec.msgpack.encode(value)
         msgspec.msgpack.decode(data)
+        check_depth(data)
     except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
         raise TypeError(f"expected a value that MessagePack can hold, got {type(value).__name__}: {error}") from None
     return data
