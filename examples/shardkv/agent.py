@@ -35,6 +35,7 @@ from .map_file import MapFile
 from .meta import Meta
 from .meta.changes import RefusedError
 from .meta.cluster_map import ClusterMap, ShardGroup
+from .meta.machine import check_command
 from .routes import META_NAME, Routes, group_name
 from .shard.machine import BaseShard
 from .shard.questions import answer
@@ -120,7 +121,7 @@ class Agent:
             return False
         is_member = not group.is_removed and (self._host.node in group.members.ids or bool(self._host.options.founders))
         if is_member and META_NAME not in self._server.groups:
-            self._server.add(group, self._meta.answer)
+            self._server.add(group, self._meta.answer, check_command)
         elif not is_member and META_NAME in self._server.groups:
             self._server.remove(META_NAME)
         return is_member and group.leader != 0

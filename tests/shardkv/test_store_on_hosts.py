@@ -258,6 +258,19 @@ def test_a_client_has_all_operations(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.parametrize("command", ["node 9 nonsense 127.0.0.1:2", "node 9 127.0.0.1:1 nonsense 2", "carried 9"])
+def test_a_command_that_would_end_every_node_does_not_reach_the_map(tmp_path: Path, command: str) -> None:
+    async def scenario() -> None:
+        async with store(tmp_path, 1) as (nodes, routes):
+            with pytest.raises(ValueError, match=r"nonsense|only the leader"):
+                await routes.change(command)
+            await routes.change("join 1")
+            await rest(routes)
+            assert not nodes[1].host.failure.done()
+
+    run(scenario())
+
+
 def test_an_address_where_no_client_reaches_it_is_refused() -> None:
     """Everybody would have looked for the node on his own machine."""
 

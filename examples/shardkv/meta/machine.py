@@ -27,7 +27,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from hashlib import blake2b
 
-from pyraft.host import Request
+from pyraft.host import Client, Request, normalize_address
 
 from ..levels import LEVEL, LEVELS
 from ..slots import META, SLOTS
@@ -143,6 +143,16 @@ class Meta:
         found = ClusterMap.decode(data)
         LEVELS.check(found.level)
         self.map = found
+
+
+def check_command(data: bytes) -> None:
+    """Raise ValueError for a client's command that would be applied, and leave a map that nobody can follow."""
+    match data.split()[1:]:
+        case [b"carried", *_]:  # the members that it leaves out would delete their replicas
+            raise ValueError("only the leader of the meta group reports its members; use `members 0` or `replace`")
+        case [b"node", _, address, peer, *_]:
+            Client([address.decode()])  # raises as it would for every client; it connects to nobody
+            normalize_address(peer.decode())
 
 
 def _ids(nodes: bytes) -> list[int]:
