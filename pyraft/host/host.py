@@ -26,6 +26,7 @@ from pyraft.host.base.workers import Workers
 from pyraft.host.errors import GroupError, NewerVersionError
 from pyraft.host.group import Group, NodeAddresses
 from pyraft.host.identity import MAX_ID, cluster_id, founding_number, group_number
+from pyraft.host.log.directory import DataDirectoryError
 from pyraft.host.log.interface import Admission, GroupRecord, LogStore, NodesRecord
 from pyraft.host.log.memory import MemoryLog
 from pyraft.host.log.writer import LogError, LogWriter
@@ -569,11 +570,12 @@ class Host:
     def fail(self, error: BaseException) -> None:
         """Stop everything, because of an error that cannot be mended."""
         if not self.failure.done():
+            is_explained = isinstance(error, LogError | DataDirectoryError | OSError | NewerVersionError)  # no bugs
             logger.error(
                 "this node has stopped; end the process and start it again: %s: %s",
                 type(error).__name__,
                 error,
-                exc_info=None if isinstance(error, LogError | OSError | NewerVersionError) else error,  # no bugs
+                exc_info=None if is_explained else error,
             )
             self._fail("this node has failed", error)
 
@@ -588,7 +590,7 @@ class Host:
         entry = self._table[failure.group]
         is_alone = entry.handle is not None and entry.handle.options.isolate_apply_errors
         who = entry.life.name if is_alone else "this node"
-        if isinstance(failure.error, NewerVersionError):
+        if isinstance(failure.error, NewerVersionError | DataDirectoryError):  # no bugs of `apply`
             logger.error("%s has stopped: %s: %s", who, failure, failure.error)
         else:
             logger.error(
