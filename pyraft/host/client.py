@@ -44,6 +44,7 @@ from pyraft.host.net.client_frames import (
 )
 from pyraft.host.net.connection import Connection
 from pyraft.host.net.frames import BATCH_BYTES, FrameError, Kind, decode_refusal
+from pyraft.host.net.handshake import name_stranger
 from pyraft.host.net.limits import Limits
 from pyraft.host.net.nodes import PeerRefusedError
 from pyraft.host.net.problems import describe, report_crash
@@ -533,6 +534,8 @@ class Client:
             self._flush()
             return await connection.wait_ended()
         except (OSError, FrameError, UnicodeError) as error:  # the last is that of a name that cannot be looked up
+            if isinstance(error, FrameError) and name_stranger(connection.peek()) == "HTTP":
+                return FrameError("it answers in HTTP, as an admin port does; give a client the port for clients")
             return error
         finally:
             self._connection = None

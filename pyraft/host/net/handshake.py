@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
+from pyraft.host.net.client_frames import ClientKind
 from pyraft.host.net.connection import Connection
 from pyraft.host.net.frames import (
     HELLO_BYTES,
@@ -115,6 +116,8 @@ def check_name(connection: Connection, id: int, tls: TlsFiles | None) -> None:
 
 def read_hello(expected: Kind, kind: int, body: bytes) -> tuple[Lane, Hello]:
     """Read the first frame of the other side. Raises PeerRefusedError unless it is as expected, and of this version."""
+    if kind == ClientKind.HELLO:
+        raise PeerRefusedError(Refusal.MALFORMED, "this port is for nodes; give a client the port for clients")
     if kind != expected:
         raise PeerRefusedError(Refusal.MALFORMED, f"expected a frame {expected.name}, got one of kind {kind}")
     try:

@@ -85,4 +85,4 @@ def split_address(listen: str) -> tuple[str, int]:
     with suppress(ValueError):
         if host and port.isascii() and port.isdigit() and int(port) < 2**16 and not set(host) & set("/@?# "):
             return host, int(port)
-    raise ValueError(f"expected host:port to listen at, got {listen[:60]!a}")
+    raise ValueError(f"expected an address host:port, got {listen[:60]!a}")
