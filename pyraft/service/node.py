@@ -12,8 +12,9 @@ from contextvars import ContextVar, copy_context
 from threading import get_ident
 from typing import Any, Concatenate, Final
 
-from pyraft.host import ClientLimits, Group, Host, HostError, Listener, NotServedError, serve_clients
+from pyraft.host import ClientLimits, Group, Host, HostError, Listener, NotServedError, cluster_id, serve_clients
 from pyraft.service.callers import P, R, S, Tasks
+from pyraft.service.errors import SettingsError
 from pyraft.service.gate import Gate
 from pyraft.service.joining import add_joiners, become_voter
 from pyraft.service.machine import Machine, begin
@@ -193,6 +194,7 @@ class Node(AsyncParts):
         settings = self.settings
         self.machine.on_apply = self._changed.set
         self.group = await self.host.open_group(GROUP, self.machine, options=settings.group, listener=_Events(self))
+        self._check_founders()
         self._gate = Gate(self.group, self.machine.schema.by_head.values())
         if settings.client_port:
             port = Port(self.id, self.group, self.machine, self._gate, lambda: bool(self._term) and self._has_begun())
@@ -217,6 +219,19 @@ class Node(AsyncParts):
         for task in self.tasks.running_tasks:
             self._spawn(_keep_running(task, self))
         self._start_leading_tasks()
+
+    def _check_founders(self) -> None:
+        """Refuse to go on alone beside founders that would elect a leader of their own, and take writes too."""
+        options, members = self.host.options, self.group.members
+        strangers = sorted(options.founders.keys() - members.ids - members.removed)
+        if strangers and members.ids == {self.id}:
+            if self.host.cluster_id != cluster_id(options.cluster, options.founders):
+                raise SettingsError(
+                    f"{options.data_dir} belongs to a cluster of node {self.id} alone, so the nodes {strangers} of "
+                    "PYRAFT_FOUNDERS would found a second one. To keep the data, start this node with PYRAFT_LISTEN in "
+                    "place of PYRAFT_FOUNDERS, and the others with PYRAFT_JOIN and empty directories. To begin without "
+                    "it, choose another PYRAFT_DATA_DIR"
+                )
 
     async def _serve_admin(self) -> None:
         from pyraft.admin import serve_admin  # aiohttp is slow to import

@@ -21,7 +21,7 @@ from pyraft.host import DataDirectoryError, TlsFiles
 from pyraft.host.backup import save
 from pyraft.host.recovery import recover
 from pyraft.processes import Child, Supervisor, free_ports
-from pyraft.service import AsyncClient, NotServedError, Service, Settings, VersionError, connect
+from pyraft.service import AsyncClient, NotServedError, Service, Settings, SettingsError, VersionError, connect
 
 HERE = Path(__file__).parent
 PYRAFT = [sys.executable, "-m", "pyraft"]
@@ -83,6 +83,34 @@ def test_a_start_that_fails_leaves_nothing_open(tmp_path):
             await service.stop()
 
     asyncio.run(main())
+
+
+def test_a_single_node_grows_by_joiners_and_not_by_founders(tmp_path):
+    one, two, three = addresses(3)
+    alone = Settings(data_dir=tmp_path / "1", listen=one, tick_seconds=0.05)
+    founder = replace(alone, founders={1: one, 2: two, 3: three})
+
+    async def main():
+        async with Service(Shop, settings=alone) as first:
+            await settled(first)
+            await first.call(Shop.add, "tea")
+        with pytest.raises(SettingsError, match=r"nodes \[2, 3\] of PYRAFT_FOUNDERS would found a second"):
+            await Service(Shop, settings=founder).start()
+        joiner = replace(alone, node=2, data_dir=tmp_path / "2", listen=two, join=[one])
+        async with Service(Shop, settings=alone) as first, Service(Shop, settings=joiner) as second:
+            async with asyncio.timeout(120):
+                while 2 not in first.node.group.members.voters or not second.node.state(Shop).stock:
+                    await asyncio.sleep(0.02)
+            assert second.node.state(Shop).stock == {"tea": 1}
+
+    async def survive():
+        async with Service(Shop, settings=replace(alone, founders={1: one, 2: two})) as first:
+            await settled(first)
+            assert first.node.group.members.voters == {1}
+
+    asyncio.run(main())
+    assert pyraft.__main__.main(["recover", str(tmp_path / "1"), "--group=service", "--yes"]) == 0
+    asyncio.run(survive())
 
 
 def test_a_backup_is_restored_by_the_command_and_begins_a_higher_epoch(tmp_path):
