@@ -19,6 +19,7 @@ from typing import Any, Final
 from msgspec.msgpack import Decoder, decode, encode
 
 from pyraft.host import NewerVersionError, Request
+from pyraft.service.lost_fields import lost_fields
 from pyraft.service.method import FORMAT, NOT_ENCODED, failure
 from pyraft.service.schema import Schema, has_own_snapshot
 from pyraft.service.state import State, mark_of
@@ -235,7 +236,24 @@ class Machine:
                 f"the snapshot does not fit {cls.__name__} ({error}): start the program that has made it. A field must "
                 "keep its type; add a new one, and fill it in a @migration"
             ) from None
+        if data is not None and not has_own_snapshot(cls):
+            _check_fields(state, data)
         return state
+
+
+def _check_fields(state: State, data: bytes) -> None:
+    """Raise ValueError if a field seems renamed. One that is only missing here is normal on a node that goes back."""
+    for name, dropped, added in lost_fields(state, data):
+        if added:
+            raise ValueError(
+                f"the snapshot has {name}.{dropped[0]}, which this program lacks, and not {name}.{added[0]}, so data "
+                f"would be lost. Put the field {dropped[0]} back; to move its data, copy it in a @migration"
+            )
+        logger.warning(
+            "the snapshot has fields of %s that this program lacks, and their values are dropped: %s",
+            name,
+            ", ".join(dropped),
+        )
 
 
 def _hook(state: State, name: str) -> Callable[..., Any] | None:

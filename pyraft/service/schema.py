@@ -60,6 +60,8 @@ class Schema:
             name = getattr(function, "__qualname__", repr(function))
             if (cls := self.classes[""]) is State:
                 raise TypeError(f"{name} cannot be called: no class of the state was given")
+            if inspect.ismethod(function) and function.__func__ in self._by_function:
+                raise TypeError(f"name the method by its class, as {name}, and not by an instance")
             raise TypeError(f"expected a method of the class {cls.__name__} with @command or @query, got {name}")
         return method
 

@@ -70,6 +70,12 @@ def check_depth(data: bytes) -> None:
     raise ValueError(f"a value is nested more than {_MOST_DEPTH} levels deep")
 
 
+def records_in(cls: type) -> dict[type, info.StructType | info.DataclassType]:
+    """Return the structs and dataclasses within a type, by class, the outermost first."""
+    parts = _parts(info.type_info(cls), set())
+    return {getattr(part.cls, "__origin__", part.cls): part for part in parts if isinstance(part, _RECORDS)}
+
+
 def _parts(kind: info.Type, seen: set[int]) -> Iterator[info.Type]:
     """Yield a type and all types within it."""
     if id(kind) in seen:
@@ -89,18 +95,18 @@ class Comparable:
     """
 
     def __init__(self, cls: type) -> None:
-        records = [part for part in _parts(info.type_info(cls), set()) if isinstance(part, _RECORDS)]
+        records = records_in(cls)
         self._fields = {
-            getattr(record.cls, "__origin__", record.cls): [
+            kind: [
                 (field.name, field.encode_name, _default(field))
                 for field in sorted(record.fields, key=lambda field: field.encode_name)
             ]
-            for record in records
+            for kind, record in records.items()
         }
         self._cls = cls
         self._flat = {
             field.name
-            for field in records[0].fields
+            for field in next(iter(records.values())).fields
             if not any(isinstance(part, _RECORDS) for part in _parts(field.type, set()))
         }
         """Fields of the state without records in them, which need not be walked."""

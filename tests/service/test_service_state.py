@@ -170,6 +170,49 @@ def test_a_new_field_changes_no_digest_until_it_is_used():
     assert new.digest() != old.digest()
 
 
+def record(base=msgspec.Struct, options=None, **defaults):
+    fields = [(name, type(value), value) for name, value in defaults.items()]
+    return msgspec.defstruct("Row", fields, bases=(base,), **options or {})
+
+
+def test_a_renamed_field_is_refused_and_a_removed_one_is_reported(caplog):
+    old = machine_of(record(State, count=0, other=0))
+    old.states[""].count = 5
+    with pytest.raises(ValueError, match=r"has Row\.count, which this program lacks, and not Row\.total"):
+        restored(old, record(State, total=0, other=0))
+    assert restored(old, record(State, count=0, other=0, total=0)).states[""].count == 5
+    assert not caplog.text
+    restored(old, record(State, other=0))
+    assert "dropped: count" in caplog.text
+
+
+@pytest.mark.parametrize("options", [{}, {"tag": True}, {"rename": "upper"}, {"omit_defaults": True}])
+def test_a_renamed_field_is_found_at_any_depth(options, caplog):
+    def holding(row):
+        return state({"rows": dict[tuple[int, int], list[row | None]]}, rows={})
+
+    row = record(options=options, owner="")
+    old = machine_of(holding(row))
+    old.states[""].rows[1, 2] = [None, row("me")]
+    with pytest.raises(ValueError, match=r"(?i)has Row\.owner.* not Row\.user"):
+        restored(old, holding(record(options=options, user="")))
+    assert restored(old, holding(record(options=options, owner="", user=""))).states[""].rows[1, 2][1].owner == "me"
+    assert not caplog.text
+
+
+def test_a_field_is_added_beside_keys_that_are_records():
+    key = record(options={"frozen": True}, x=0)
+    old = machine_of(state({"rows": dict[key, float]}, rows={}))
+    old.states[""].rows[key(1)] = 2
+    assert restored(old, state({"rows": dict[key, float], "n": int}, rows={}, n=0)).states[""].rows == {key(1): 2}
+
+
+def test_a_method_of_an_instance_is_explained():
+    schema = Schema(Shop, {})
+    with pytest.raises(TypeError, match=r"by its class, as Shop\.add"):
+        schema.find(Shop().add)
+
+
 def test_a_program_stops_at_a_call_that_it_does_not_know():
     machine, add = machine_of(Shop), Schema(Shop, {}).find(Shop.add).head
     for data, text in [
