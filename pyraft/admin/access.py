@@ -16,6 +16,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from pyraft.admin.tokens import Caller, Role, Tokens
+from raftpb.errors import reduce_error
 
 
 class AccessRefusedError(Exception):
@@ -24,6 +25,8 @@ class AccessRefusedError(Exception):
     def __init__(self, status: HTTPStatus, reason: str) -> None:
         super().__init__(reason)
         self.status = status
+
+    __reduce__ = reduce_error
 
 
 ANYBODY: Final = Caller("a client", Role.ADMIN)

@@ -10,6 +10,8 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
+from raftpb.errors import reduce_error
+
 HEADERS: Final = {"X-Content-Type-Options": "nosniff", "Cache-Control": "no-store"}
 
 
@@ -20,6 +22,8 @@ class ProblemError(Exception):
         super().__init__(reason)
         self.status = status
         self.code = code
+
+    __reduce__ = reduce_error
 
 
 def answer_json(answer: Mapping[str, object] | msgspec.Struct, status: int = HTTPStatus.OK) -> web.Response:

@@ -8,6 +8,7 @@ import inspect
 import pickle
 import pkgutil
 from contextlib import suppress
+from http import HTTPStatus
 from pathlib import Path
 
 import pytest
@@ -21,8 +22,10 @@ SAMPLES = {
     "str": "text",
     "int": 3,
     "bool": True,
+    "HTTPStatus": HTTPStatus.CONFLICT,
     "Path": Path("somewhere"),
     "BaseException": OSError("cause"),
+    "BaseException | None": OSError("cause"),
     "Exception": ValueError("cause"),
     "Message": Message(MessageType.MsgHup),
     **{kind.__name__: next(iter(kind)) for kind in (DropReason, ReadDropReason, InvalidReason, Refusal)},

@@ -9,6 +9,7 @@ from types import TracebackType
 from typing import Final, TypeVar
 
 from pyraft.host import Group, NotServedError, RemovedError
+from raftpb.errors import reduce_error
 from rafttest.host_sim.calls.choices import Choices
 from rafttest.host_sim.calls.site import Site, SiteEndedError
 from rafttest.host_sim.calls.world import OWN_TASK, World
@@ -29,6 +30,8 @@ class CallFailedError(Exception):
         super().__init__(repr(error))
         self.error = error
         self.may_still_happen = error is None or getattr(error, "may_still_happen", False)
+
+    __reduce__ = reduce_error
 
 
 class Turn:
