@@ -156,10 +156,14 @@ def _variables(environ: Mapping[str, str] | None) -> dict[str, str]:
 
 
 def _warn_of_typos(given: Mapping[str, str]) -> None:
-    """Other programs have variables with the same prefix, so an unknown one is no error."""
+    """Other programs have variables with the same prefix, so an unknown one is no error, unless the node would
+    run alone for want of the one that was meant.
+    """
     known = [*_READERS, *_TLS, "ADDRESSES", "ADMIN", "ADMIN_TOKEN_FILE", "ADMIN_CA", "ADMIN_CERT", "ADMIN_KEY"]
     for name in sorted(given.keys() - known):
         for meant in difflib.get_close_matches(name, known, 1, 0.8):
+            if meant in ("FOUNDERS", "JOIN") and not given.keys() & {"FOUNDERS", "JOIN"}:
+                raise SettingsError(f"{_PREFIX}{name} is no setting; write {_PREFIX}{meant}, or unset it to run alone")
             logger.warning("%s%s is not used; is %s%s meant?", _PREFIX, name, _PREFIX, meant)
 
 

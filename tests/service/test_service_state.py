@@ -294,3 +294,9 @@ def test_settings_come_from_the_environment(tmp_path, caplog):
 def test_a_wrong_setting_is_named(given, text):
     with pytest.raises(SettingsError, match=text):
         Settings.from_env({f"PYRAFT_{name}": text for name, text in given.items()})
+
+
+@pytest.mark.parametrize(("name", "meant"), [("FOUNDER", "FOUNDERS"), ("JOINS", "JOIN")])
+def test_a_node_does_not_run_alone_because_of_a_typo(name, meant):
+    with pytest.raises(SettingsError, match=f"write PYRAFT_{meant}, or unset"):
+        Settings.from_env({f"PYRAFT_{name}": "1=a:1"})
