@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
-from pyraft.host import HostError
+from pyraft.host import HostError, NotServedError
 from pyraft.host.__main__ import main
 from pyraft.host.log.offline import reading
 
@@ -60,7 +60,7 @@ async def execute(code, values=None, **names):
     if values:
         code = re.sub("|".join(map(re.escape, values)), lambda found: values[found[0]], code)
     compiled = compile(code, "the manual", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
-    await eval(compiled, {"contextlib": contextlib, "HostError": HostError, **names})
+    await eval(compiled, {"contextlib": contextlib, "HostError": HostError, "NotServedError": NotServedError, **names})
 
 
 @dataclass
