@@ -28,7 +28,7 @@ GO_PEER: Final = HERE / "peers" / "etcd_raft"
 RUST_PEER: Final = HERE / "peers" / "raft_rs"
 
 _CORE_PACKAGES: Final = ("raftpb", "pyraft")
-_ABOVE: Final = ("pyraft/aio", "pyraft/host")
+_ABOVE: Final = ("pyraft/aio", "pyraft/host", "pyraft/blocks", "pyraft/admin", "pyraft/service")
 """Packages that are mostly interpreted: a build refers to those files where they are, and stays when they change."""
 _CORE_FILES: Final = ("setup.py", "pyproject.toml", "README.md", "LICENSE")
 _UVLOOP: Final = "uvloop==0.24.0"

@@ -134,7 +134,7 @@ async def main():
         for host in (tcp, grpc):
             await host.open_group("main", Nothing())
         for host, peer, text in ((tcp, 2, "the same kind of streams"), (grpc, 1, "must use gRPC streams")):
-            while text not in host.peers()[peer].problem:
+            while text not in str(host.peers().get(peer)):
                 await asyncio.sleep(0.01)
 
 asyncio.run(asyncio.wait_for(main(), 60))
