@@ -5,7 +5,7 @@ VENV := .venv
 PY := $(VENV)/bin/python
 CODE := raftpb pyraft rafttest examples benchmarks tests setup.py
 # What runs on Windows, too; mypy follows its imports.
-PORTABLE := raftpb pyraft/*.py pyraft/aio rafttest/__main__.py rafttest/cli/replay.py
+PORTABLE := raftpb $(filter-out pyraft/processes.py,$(wildcard pyraft/*.py)) pyraft/aio rafttest/__main__.py rafttest/cli/replay.py
 TRACES ?= tests/traces
 MINUTES ?= 10
 SIM_MINUTES ?= 5

@@ -55,10 +55,11 @@ class Node:
         options: GroupOptions,
         slots: int,
         connections: int,
-        state: StateOptions,
-        file: MapFile,
+        state: StateOptions | None = None,
+        file: MapFile | None = None,
     ) -> None:
         """Use `Node.open`."""
+        state, file = state or StateOptions(), file or _map_file_of(host.options)
         self.host = host
         self.server = ClientServer(ClientLimits(connections=connections), host.system)
         self.meta = Meta(slots)
@@ -99,7 +100,7 @@ class Node:
         database_of(state.kind)
         if options.data_dir is not None and (options.data_dir / _MAP_FILE).exists() and not has_log(options.data_dir):
             refuse_traces(options.data_dir, [_MAP_FILE])
-        map_file = map_file or MapFile(options.data_dir / _MAP_FILE if options.data_dir is not None else None)
+        map_file = map_file or _map_file_of(options)
         if options.join:
             options = await _with_present_nodes(options, servers, map_file.load())
         node = cls(
@@ -184,6 +185,10 @@ class Node:
             self.states.close()
             raise
         self.states.close()
+
+
+def _map_file_of(options: HostOptions) -> MapFile:
+    return MapFile(options.data_dir / _MAP_FILE if options.data_dir is not None else None)
 
 
 async def _with_present_nodes(options: HostOptions, servers: Sequence[str], known: ClusterMap) -> HostOptions:
