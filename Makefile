@@ -98,7 +98,7 @@ docs: requirements-docs.txt  ## the guides and the API as a site, in build/site
 wheel: $(VENV)/.ready  ## build the wheel into dist/, compiled unless PYRAFT_COMPILE=0
 	@$(PY) -m build --no-isolation --wheel --outdir dist .
 
-compiled: $(VENV)/.ready  ## install as the README says; then the traces, the quick tests and a rolling upgrade
+compiled: $(VENV)/.ready  ## install as the README says; then the traces and the quick tests
 	@.ci/compiled
 
 interpreters:  ## all tests on the oldest and the newest Python that is installed, interpreted and compiled
