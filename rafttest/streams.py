@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
@@ -96,8 +97,9 @@ async def _pairs(make: MakeStreams, listen: str, count: int) -> AsyncIterator[li
 
     server = await make(2).listen(listen, make_end)
     if not isinstance(getattr(server, "address", None), str):
-        if isinstance(server, asyncio.AbstractServer):
-            server.close()
+        # uvloop's server is no AbstractServer, and its loop never closes while one is open.
+        if hasattr(server, "close") and inspect.isawaitable(closing := server.close()):
+            await closing
         raise AssertionError(f"listen has returned a {type(server).__name__}, which has no `address`")
     streams = make(1)
     try:
