@@ -100,6 +100,7 @@ def test_ten_thousand_increments_are_ten_thousand_although_the_leader_is_killed(
         nodes[leader - 1].send_signal(signal.SIGKILL)
         assert 0 < int(before.split()[1]) < 10_000, "it was to be killed under load"
         output, _ = adding.communicate(timeout=300)
+        assert "asking again" in output
         assert output.splitlines()[-1] == "10000"
         nodes[leader - 1].wait()
         read_until(reader.start(servers[leader - 1], terminals), r"group counter: node (\d) leads")

@@ -33,7 +33,6 @@ def test_every_package_that_exports_is_listed():
     for top in LIBRARY:
         found = pkgutil.walk_packages(importlib.import_module(top).__path__, f"{top}.")
         packages |= {one.name for one in found if one.ispkg and not one.name.startswith("pyraft.examples")}
-    packages.remove("rafttest.host_sim.calls")  # internal: it exports to the simulator and to tests/on_real_hosts
     assert {name for name in packages if hasattr(importlib.import_module(name), "__all__")} <= LISTED
 
 

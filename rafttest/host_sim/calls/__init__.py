@@ -10,22 +10,14 @@ It knows nothing of the simulator, so it also runs on real hosts: derive from `W
     settings   the options of one process
 """
 
-from rafttest.host_sim.calls.choices import Choices
-from rafttest.host_sim.calls.settings import Settings, draw_settings
-from rafttest.host_sim.calls.site import Site, SiteEndedError
-from rafttest.host_sim.calls.table import ROWS, Row, play, serves
-from rafttest.host_sim.calls.world import GroupFacts, World
-
-__all__ = [
-    "ROWS",
-    "Choices",
-    "GroupFacts",
-    "Row",
-    "Settings",
-    "Site",
-    "SiteEndedError",
-    "World",
-    "draw_settings",
-    "play",
-    "serves",
-]
+from rafttest.host_sim.calls.choices import Choices as Choices
+from rafttest.host_sim.calls.settings import Settings as Settings
+from rafttest.host_sim.calls.settings import draw_settings as draw_settings
+from rafttest.host_sim.calls.site import Site as Site
+from rafttest.host_sim.calls.site import SiteEndedError as SiteEndedError
+from rafttest.host_sim.calls.table import ROWS as ROWS
+from rafttest.host_sim.calls.table import Row as Row
+from rafttest.host_sim.calls.table import play as play
+from rafttest.host_sim.calls.table import serves as serves
+from rafttest.host_sim.calls.world import GroupFacts as GroupFacts
+from rafttest.host_sim.calls.world import World as World
