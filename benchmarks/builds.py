@@ -30,6 +30,8 @@ RUST_PEER: Final = HERE / "peers" / "raft_rs"
 _CORE_PACKAGES: Final = ("raftpb", "pyraft")
 _ABOVE: Final = ("pyraft/aio", "pyraft/host", "pyraft/blocks", "pyraft/admin", "pyraft/service")
 """Packages that are mostly interpreted: a build refers to those files where they are, and stays when they change."""
+_ABOVE_SUFFIXES: Final = (".py", ".html", ".css", ".js")
+"""The dashboard's page too: raftexample reads it when it starts."""
 _CORE_FILES: Final = ("setup.py", "pyproject.toml", "README.md", "LICENSE")
 _UVLOOP: Final = "uvloop==0.24.0"
 _COMPILER: Final = sysconfig.get_config_var("CC")
@@ -124,7 +126,7 @@ def _core_sources() -> list[Path]:
 def _interpreted() -> set[Path]:
     """The files of the packages above the core that setup.py does not compile."""
     compiled = {ROOT / module for module in runpy.run_path(str(ROOT / "setup.py"))["MODULES"]}
-    return {path for package in _ABOVE for path in _files(ROOT / package, (".py",))} - compiled
+    return {path for package in _ABOVE for path in _files(ROOT / package, _ABOVE_SUFFIXES)} - compiled
 
 
 def _files(folder: Path, suffixes: tuple[str, ...]) -> list[Path]:

@@ -4,6 +4,7 @@ import sys
 
 import pytest
 
+from benchmarks import builds
 from benchmarks.builds import ROOT
 from benchmarks.cluster_load.systems.base import ClusterError
 from benchmarks.cluster_load.systems.raftexample import Raftexample
@@ -36,3 +37,10 @@ def test_our_nodes_answer_both_loads_and_an_error_does_not_count():
     assert list(measure(side, loads, 0.2, lambda _: None)) == loads
     with pytest.raises(ClusterError, match="host: 3 were lost"):
         measure(Side(side.nodes, lambda *_: {"error": "3 were lost"}), loads, 0.2, lambda _: None)
+
+
+@pytest.mark.skipif(not (ROOT / "pyraft").is_dir(), reason="needs the checkout")
+def test_a_compiled_build_has_the_page_that_raftexample_reads_at_its_start():
+    page = {path for path in (ROOT / "pyraft" / "admin" / "page").iterdir() if path.is_file()}
+    assert page
+    assert page <= builds._interpreted()
