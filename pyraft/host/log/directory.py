@@ -183,16 +183,21 @@ class DataDirectory:
     def check(self) -> None:
         """Raise DataDirectoryError if the next start would not find what is written now; call it before each commit."""
         self.watch.check()
-        with _naming(self._mark_path):  # a copy over the directory keeps all names and inodes
-            if os.pread(self._mark_fd, len(self._marked), self._marked_at) != self._marked:
-                raise lost(self._mark_path, "was overwritten while it was in use")
+        try:
+            found = os.pread(self._mark_fd, len(self._marked), self._marked_at)
+        except OSError as error:
+            raise _named(error, self._mark_path) from error
+        if found != self._marked:  # a copy over the directory keeps all names and inodes
+            raise lost(self._mark_path, "was overwritten while it was in use")
 
     def set_mark(self, sequence: int) -> None:
         """Remember that transaction `sequence`, and all before it, are durable."""
         number = struct.pack(">Q", sequence)
         self._marked, self._marked_at = number + struct.pack(">I", zlib.crc32(number)), sequence % 2 * _SLOT_DISTANCE
-        with _naming(self._mark_path):
+        try:
             os.pwrite(self._mark_fd, self._marked, self._marked_at)
+        except OSError as error:
+            raise _named(error, self._mark_path) from error
 
     def sync(self) -> None:
         """Make the mark itself durable, and the names of all files."""
@@ -342,7 +347,11 @@ def _naming(path: Path) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        raise OSError(error.errno, error.strerror, str(path)) from error
+        raise _named(error, path) from error
+
+
+def _named(error: OSError, path: Path) -> OSError:
+    return OSError(error.errno, error.strerror, str(path))
 
 
 def _lock(path: Path) -> int:

@@ -105,6 +105,8 @@ class SqliteLog(CheckedStore):
         self._sequence = found.sequence
         self._unread = found.storages
         """The logs as they were at the opening, until they are given away or written to."""
+        self._last: dict[int, tuple[int, int]] = {}
+        """By group, the index and the term of the entry that was added last: each append asks for it."""
         self._is_synced = True
         directory.watch.add(self.path.name, grows_to=1)
         # If the disk is full for a moment when the file is made, SQLite says that it uses a write-ahead log, and does
@@ -156,12 +158,16 @@ class SqliteLog(CheckedStore):
 
     def term_at(self, group: int, index: int) -> int | None:
         """As in Rows."""
+        last = self._last.get(group)
+        if last is not None and last[0] == index:
+            return last[1]
         query = "SELECT term FROM entries WHERE group_id = ? AND idx = ?"
         row = self._connection.execute(query, (group, index)).fetchone()
         return None if row is None else int(row[0])
 
     def delete_entries(self, group: int, first: int, last: int) -> None:
         """As in Rows."""
+        self._last.pop(group, None)
         query = "DELETE FROM entries WHERE group_id = ? AND idx BETWEEN ? AND ?"
         self._connection.execute(query, (group, first, last))
 
@@ -172,6 +178,8 @@ class SqliteLog(CheckedStore):
             numbers = (group, entry.index, entry.term, int(entry.type))
             rows.append((*numbers, entry.data, checksum("entries", numbers, entry.data)))
         self._connection.executemany("INSERT INTO entries VALUES (?, ?, ?, ?, ?, ?)", rows)
+        if entries:
+            self._last[group] = (entries[-1].index, entries[-1].term)
 
     def put_snapshot(self, group: int, snapshot: Snapshot) -> None:
         """As in Rows."""

@@ -243,9 +243,11 @@ class CheckedStore(ABC):
 
     def commit(self, records: Sequence[Record]) -> None:
         """Write all of `records`, in order, or nothing. Raises as LogStore says."""
-        with self.transaction(sync=any(needs_sync(record) for record in records)) as transaction:
-            for record in records:
-                transaction.add(record)
+        sync = any(map(needs_sync, records))
+        transaction = self._open_transaction(sync)
+        for record in records:
+            transaction.add(record)
+        self._close_transaction(transaction, sync)
 
     def load(self, group: int) -> WritableStorage:
         """Return the log of `group` as it is now. Raises ValueError if the group was destroyed."""
@@ -260,10 +262,16 @@ class CheckedStore(ABC):
     @contextmanager
     def transaction(self, *, sync: bool) -> Iterator[Transaction]:
         """Commit what is added to the transaction inside the block; durable after it if `sync`."""
+        transaction = self._open_transaction(sync)
+        yield transaction
+        self._close_transaction(transaction, sync)
+
+    def _open_transaction(self, sync: bool) -> Transaction:
         self._check_usable()
         self._is_usable = False
-        transaction = self._begin(sync)
-        yield transaction
+        return self._begin(sync)
+
+    def _close_transaction(self, transaction: Transaction, sync: bool) -> None:
         self._commit(transaction, sync)
         contents = self._contents
         contents.identity, contents.nodes = transaction.identity, transaction.nodes

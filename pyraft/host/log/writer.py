@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable
-from concurrent.futures import Executor, ThreadPoolExecutor
+from concurrent.futures import Executor
 from functools import partial
 from typing import Protocol, TypeVar
 
@@ -23,6 +23,7 @@ from pyraft import WritableStorage
 from pyraft.host.base.figures import Figures
 from pyraft.host.base.workers import in_thread
 from pyraft.host.log.interface import LogStore, Record
+from pyraft.host.log.thread import LogThread
 from pyraft.host.log.transaction import needs_sync
 from raftpb.errors import reduce_error
 
@@ -82,7 +83,7 @@ class LogWriter:
         """For its properties: they may be read at any time."""
         self._failed = failed
         self._figures = Figures() if figures is None else figures
-        self._own = ThreadPoolExecutor(max_workers=1, thread_name_prefix="log") if executor is None else None
+        self._own = LogThread() if executor is None else None
         self._executor = executor or self._own
         self._working = threading.Lock()
         self._waiting: list[tuple[tuple[Record, ...], Done]] = []
@@ -190,7 +191,7 @@ class LogWriter:
         if records:
             figures.log_commits += 1
             figures.log_records += len(records)
-        if any(needs_sync(record) for record in records):
+        if any(map(needs_sync, records)):
             figures.log_syncs += 1
             figures.log_sync_microseconds += int(seconds * 1_000_000)
 

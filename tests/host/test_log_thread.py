@@ -1,0 +1,62 @@
+"""The thread of a log: order, errors, and its end."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import subprocess
+import sys
+import threading
+
+import pytest
+
+from pyraft.host.log.thread import LogThread
+
+
+def test_jobs_run_in_order_also_after_an_error_or_a_cancellation():
+    async def scenario():
+        thread, done, loop = LogThread(), [], asyncio.get_running_loop()
+        failing = loop.run_in_executor(thread, lambda: 1 // 0)
+        loop.run_in_executor(thread, lambda: done.append("cancelled")).cancel()
+        assert await loop.run_in_executor(thread, lambda: [*done, threading.current_thread().name]) == [
+            "cancelled",
+            "log",
+        ]
+        with pytest.raises(ZeroDivisionError):
+            await failing
+        thread.shutdown()
+        with pytest.raises(RuntimeError, match="has ended"):
+            thread.submit(int)
+
+    asyncio.run(scenario())
+
+
+def test_the_thread_ends_when_nobody_has_the_executor_any_more():
+    async def scenario():
+        executor = LogThread()
+        return await executor.submit(lambda: executor and threading.current_thread())
+
+    thread = asyncio.run(scenario())
+    gc.collect()
+    thread.join(30)
+    assert not thread.is_alive()
+
+
+def test_the_exit_waits_for_a_job_and_later_functions_of_atexit_are_served():
+    program = """
+import asyncio, atexit, time
+
+async def start(work):
+    return thread.submit(work)
+
+async def late():
+    print(await thread.submit(lambda: "late"))
+
+atexit.register(lambda: asyncio.run(late()))
+from pyraft.host.log.thread import LogThread
+
+thread = LogThread()
+asyncio.run(start(lambda: (time.sleep(0.3), print("written"))))
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=True)
+    assert (done.stdout.split(), done.stderr) == (["written", "late"], "")
