@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from numbers import Real
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -38,6 +39,17 @@ def _check_counts(options: object, *names: str) -> None:
             raise TypeError(f"{name} is {value!r}; expected an int")
         if value < 1:
             raise ValueError(f"{name} is {value}; expected at least 1")
+
+
+def _check_numbers(options: object, *names: str) -> None:
+    for name in names:
+        check_is_number(name, getattr(options, name))
+
+
+def check_is_number(name: str, value: object) -> None:
+    """Raise TypeError unless `value` is a number; from the environment or a file it is often text."""
+    if not isinstance(value, Real):
+        raise TypeError(f"{name} is {value!r:.60}; expected a number")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -124,6 +136,7 @@ class HostOptions:
             raise ValueError(
                 f"node {self.node} is not among the founders {sorted(self.founders)}; to join later, use join"
             )
+        _check_numbers(self, "tick_seconds", "close_seconds")
         if not _SHORTEST_TICK_SECONDS <= self.tick_seconds <= 60:
             raise ValueError(f"tick_seconds is {self.tick_seconds}; expected a time from a microsecond to a minute")
         if not (0 < self.close_seconds <= _LONGEST_SECONDS or self.close_seconds == math.inf):
@@ -173,6 +186,10 @@ class GroupOptions:
 
     batch_bytes: int = 32 << 10
     """The total size of requests that are put into one entry."""
+
+    batch_seconds: float = 0.01
+    """While an earlier entry of this node is unanswered, requests wait to share the next one, for at most so long after
+    that one has left. 0: they never wait, which costs throughput and gives the lowest latency over slow links."""
 
     inflight_bytes: int = 16 << 20
     """Bytes of entries that one follower has not acknowledged yet."""
@@ -225,6 +242,10 @@ class GroupOptions:
         _check_counts(self, "election_ticks", "max_request_bytes", "max_requests", "max_waiting_bytes", "max_reads")
         _check_counts(self, "max_client_sessions", "snapshot_entries", "snapshot_bytes", "keep_snapshots")
         _check_counts(self, "batch_bytes", "inflight_bytes")
+        _check_numbers(self, "request_seconds", "batch_seconds", "snapshot_seconds", "idle_ticks", "learner_margin")
+        _check_numbers(self, "catch_up_entries", "catch_up_bytes", "slow_follower_bytes")
+        if not 0 <= self.batch_seconds <= 1:
+            raise ValueError(f"batch_seconds is {self.batch_seconds}; expected a time from 0 to 1")
         if not 2 <= self.election_ticks < 2**60:
             raise ValueError(f"election_ticks is {self.election_ticks}; expected at least 2, and less than 2^60")
         if not self.learner_margin >= 0:

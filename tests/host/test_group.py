@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 
 import pytest
@@ -95,9 +96,10 @@ def test_requests_proposed_together_are_applied_in_their_order_whatever_is_lost(
         follower = await cluster.follower()
         await follower.group.propose(b"first")
         lost: list[Message] = []
+        every_other = itertools.cycle((True, False))
 
         def lose(message: Message) -> bool:
-            if message.type is MessageType.MsgProp and len(cluster.sent) % 2 == 0 and len(lost) < 3:
+            if message.type is MessageType.MsgProp and next(every_other) and len(lost) < 3:
                 lost.append(message)
                 return True
             return False

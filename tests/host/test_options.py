@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from dataclasses import fields
 from typing import Any
 
 import pytest
@@ -76,3 +77,9 @@ def test_an_entry_fits_into_a_message(option: str) -> None:
     check(8 << 20)
     with pytest.raises(ValueError, match=f"{option} is 8388609; expected at most 8388608, or larger message_bytes"):
         check((8 << 20) + 1)
+
+
+@pytest.mark.parametrize("name", [field.name for field in fields(GroupOptions) if field.type in ("int", "float")])
+def test_a_number_that_is_given_as_text_is_named(name):
+    with pytest.raises(TypeError, match=f"^{name} is '1'; expected"):
+        GroupOptions(**{name: "1"})

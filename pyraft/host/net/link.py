@@ -45,6 +45,7 @@ class MessageLane:
         """Tells whether messages may wait: while connected, and during the first attempt. Later they only grow old."""
         self.queued_bytes = 0
         self.dropped = 0
+        self._loop = asyncio.get_running_loop()
         self._peer = peer
         self._reports = reports
         self._limits = limits
@@ -89,9 +90,9 @@ class MessageLane:
             return
         if not patience:
             self._is_scheduled = True
-            asyncio.get_running_loop().call_soon(self._flush)
+            self._loop.call_soon(self._flush)
         elif self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(patience, self._flush)
+            self._timer = self._loop.call_later(patience, self._flush)
 
     def _overtake(self, group: int, packed: bytes) -> None:
         """Queue a message ahead of all that are not urgent. Those do not take its room."""

@@ -48,6 +48,9 @@ class ApplyQueue:
 
     def begin_turn(self, was_idle: bool) -> None:
         """Let the next group in once all have been served since the last. `was_idle`: the last turn has done that."""
+        if not (self.seconds or self._admitted or self.waiting):
+            self._turns += 1
+            return
         has_begun = any(self._admitted.values())
         if self.seconds or has_begun:
             self.is_busy = self.seconds >= CALL_SECONDS

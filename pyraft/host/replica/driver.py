@@ -52,6 +52,8 @@ from pyraft.host.replica import digests
 from pyraft.host.replica.access import Mode
 from pyraft.host.replica.admission import Admission
 from pyraft.host.replica.announcements import DRAINING, ENTRY_REQUESTS, HOST, PROMISE, REQUEST_BYTES, Levels, with_level
+from pyraft.host.replica.batching import Batching
+from pyraft.host.replica.commit_notices import CommitNotices
 from pyraft.host.replica.core_config import core_config
 from pyraft.host.replica.digests import Digests
 from pyraft.host.replica.election_clock import ElectionClock
@@ -78,7 +80,7 @@ from pyraft.host.replica.steps import Steps, best_voter, needed_from
 from pyraft.host.replica.turns import ApplyError, Turns
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotReader, SnapshotStore
 from raftpb import ConfChangeV2, ConfState, Entry, EntryType, Message, Snapshot
-from raftpb.enums import MSG_APP, MSG_APP_RESP, MSG_HEARTBEAT, MSG_HEARTBEAT_RESP, MSG_SNAP
+from raftpb.enums import MSG_APP, MSG_APP_RESP, MSG_HEARTBEAT, MSG_HEARTBEAT_RESP, MSG_PROP, MSG_SNAP
 
 logger = logging.getLogger("pyraft.host.driver")
 
@@ -173,7 +175,9 @@ class Driver(Duties):
         self._admission = Admission(self.name, self.node, self.state, self.outbox, patience)
         self._handover = Handover(self.id, self.name, self.node, timeout, tick_seconds)
         self._election_clock = ElectionClock(self.node, timeout)
+        self._batching = Batching(self.outbox, options.batch_seconds, self.wake)
         self._probes = Probes()
+        self._notices = CommitNotices(partial(self._network.send, self.group))
         self._signs = SignsOfLife(self.id, timeout)
         self._pace = Pace(self.name, tick_seconds, timeout)
         self._others_requests = MOST_REQUESTS
@@ -472,14 +476,26 @@ class Driver(Duties):
         self._turns.mark(self)
 
     def _schedule_turn(self) -> None:
-        """Take a turn, and one with `prepare` if anybody waits."""
-        (self.wake if len(self.outbox) or len(self.reads) else self._turns.ask)()
+        """Take a turn, and one with `prepare` if requests or reads wait for the node."""
+        if self.outbox.has_unsent or self.reads.has_unasked:
+            self.wake()
+        else:
+            self._turns.ask()
 
     def prepare(self) -> None:
         """Give the node the requests and reads that wait for it, and see to snapshots; part of a turn."""
         if self.life.reason:
             return
+        if self.outbox.has_unsent:
+            self._propose()
+        if not self._lease_clock.is_behind():
+            self.reads.ask(self.node)
+        self._make_snapshot()
+
+    def _propose(self) -> None:
         self.outbox.limit_entries(min(self._pace.requests, self._others_requests))
+        if self._batching.holds():
+            return
         while (entry := self.outbox.next_entry()) is not None:
             try:
                 self.node.propose(entry.encode())
@@ -487,9 +503,7 @@ class Driver(Duties):
                 self.outbox.put_back(error.reason.value)
                 break
             self.outbox.note_sent()
-        if not self._lease_clock.is_behind():
-            self.reads.ask(self.node)
-        self._make_snapshot()
+            self._batching.note_sent()
 
     def time_requests(self, count: int) -> None:
         """So many ticks passed for the requests and reads that wait, and none for the core."""
@@ -515,6 +529,7 @@ class Driver(Duties):
             self._retries.on_ticks(count, self.state.index)
         else:
             self._promises.on_ticks(count)
+            self._notices.on_tick()
         self.reads.on_ticks(count, options.election_ticks)
         if self.is_removed:
             self._yield_leadership()
@@ -558,6 +573,8 @@ class Driver(Duties):
             return True
         if message.type is MSG_APP_RESP:
             self._probes.forget(message.from_)
+        elif message.type is MSG_PROP:
+            self._notices.note_forwarded(message.from_)
         if self._signs.silences:
             self._signs.note(message)
         self._promises.before_step(message)
@@ -634,6 +651,7 @@ class Driver(Duties):
         """Send nothing and serve nobody, for `reason`; go on if it is empty."""
         self.suspended = reason
         if reason:
+            self._notices.discard()
             self.fail_waiters(reason)
         self.wake()
 
@@ -661,6 +679,8 @@ class Driver(Duties):
         self._turns.remove(self._driven)
         self.machine_owner.stop()
         self._kept.clear()
+        self._batching.stop()
+        (self._notices.flush if self.life.cause is None else self._notices.discard)()
         self.is_resting = False
         self.fail_waiters(self.life.reason)
         self.leadership.end()
@@ -725,7 +745,7 @@ class Driver(Duties):
             messages = [one for one in messages if one.type in _SIGNS_OF_LIFE]
         for message in messages:
             is_append = message.type is MSG_APP and message.entries
-            self._network.send(self.group, self._probes.thin(message) if is_append else message)
+            self._notices.send(self._probes.thin(message) if is_append else message)
 
     def send_snapshot(self, message: Message) -> bool | None:
         """Give it to the network with its files, which may be those of another snapshot that will do as well; the
@@ -746,7 +766,7 @@ class Driver(Duties):
                 self.snapshots.files.note_damage()
             self.report_snapshot(message.to, False)
         else:
-            self._network.send(self.group, message)
+            self._notices.send(message)
 
     def change_role(self, soft_state: SoftState) -> None:
         """Another node leads, or none."""
@@ -764,7 +784,8 @@ class Driver(Duties):
             return
         for read in reads:
             self.reads.answer(read.context)
-        self._schedule_turn()
+        if self.reads.has_unasked:
+            self.wake()
 
     def abort_reads(self, reads: Sequence[AbortedRead]) -> None:
         """Requeue aborted reads."""

@@ -250,6 +250,15 @@ class Outbox:
         """Put at most so many requests into one entry from now on."""
         self._entry_requests = requests
 
+    def fills_entry(self) -> bool:
+        """Return True if one entry cannot take more than the unsent requests."""
+        if len(self._unsent) >= self._entry_requests:
+            return True
+        size = 0
+        for pending in self._unsent:
+            size += REQUEST_BYTES + len(pending.item.data)
+        return size >= self._options.batch_bytes
+
     def next_entry(self) -> Registration | Batch | None:
         """Return what to propose next; None if there is nothing. Follow it by `note_sent` or `put_back`."""
         if not self.session:

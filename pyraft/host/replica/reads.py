@@ -46,6 +46,7 @@ class Reads:
         """The reason why the last question could not be asked, for people."""
         self.fresh_at = float("-inf")
         """The loop's time at which this node's state was last known to be as new as any."""
+        self._loop = asyncio.get_running_loop()
         self._node = node
         self._nonce = nonce
         self._max_count = max_count
@@ -67,12 +68,17 @@ class Reads:
     def __len__(self) -> int:
         return self._count
 
+    @property
+    def has_unasked(self) -> bool:
+        """True if `ask` may have a question to put."""
+        return self._asks_again or bool(self._waiting)
+
     def add(self) -> asyncio.Future[None]:
         """Take a reader; done once it may read. Raises NotServedError if too many are waiting."""
         if self._count >= self._max_count:
             raise NotServedError("too many reads are waiting here", may_still_happen=False)
         self._count += 1
-        reader: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        reader: asyncio.Future[None] = self._loop.create_future()
         reader.add_done_callback(self._forget)
         self._waiting.append(reader)
         self._deadlines.append((self._clock + self._patience, reader))
@@ -88,7 +94,7 @@ class Reads:
             return
         self._rounds += 1
         context = _CONTEXT.pack(self._node, self._nonce, self._rounds)
-        now = asyncio.get_running_loop().time()  # before: with a lease, this is when the answer is decided
+        now = self._loop.time()  # before: with a lease, this is when the answer is decided
         try:
             node.read_index(context)
         except ReadDroppedError as error:

@@ -60,6 +60,7 @@ class Turns:
         self._fail = fail
         self._apply_failed = apply_failed or (lambda failure: self.fail(failure.error))
         self._loop = ReadyLoop()
+        self._event_loop = asyncio.get_running_loop()  # up to Python 3.11 each question for it is a system call
         self._marked: dict[Group, None] = {}
         self._watcher: Callable[[Iterable[Group]], None] | None = None
         self._is_due = False
@@ -94,7 +95,7 @@ class Turns:
     def ask(self) -> None:
         """Take a turn soon."""
         if not self._is_due and not self._has_ended:
-            asyncio.get_running_loop().call_soon(self._turn)
+            self._event_loop.call_soon(self._turn)
             self._is_due = True
 
     def stop(self) -> None:
@@ -110,7 +111,7 @@ class Turns:
     def _turn(self) -> None:
         if self._pause_steps:
             self._pause_steps -= 1
-            asyncio.get_running_loop().call_soon(self._turn)
+            self._event_loop.call_soon(self._turn)
             return
         self._is_due = False
         if self._has_ended:
@@ -122,7 +123,7 @@ class Turns:
                 self._watcher(marked)
             for group in marked:
                 group.prepare()
-            clock = asyncio.get_running_loop().time
+            clock = self._event_loop.time
             began = clock()
             for _ in range(_READYS):
                 has_more = self._loop.run(1)

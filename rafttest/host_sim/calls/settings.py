@@ -59,6 +59,7 @@ VALUES: Final[Mapping[str, Mapping[str, Values]]] = {
         "max_reads": _ANY_COUNT,
         "max_client_sessions": Values((1, 2, 2**32 - 1)),
         "batch_bytes": Values((1, 64, 1 << 20)),
+        "batch_seconds": Values((0.0, 1e-9, 0.1), (1.0,)),
         "inflight_bytes": _ANY_SIZE,
         "snapshot_entries": _ANY_COUNT,
         "snapshot_bytes": _ANY_SIZE,

@@ -1,0 +1,110 @@
+"""What a write costs in entries and messages, and how long anything waits to save them. A message takes 1 ms."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from virtual_hosts import Hosts, play
+
+from pyraft.host import GroupOptions
+
+
+async def led_by_one(hosts: Hosts, options: GroupOptions | None = None) -> None:
+    await hosts.start_all("main", options=options)
+    await hosts.lead(1)
+    for id in hosts.hosts:
+        await hosts.propose(id)
+    await asyncio.sleep(0.55)
+
+
+async def timed(hosts: Hosts, id: int, after: float = 0.0) -> float:
+    await asyncio.sleep(after)
+    began = hosts.loop.time()
+    await hosts.propose(id)
+    return hosts.loop.time() - began
+
+
+def test_writes_that_follow_each_other_take_one_append_and_one_answer_for_each_follower():
+    async def scenario(hosts):
+        await led_by_one(hosts)
+        before = sum(host.figures()["sent_messages"] for host in hosts.hosts.values())
+        for _ in range(200):
+            await hosts.propose(1)
+        assert 800 <= sum(host.figures()["sent_messages"] for host in hosts.hosts.values()) - before < 840
+
+    play(scenario)
+
+
+def test_followers_apply_the_last_write_without_waiting_for_a_heartbeat():
+    async def scenario(hosts):
+        await led_by_one(hosts)
+        await hosts.propose(1, b"last")
+        await asyncio.sleep(0.004)
+        assert [hosts.notebooks[id, "main"].lines[-1] for id in (2, 3)] == [b"last", b"last"]
+
+    play(scenario)
+
+
+def test_a_write_on_a_follower_takes_two_round_trips_and_a_read_after_a_write_no_longer():
+    async def scenario(hosts):
+        await led_by_one(hosts)
+        assert max([await timed(hosts, 2, 0.037) for _ in range(20)]) < 0.0045
+        await hosts.propose(1, b"last")
+        began = hosts.loop.time()
+        assert (await hosts.read(3))[-1] == b"last"
+        assert hosts.loop.time() - began < 0.0045
+
+    play(scenario)
+
+
+def test_a_leader_that_closes_the_group_tells_the_others_of_its_last_commit():
+    async def scenario(hosts):
+        await led_by_one(hosts)
+        await hosts.propose(1, b"last")
+        await hosts.on(1, hosts.hosts[1].close_group("main"))
+        await asyncio.sleep(0.01)
+        assert hosts.notebooks[2, "main"].lines[-1] == b"last"
+
+    play(scenario, size=2)
+
+
+@pytest.mark.parametrize(("batch_seconds", "entries"), [(GroupOptions().batch_seconds, 2), (0.0, 10)])
+def test_requests_that_come_while_one_is_on_its_way_share_an_entry(batch_seconds, entries):
+    async def scenario(hosts):
+        await led_by_one(hosts, GroupOptions(batch_seconds=batch_seconds))
+        before = hosts.group(1).status().applied
+        seconds = await asyncio.gather(*(timed(hosts, 1, number * 0.0001) for number in range(10)))
+        assert hosts.group(1).status().applied - before == entries
+        assert seconds[0] < 0.0021
+        assert max(seconds) < (0.0041 if batch_seconds else 0.0021)
+
+    play(scenario)
+
+
+def test_requests_that_fill_an_entry_do_not_wait():
+    async def scenario(hosts):
+        await led_by_one(hosts, GroupOptions(batch_bytes=1))
+        assert max(await asyncio.gather(*(timed(hosts, 1, number * 0.0001) for number in range(10)))) < 0.0021
+
+    play(scenario)
+
+
+def test_a_request_does_not_wait_for_one_that_takes_long():
+    async def scenario(hosts):
+        await led_by_one(hosts)
+        hosts.cut_off(1)
+        group, before = hosts.group(1), hosts.group(1).status().core.last_index
+
+        async def entries_after(seconds):
+            group.submit(b"x")
+            await asyncio.sleep(seconds)
+            return group.status().core.last_index - before
+
+        assert await hosts.on(1, entries_after(0.001)) == 1
+        assert await hosts.on(1, entries_after(0.008)) == 1
+        assert await hosts.on(1, entries_after(0.002)) == 2
+        await asyncio.sleep(0.01)
+        assert await hosts.on(1, entries_after(0.0001)) == 3
+
+    play(scenario)
