@@ -24,7 +24,7 @@ from pyraft.host.base.requests import ClientNumber, Kind, check_number
 from pyraft.host.errors import ChangeRefusedError, NotLeaderError, NotServedError, RemovedError, VersionError
 from pyraft.host.identity import normalize_address
 from pyraft.host.membership import ENDED_UNSEEN, Goal, Members, Wish, list_ids
-from pyraft.host.options import GroupOptions
+from pyraft.host.options import GroupOptions, check_is_number
 from pyraft.host.replica.announcements import HOST, PRIORITIES
 from pyraft.host.replica.driver import REMOVED, Driver
 from pyraft.host.replica.outbox import Pending, W
@@ -332,8 +332,13 @@ class Group:
 
         Once it has returned, those who have left can be switched off; if this node is one of them, ask another first.
 
-        Raises ChangeRefusedError, NotServedError, RemovedError.
+        Raises ChangeRefusedError, NotServedError, RemovedError; TypeError before anything is changed.
         """
+        _check_timeout(seconds)
+        check_is_number("catch_up_seconds", catch_up_seconds)
+        for name, given in (("add", add), ("learners", learners), ("priorities", priorities)):
+            if given and not isinstance(given, Mapping):
+                raise TypeError(f"{name} is {given!r:.60}; expected a dict by the ids of nodes")
         wish = Wish(_normalized(add), _normalized(learners), frozenset(remove), dict(priorities or {}))
         patience = int(catch_up_seconds / self._tick_seconds + 0.999)
         number = await self._set_goal(wish, version, patience, force)
@@ -441,6 +446,7 @@ class Group:
 
         Raises ChangeRefusedError if that is impossible, NotServedError if it has not happened after `seconds`.
         """
+        _check_timeout(seconds)
         self._check_serving()
         return await self.driver.transfer(to, seconds)
 
@@ -450,6 +456,7 @@ class Group:
         That may be another node: members that hear a leader do not vote, so use `transfer` to replace one that works.
         Raises ChangeRefusedError if this node may not campaign, NotServedError if no leader is known after `seconds`.
         """
+        check_is_number("seconds", seconds)
         self._check_serving()
         return await self.driver.elect(seconds)
 
@@ -458,6 +465,7 @@ class Group:
 
         Raises NotServedError if it takes longer.
         """
+        _check_timeout(seconds)
         self._check_open()
         return await self.driver.snapshot(seconds)
 
@@ -533,6 +541,12 @@ class Group:
     def _check_open(self) -> None:
         forks.check(self)
         self.driver.check_open()
+
+
+def _check_timeout(seconds: float | None) -> None:
+    """Raise TypeError before the call has any effect. None waits for ever, as in `asyncio.timeout`."""
+    if seconds is not None:
+        check_is_number("seconds", seconds)
 
 
 def _normalized(addresses: Mapping[int, str] | None) -> dict[int, str]:

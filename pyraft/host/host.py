@@ -36,7 +36,7 @@ from pyraft.host.net.nodes import MAX_NAME_BYTES, NodeTable
 from pyraft.host.net.snapshot_frames import Ask
 from pyraft.host.net.streams import Streams
 from pyraft.host.net.transport import PeerStatus, Transport
-from pyraft.host.options import GroupOptions, HostOptions
+from pyraft.host.options import GroupOptions, HostOptions, check_is_number
 from pyraft.host.replica.announcements import DRAINING, HOST, NOTHING, PRIORITIES, REQUEST_BYTES, Announcements, Levels
 from pyraft.host.replica.driver import Driver
 from pyraft.host.replica.lifecycle import Lifecycle, Phase
@@ -506,6 +506,7 @@ class Host:
         Raises ValueError if `seconds` is negative.
         """
         forks.check(self)
+        check_is_number("seconds", seconds)
         if not seconds >= 0:
             raise ValueError(f"seconds is {seconds}; expected at least 0")
         self._levels.announce(DRAINING, True)

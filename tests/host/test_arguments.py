@@ -93,3 +93,33 @@ def test_a_client_is_named_by_a_client_number() -> None:
         await cluster.end()
 
     run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("call", "given"),
+    [
+        ("transfer", {"seconds": "3"}),
+        ("campaign", {"seconds": "3"}),
+        ("snapshot", {"seconds": "3"}),
+        ("change", {"remove": [3], "seconds": "3"}),
+        ("change", {"remove": [3], "catch_up_seconds": "3"}),
+        ("change", {"priorities": [1]}),
+        ("change", {"add": [4]}),
+        ("change", {"learners": "4=here:1"}),
+    ],
+    ids=str,
+)
+def test_an_argument_of_a_wrong_type_is_named_and_nothing_happens(call, given):
+    async def scenario():
+        cluster = Cluster()
+        group = (await cluster.leader()).group
+        await group.propose(b"x")
+        before = group.status()
+        with pytest.raises(TypeError, match=f"^{[*given][-1]} is .*; expected a"):
+            await getattr(group, call)(**given)
+        await asyncio.sleep(1)
+        after = group.status()
+        assert (after.term, after.applied, after.snapshot_index) == (before.term, before.applied, 0)
+        await cluster.end()
+
+    run(scenario())
