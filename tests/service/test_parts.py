@@ -419,7 +419,7 @@ def test_what_is_no_job_is_refused_where_it_is_defined():
     async def without_turn():
         pass
 
-    app.singleton()(job)
+    assert app.singleton(job) is job
     for wrong, text in ((job, "already"), (without_turn, "one parameter"), (lambda turn: None, "async def")):
         with pytest.raises((TypeError, ValueError), match=text):
             app.singleton(every=1)(wrong)

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from functools import cached_property
-from typing import Final, TypeVar
+from typing import Final, TypeVar, overload
 
 from pyraft.blocks import Held
 from pyraft.service.callers import BlockingCaller, Caller, LocalNode, Tasks
@@ -98,8 +98,14 @@ class ServiceParts(AsyncParts, Tasks):
         self._jobs: set[str] = set()
         self.while_leading(keep_time)
 
-    def singleton(self, *, every: float | None = None, name: str = "", ttl: float = 5.0) -> Callable[[J], J]:
-        """Return a decorator for `async def job(turn: Turn)`, which the leader then runs.
+    @overload
+    def singleton(self, job: J) -> J: ...
+    @overload
+    def singleton(self, *, every: float | None = None, name: str = "", ttl: float = 5.0) -> Callable[[J], J]: ...
+    def singleton(
+        self, job: J | None = None, *, every: float | None = None, name: str = "", ttl: float = 5.0
+    ) -> J | Callable[[J], J]:
+        """Decorate `async def job(turn: Turn)`, with or without arguments; the leader then runs it.
 
         `every`: the seconds from the start of one run to the next. Without it the job runs once on each new leader,
         usually without end, and is started again if it raises. A run is cancelled when the node loses leadership or
@@ -121,7 +127,7 @@ class ServiceParts(AsyncParts, Tasks):
             self.while_leading(run)
             return job
 
-        return register
+        return register if job is None else register(job)
 
     @property
     def _locks(self) -> Locks:
