@@ -54,6 +54,7 @@ class ClientListener:
 
     def __init__(self, most: int, idle_seconds: float, tls: ssl.SSLContext | None = None) -> None:
         """Take up to `most` connections, and hang up on those that are silent for `idle_seconds`."""
+        self._clock = asyncio.get_running_loop().time
         self._most = most
         self._idle_seconds = idle_seconds
         self._tls = tls
@@ -99,7 +100,7 @@ class ClientListener:
         """Take note that the request is answered."""
         self._busy.discard(connection)
         self._heard.pop(connection, None)
-        self._heard[connection] = asyncio.get_running_loop().time()
+        self._heard[connection] = self._clock()
         self._is_free.set()
 
     def note_answer(self, size: int) -> None:

@@ -30,7 +30,7 @@ from aiohttp.base_protocol import BaseProtocol
 from aiohttp.http import SERVER_SOFTWARE, HttpRequestParser, HttpVersion11
 
 from .api import HttpApi
-from .api.answers import FAILED_INSIDE, ProblemError, answer_problem
+from .api.answers import FAILED_INSIDE, KeyAnswer, ProblemError, answer_problem, as_response
 from .clients import ClientListener
 from .operation.traffic import Traffic
 
@@ -171,13 +171,14 @@ class Connection(AnsweringInJson):
         self._clients.begin(self)
         return _HERE
 
-    def _answer(self, method: str, path: str, began: float, response: web.Response) -> None:
+    def _answer(self, method: str, path: str, began: float, response: KeyAnswer | web.Response) -> None:
         """Send the answer to the request that is answered here. Never raises: the caller is the host."""
         self._traffic.note(method, path, response.status, time.perf_counter() - began)
         self._clients.end(self)
         if self.transport is None:
             return
         if self._clients.is_leaving:
+            response = as_response(response)
             response.headers["Connection"] = "close"
         try:
             whole = as_bytes(response)
@@ -236,10 +237,12 @@ class Connection(AnsweringInJson):
         return response, is_lost
 
 
-def as_bytes(response: web.Response) -> bytes:
+def as_bytes(response: KeyAnswer | web.Response) -> bytes:
     """Return a response as it is sent, with the headers that aiohttp adds to each. Raises ValueError if a header
     contains a line end: the client would take what follows for another header or another answer.
     """
+    if isinstance(response, KeyAnswer):
+        return (response.head() + _usual_headers(int(time.time()))).encode() + (response.body or b"")
     body = response.body
     assert body is None or isinstance(body, bytes)
     lines = [f"HTTP/1.1 {response.status} {response.reason}\r\n"]

@@ -1,4 +1,4 @@
-"""Answers in JSON, and the errors among them.
+"""Answers: for one key, in JSON, and errors.
 
 Errors are `{"error": "for people", "code": "for programs"}`, some with more.
 """
@@ -22,6 +22,38 @@ from .changes import ChangeError
 TEXT_HEADERS: Final = {"X-Content-Type-Options": "nosniff", "Cache-Control": "no-store"}
 
 FAILED_INSIDE: Final = "a request has failed inside this node, whose log says why"
+
+_VALUE_HEADERS: Final = {**TEXT_HEADERS, "Content-Type": "application/octet-stream"}
+_VALUE_LINES: Final = "".join(f"{name}: {value}\r\n" for name, value in _VALUE_HEADERS.items())
+
+
+class KeyAnswer:
+    """The usual answers for one key: its value, or without one that it was written. A `web.Response` would take a fifth
+    of the time of a read.
+    """
+
+    __slots__ = ("body", "revision", "status")
+
+    def __init__(self, revision: int, body: bytes | None = None) -> None:
+        self.revision = revision
+        self.body = body
+        self.status = 204 if body is None else 200
+
+    def response(self) -> web.Response:
+        """Return it for aiohttp to send."""
+        headers = {"ETag": f'"{self.revision}"', **({} if self.body is None else _VALUE_HEADERS)}
+        return web.Response(status=self.status, body=self.body, headers=headers)
+
+    def head(self) -> str:
+        """Return the status line and the headers of `response`, with the length of the body."""
+        if self.body is None:
+            return f'HTTP/1.1 204 No Content\r\nETag: "{self.revision}"\r\n'
+        return f'HTTP/1.1 200 OK\r\nETag: "{self.revision}"\r\n{_VALUE_LINES}Content-Length: {len(self.body)}\r\n'
+
+
+def as_response(answer: KeyAnswer | web.Response) -> web.Response:
+    """Return an answer for aiohttp to send."""
+    return answer.response() if isinstance(answer, KeyAnswer) else answer
 
 
 class ProblemError(Exception):

@@ -26,9 +26,11 @@ from ..store.formats import ADVANCES_REVISIONS, COUNTS_DELETIONS, FOUNDING
 from .answers import (
     FAILED_INSIDE,
     TEXT_HEADERS,
+    KeyAnswer,
     ProblemError,
     answer_json,
     answer_problem,
+    as_response,
     bad_request,
     not_allowed,
     problem_of,
@@ -53,7 +55,7 @@ _ATTEMPTS: Final = 20
 _SHOWN_BYTES: Final = 60
 """Of a key, in an error."""
 
-Answer = Callable[[web.Response], None]
+Answer = Callable[[KeyAnswer | web.Response], None]
 
 
 class KeysApi:
@@ -70,7 +72,7 @@ class KeysApi:
         asked.check_parameters(*PARAMETERS)
         if asked.method == "GET":
             await self._group.read(max_age=asked.max_age, forward=asked.flag("forward", True))
-            return self._found(key, headers)
+            return as_response(self._found(key, headers))
         if asked.method == "PUT":
             _check_whole(headers)
             change = kv.put(key, await asked.body(MAX_VALUE_BYTES))
@@ -80,10 +82,10 @@ class KeysApi:
             raise not_allowed("GET, HEAD, PUT, DELETE")
         conditions = conditions_in(headers, is_write=True)
         if (items := conditions.items(key)) is not None:
-            return _written(await self._write(asked, kv.command(*items, change)))
+            return KeyAnswer(await self._write(asked, kv.command(*items, change))).response()
         await self._group.read(forward=asked.flag("forward", True))
         write = self._compare_and_write if _client_number(headers) is None else self._compare_and_write_once
-        return _written(await write(asked, key, conditions, change))
+        return KeyAnswer(await write(asked, key, conditions, change)).response()
 
     async def _compare_and_write(self, asked: Asked, key: bytes, conditions: Conditions, change: bytes) -> int:
         """Check the conditions here, and write if the key is still the same then; otherwise check again."""
@@ -131,22 +133,21 @@ class KeysApi:
             command = kv.command(*items, kv.put(key, body))
             self._group.begin_request(_Write(command, answer), command, _client_number(headers))
 
-    def _read(self, reader: asyncio.Future[None], key: bytes, headers: Mapping[str, str]) -> web.Response:
+    def _read(self, reader: asyncio.Future[None], key: bytes, headers: Mapping[str, str]) -> KeyAnswer | web.Response:
         reader.result()
         return self._found(key, headers)
 
-    def _found(self, key: bytes, asked: Mapping[str, str]) -> web.Response:
+    def _found(self, key: bytes, asked: Mapping[str, str]) -> KeyAnswer | web.Response:
         """Return the answer to a GET with the headers `asked`."""
         found = self._store.get(key)
         if found is None:
             raise ProblemError(HTTPStatus.NOT_FOUND, "there is no such key")
-        headers = {**TEXT_HEADERS, "ETag": f'"{found.revision}"'}
         wanted, known = conditions_in(asked, is_write=False)
         if wanted is not None and not wanted.match(found.revision):
             raise _condition_failed(0, key, found.revision)
         if known is not None and known.match(found.revision):
-            return web.Response(status=HTTPStatus.NOT_MODIFIED, headers=headers)
-        return web.Response(body=found.value, content_type="application/octet-stream", headers=headers)
+            return web.Response(status=HTTPStatus.NOT_MODIFIED, headers={**TEXT_HEADERS, "ETag": f'"{found.revision}"'})
+        return KeyAnswer(found.revision, found.value)
 
     async def _write(self, asked: Asked, command: bytes) -> int:
         """Have a command applied; return the revision of the store. Raises ProblemError if it has changed nothing."""
@@ -231,14 +232,14 @@ class _Write:
 
     def set_result(self, result: bytes, /) -> None:
         self._is_done = True
-        self._answer(_response(lambda: _written(_revision(result, self._command))))
+        self._answer(_response(lambda: KeyAnswer(_revision(result, self._command))))
 
     def set_exception(self, exception: Exception, /) -> None:
         self._is_done = True
         self._answer(_problem(exception))
 
 
-def _response(make: Callable[[], web.Response]) -> web.Response:
+def _response(make: Callable[[], KeyAnswer | web.Response]) -> KeyAnswer | web.Response:
     """Return what `make` returns, or the answer that says what it raises. Never raises: the caller is the host."""
     try:
         return make()
@@ -262,11 +263,6 @@ def _key_in(path: str) -> bytes:
         raise bad_request("the key is empty; /-/dashboard shows the cluster")
     check_key(key)
     return key
-
-
-def _written(revision: int) -> web.Response:
-    """Return the answer to a write of one key."""
-    return web.Response(status=HTTPStatus.NO_CONTENT, headers={"ETag": f'"{revision}"'})
 
 
 def _revision(data: bytes, command: bytes) -> int:
