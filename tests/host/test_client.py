@@ -382,7 +382,8 @@ def test_an_answer_that_takes_long_arrives() -> None:
         await reader.read(2**16)
         for start in range(0, len(answer), 2**16):
             writer.write(answer[start : start + 2**16])
-            await asyncio.sleep(0.9)
+            await asyncio.sleep(0.9 if start + 2**16 < len(answer) else 0)
+        writer.close()
 
     async def scenario() -> None:
         server = await asyncio.start_server(serve, "127.0.0.1", 0)
