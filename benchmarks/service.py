@@ -1,8 +1,9 @@
 """`python -m benchmarks.service`: what a typed command costs beside `propose` with bytes, and PySyncObj beside both.
 
-Three processes on this machine. Each has one host with two groups: a `pyraft.service`, and a state machine of bytes
-that does the same. The callers are tasks of the leader; they write 16 bytes to one of 1,000 keys, to each group in
-turn. Then three processes of PySyncObj get the same load. pyraft syncs every write to a disk; PySyncObj syncs nothing.
+Three processes on this machine, compiled as in the wheel and on uvloop. Each has one host with two groups: a
+`pyraft.service`, and a state machine of bytes that does the same. The callers are tasks of the leader; they write 16
+bytes to one of 1,000 keys, to each group in turn. Then three processes of PySyncObj get the same load. pyraft syncs
+every write to a disk; PySyncObj syncs nothing.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import argparse
 import asyncio
 import importlib.util
 import json
+import os
 import statistics
 import sys
 import tempfile
@@ -23,8 +25,7 @@ from typing import Any, Final
 
 import msgspec
 
-from benchmarks.builds import ROOT
-from pyraft import COMPILED
+from benchmarks import builds
 from pyraft.host import Group, HostError, Request, new_event_loop
 from pyraft.processes import Child, Supervisor, free_ports
 from pyraft.service import Service, Settings, State, command
@@ -146,14 +147,16 @@ async def run_pysyncobj(options: argparse.Namespace) -> None:
     await asyncio.Future()
 
 
-def run_cluster(system: str, options: argparse.Namespace) -> Rates:
+def run_cluster(system: str, modules: Sequence[Path], options: argparse.Namespace) -> Rates:
     """Start three nodes, and return what one of them has measured. Raises NodeDiedError, TimeoutError."""
+    environment = {"PYTHONPATH": os.pathsep.join(map(str, modules))}
     with tempfile.TemporaryDirectory(dir=options.directory) as folder:
-        line = [sys.executable, "-m", "benchmarks.service", "--system", system, "--directory", folder]
+        line = [sys.executable, "-P", "-m", "benchmarks.service", "--system", system, "--directory", folder]
         line += ["--rounds", str(options.rounds), "--seconds", str(options.seconds), "--addresses"]
         line += [f"127.0.0.1:{port}" for port in free_ports(3)]
         result, end = Path(folder) / "rates.json", time.monotonic() + 120 + 8 * options.rounds * options.seconds
-        with Supervisor({id: Child([*line, "--node", str(id)], cwd=ROOT) for id in (1, 2, 3)}) as nodes:
+        children = {id: Child([*line, "--node", str(id)], environment=environment) for id in (1, 2, 3)}
+        with Supervisor(children) as nodes:
             nodes.start_all()
             while not result.exists() and time.monotonic() < end:
                 nodes.check()
@@ -171,6 +174,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--rounds", type=int, default=7, help="the medians are of so many (default: 7)")
     parser.add_argument("--seconds", type=float, default=2.0, help="of each measurement (default: 2)")
     parser.add_argument("--directory", type=Path, help="for the logs: its disk decides what a sync costs")
+    parser.add_argument("--interpreted", action="store_true", help="do not compile, and do not build uvloop")
     parser.add_argument("--system", help=argparse.SUPPRESS)
     parser.add_argument("--node", type=int, help=argparse.SUPPRESS)
     parser.add_argument("--addresses", nargs=3, help=argparse.SUPPRESS)
@@ -181,9 +185,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
         with asyncio.Runner(loop_factory=new_event_loop) as runner:
             runner.run(run_pyraft(options) if options.system == "pyraft" else run_pysyncobj(options))
     options.directory = options.directory and options.directory.resolve()
-    ours = run_cluster("pyraft", options)
-    theirs = run_cluster("pysyncobj", options) if importlib.util.find_spec("pysyncobj") else None
-    build = "compiled" if COMPILED else "interpreted"
+    build = "interpreted" if options.interpreted else "compiled"
+    print(f"pyraft is {build}; a first build takes some minutes", file=sys.stderr)
+    try:
+        modules = (builds.ROOT,) if options.interpreted else (builds.core(), builds.ROOT, builds.uvloop())
+    except builds.NotBuiltError as error:
+        print(f"{error}\n--interpreted needs no build", file=sys.stderr)
+        return 2
+    ours = run_cluster("pyraft", modules, options)
+    theirs = run_cluster("pysyncobj", modules, options) if importlib.util.find_spec("pysyncobj") else None
     print(f"\nWrites a second, medians of {options.rounds} rounds; pyraft is {build}.")
     print(f"| waiting | bytes | typed | typed / bytes (target {TARGET}) | PySyncObj, nothing synced |")
     print("|---|---|---|---|---|")
