@@ -270,3 +270,22 @@ def test_space_for_a_snapshot_that_the_core_ignores_is_released() -> None:
         await cluster.end()
 
     run(scenario())
+
+
+def test_a_member_whose_first_request_is_overtaken_by_snapshots_is_served():
+    """Its registration is in the next snapshot, and each copy of it would make one more snapshot necessary."""
+
+    async def scenario():
+        cluster = Cluster(options=GroupOptions(snapshot_entries=1, catch_up_entries=0, slow_follower_bytes=0))
+        leader, follower = await cluster.leader(), await cluster.follower()
+        cluster.cut = {follower.id}
+        for _ in range(3):
+            await leader.group.propose(b"missed")
+        await cluster.pass_time(0.3)
+        cluster.bytes_per_second[follower.id] = 1000
+        cluster.cut, cluster.sent = set(), []
+        await cluster.until(lambda: any(message.type is MessageType.MsgSnap for message in cluster.sent))
+        assert await follower.group.propose(b"first") == b"4"
+        await cluster.end()
+
+    run(scenario())

@@ -132,6 +132,8 @@ class Outbox:
         """The requests that the last `next_entry` holds."""
         self._is_registering = False
         """The registration was sent."""
+        self._was_overtaken = False
+        """A snapshot has come while the registration was on its way, so that it was sent again."""
         self._entries = 0
         """Entries that were proposed."""
         self._answered_entry = 0
@@ -320,7 +322,7 @@ class Outbox:
         """Take `session` if the process that has registered is this one."""
         if nonce == self._registration.nonce and not self.session:
             self.session = session
-            self._is_registering = False
+            self._is_registering = self._was_overtaken = False
             self.answers += 1
 
     def take_outcomes(self, outcomes: Sequence[tuple[int, Outcome]]) -> None:
@@ -356,6 +358,9 @@ class Outbox:
         if session is not None:
             self.take_outcomes(sorted(session.outcomes.items()))
             return
+        if self._is_registering and self._was_overtaken:
+            return  # each copy may make the next snapshot necessary: now it waits for the back-off of `Retries`
+        self._was_overtaken = self._is_registering
         reason = "this node was catching up for so long that the group forgot what it had asked for"
         failed: set[int] = set()
         for number, pending in list(self._waiting.items()):
