@@ -24,6 +24,7 @@ from types import TracebackType
 from typing import Final
 
 from pyraft.host.base import forks
+from pyraft.host.base.arguments import check_is_number, check_type
 from pyraft.host.base.sessions import MAX_REPLIES
 from pyraft.host.errors import NotServedError, SessionExpiredError
 from pyraft.host.net.client_frames import (
@@ -105,6 +106,8 @@ class Client:
         Raises ValueError for addresses that are none, or a `group` or `seconds` that cannot work; OSError if the
         certificates cannot be read.
         """
+        check_is_number("seconds", seconds)
+        check_type("group", group, str, "the name of a group")
         if not seconds > 0:
             raise ValueError(f"seconds is {seconds}; expected more than 0")
         if len(group.encode()) > MAX_GROUP_BYTES:

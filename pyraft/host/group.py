@@ -18,13 +18,15 @@ import logging
 import math
 from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
+from numbers import Integral
 
 from pyraft.host.base import forks
+from pyraft.host.base.arguments import check_by_id, check_id, check_ids, check_is_number, check_type
 from pyraft.host.base.requests import ClientNumber, Kind, check_number
 from pyraft.host.errors import ChangeRefusedError, NotLeaderError, NotServedError, RemovedError, VersionError
 from pyraft.host.identity import normalize_address
 from pyraft.host.membership import ENDED_UNSEEN, Goal, Members, Wish, list_ids
-from pyraft.host.options import GroupOptions, check_is_number
+from pyraft.host.options import GroupOptions
 from pyraft.host.replica.announcements import HOST, PRIORITIES
 from pyraft.host.replica.driver import REMOVED, Driver
 from pyraft.host.replica.outbox import Pending, W
@@ -209,6 +211,8 @@ class Group:
         `propose`. When the call returns, no thread saves or replaces the state. Raises NotServedError, RemovedError.
         """
         self._check_serving(forward)
+        if max_age:
+            check_is_number("max_age", max_age)
         if max_age > 0 and asyncio.get_running_loop().time() - self.driver.fresh_at <= max_age:
             if not self.driver.is_readable:
                 await self.driver.wait_readable()
@@ -337,8 +341,9 @@ class Group:
         _check_timeout(seconds)
         check_is_number("catch_up_seconds", catch_up_seconds)
         for name, given in (("add", add), ("learners", learners), ("priorities", priorities)):
-            if given and not isinstance(given, Mapping):
-                raise TypeError(f"{name} is {given!r:.60}; expected a dict by the ids of nodes")
+            check_by_id(name, given or {})
+        check_ids("remove", remove)
+        check_type("version", version or 0, Integral, "an int")
         wish = Wish(_normalized(add), _normalized(learners), frozenset(remove), dict(priorities or {}))
         patience = int(catch_up_seconds / self._tick_seconds + 0.999)
         number = await self._set_goal(wish, version, patience, force)
@@ -446,6 +451,7 @@ class Group:
 
         Raises ChangeRefusedError if that is impossible, NotServedError if it has not happened after `seconds`.
         """
+        check_id("to", to or 0)
         _check_timeout(seconds)
         self._check_serving()
         return await self.driver.transfer(to, seconds)

@@ -20,6 +20,7 @@ from typing import cast
 
 from pyraft import Config, NodeProxy, RawNode
 from pyraft.host.base import forks
+from pyraft.host.base.arguments import check_ids, check_is_number, check_type
 from pyraft.host.base.figures import Figures
 from pyraft.host.base.system import System
 from pyraft.host.base.workers import Workers
@@ -36,7 +37,7 @@ from pyraft.host.net.nodes import MAX_NAME_BYTES, NodeTable
 from pyraft.host.net.snapshot_frames import Ask
 from pyraft.host.net.streams import Streams
 from pyraft.host.net.transport import PeerStatus, Transport
-from pyraft.host.options import GroupOptions, HostOptions, check_is_number
+from pyraft.host.options import GroupOptions, HostOptions
 from pyraft.host.replica.announcements import DRAINING, HOST, NOTHING, PRIORITIES, REQUEST_BYTES, Announcements, Levels
 from pyraft.host.replica.driver import Driver
 from pyraft.host.replica.lifecycle import Lifecycle, Phase
@@ -202,6 +203,7 @@ class Host:
         replaces clock, network and random numbers in a simulation. `streams`: carries the bytes between nodes, in place
         of TCP. Raises ValueError, DataDirectoryError, OSError if the port is in use.
         """
+        check_type("options", options, HostOptions)
         if streams is not None and not all(callable(getattr(streams, name, None)) for name in ("connect", "listen")):
             raise TypeError(f"expected Streams, with the methods connect and listen, got {type(streams).__name__}")
         founded = cluster_id(options.cluster, options.founders) if options.founders else ""
@@ -316,7 +318,10 @@ class Host:
         """
         forks.check(self)
         check_machine(machine, listener)
-        (options := options or GroupOptions()).check_fit(self.options.limits)
+        check_type("name", name, str, "the name of a group")
+        check_ids("founders", founders)
+        check_type("options", options := options or GroupOptions(), GroupOptions)
+        options.check_fit(self.options.limits)
         if len(name.encode()) > MAX_NAME_BYTES:
             raise ValueError(f"expected a group's name of at most {MAX_NAME_BYTES} bytes, got {name[:60]!a}...")
         self._check_running()

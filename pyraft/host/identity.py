@@ -16,6 +16,8 @@ from ipaddress import IPv6Address, ip_address
 from typing import Final
 from urllib.parse import urlsplit
 
+from pyraft.host.base.arguments import check_type
+
 MAX_ID: Final = 2**63 - 1
 MAX_ADDRESS_BYTES: Final = 300
 
@@ -70,6 +72,7 @@ def normalize_address(text: str) -> str:
     `text` may also be a URL. `localhost` becomes 127.0.0.1. Raises ValueError if the address is invalid, or if no other
     node could reach it.
     """
+    check_type("an address", text, str, "text of the form host:port")
     said = text.strip()
     url = said if "://" in said else f"raft://{said}"
     if not said.isascii() or len(said) > MAX_ADDRESS_BYTES:

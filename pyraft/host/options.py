@@ -5,10 +5,10 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from numbers import Real
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from pyraft.host.base.arguments import check_by_id, check_is_number, check_type
 from pyraft.host.identity import MAX_ADDRESS_BYTES, MAX_ID, normalize_address
 from pyraft.host.log.directory import DATA
 from pyraft.host.net.limits import Limits
@@ -44,12 +44,6 @@ def _check_counts(options: object, *names: str) -> None:
 def _check_numbers(options: object, *names: str) -> None:
     for name in names:
         check_is_number(name, getattr(options, name))
-
-
-def check_is_number(name: str, value: object) -> None:
-    """Raise TypeError unless `value` is a number; from the environment or a file it is often text."""
-    if not isinstance(value, Real):
-        raise TypeError(f"{name} is {value!r:.60}; expected a number")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -116,14 +110,10 @@ class HostOptions:
             object.__setattr__(self, "join", tuple(typed_list(self.join)))
         if isinstance(self.log, str):
             object.__setattr__(self, "log", typed_text(self.log).lower())
-        for id in (self.node, *self.founders):
-            if not isinstance(id, int):
-                raise TypeError(f"expected the id of a node as an int, got {id!r}")
+        self._check_types()
         for name, most in (("cluster", MAX_NAME_BYTES), ("client_address", MAX_ADDRESS_BYTES)):
             if (size := len(str(getattr(self, name)).encode())) > most:
                 raise ValueError(f"{name} has {size} bytes in UTF-8; expected at most {most}")
-        if not isinstance(self.balance_leaders, int):
-            raise TypeError(f"balance_leaders is {self.balance_leaders!r}; expected True or False")
         if not 0 < self.node <= MAX_ID:
             raise ValueError(f"node is {self.node}; expected a number from 1 to 2^63 - 1")
         if not self.cluster or len(self.cluster) > 100 or not self.cluster.isprintable():
@@ -136,7 +126,6 @@ class HostOptions:
             raise ValueError(
                 f"node {self.node} is not among the founders {sorted(self.founders)}; to join later, use join"
             )
-        _check_numbers(self, "tick_seconds", "close_seconds")
         if not _SHORTEST_TICK_SECONDS <= self.tick_seconds <= 60:
             raise ValueError(f"tick_seconds is {self.tick_seconds}; expected a time from a microsecond to a minute")
         if not (0 < self.close_seconds <= _LONGEST_SECONDS or self.close_seconds == math.inf):
@@ -149,6 +138,17 @@ class HostOptions:
                 raise ValueError(f"founders {other} and {id} have the same address {address}")
         if not self.own_address():
             raise ValueError("no address for this node: give founders, advertise or listen")
+
+    def _check_types(self) -> None:
+        for id in (self.node, *(self.founders if isinstance(self.founders, Mapping) else ())):
+            if not isinstance(id, int):
+                raise TypeError(f"expected the id of a node as an int, got {id!r}")
+        check_by_id("founders", self.founders)
+        check_type("balance_leaders", self.balance_leaders, int, "True or False")
+        check_type("limits", self.limits, Limits)
+        if self.tls is not None:
+            check_type("tls", self.tls, TlsFiles)
+        _check_numbers(self, "tick_seconds", "close_seconds")
 
     def own_address(self) -> str:
         """Return the address at which other nodes reach this one, normalised; empty if none was given."""

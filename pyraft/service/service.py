@@ -10,6 +10,7 @@ import sys
 import threading
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from importlib import import_module
 from typing import Concatenate, Final, NoReturn
 
 from pyraft.host import DataDirectoryError, GroupError, Host, NotServedError
@@ -35,6 +36,8 @@ class Service(ServiceParts):
     """
 
     def __init__(self, state: type[State] | None = None, *, settings: Settings | None = None) -> None:
+        if settings is not None and not isinstance(settings, Settings):
+            raise TypeError(f"settings is a {type(settings).__name__}; expected Settings")
         self.schema = Schema(state, STATES)
         self.settings = settings
         self._node: Node | None = None
@@ -157,6 +160,8 @@ class Service(ServiceParts):
 
 
 async def _open_host(settings: Settings) -> Host:
+    if settings.admin_listen:
+        import_module("pyraft.admin")  # now: it takes up to a second, in which a running host would miss its ticks
     try:
         return await Host.open(settings.host_options())
     except DataDirectoryError as error:

@@ -105,6 +105,8 @@ class Settings:
         """Return the options of the node's host. Raises SettingsError."""
         if not (type(self.epoch) is int and 0 <= self.epoch <= _MOST_EPOCH):
             raise SettingsError(f"PYRAFT_EPOCH: expected a number from 0 to 2^40, got {self.epoch!r}")
+        if not isinstance(self.founders, Mapping):
+            raise TypeError(f"founders is {self.founders!r:.60}; expected a dict of addresses by the ids of nodes")
         if self.max_clients < 1:
             raise SettingsError(f"PYRAFT_MAX_CLIENTS: expected at least 1, got {self.max_clients}")
         if self.join and not (self.advertise or self.listen):

@@ -6,10 +6,11 @@ import asyncio
 from typing import Any, cast
 
 import pytest
-from host_cluster import Cluster
+from host_cluster import Cluster, Notebook
+from virtual_hosts import play
 from virtual_time import run
 
-from pyraft.host import ClientNumber, NotServedError, TermChangedError
+from pyraft.host import Client, ClientNumber, Host, HostOptions, NotServedError, TermChangedError, serve_clients
 from pyraft.host.base.sessions import Refusal
 
 
@@ -105,6 +106,12 @@ def test_a_client_is_named_by_a_client_number() -> None:
         ("change", {"remove": [3], "catch_up_seconds": "3"}),
         ("change", {"priorities": [1]}),
         ("change", {"add": [4]}),
+        ("change", {"add": {"4": "here:1"}}),
+        ("change", {"remove": ["3"]}),
+        ("change", {"remove": 3}),
+        ("change", {"remove": [3], "version": "3"}),
+        ("transfer", {"to": "1"}),
+        ("read", {"max_age": "2"}),
         ("change", {"learners": "4=here:1"}),
     ],
     ids=str,
@@ -115,7 +122,7 @@ def test_an_argument_of_a_wrong_type_is_named_and_nothing_happens(call, given):
         group = (await cluster.leader()).group
         await group.propose(b"x")
         before = group.status()
-        with pytest.raises(TypeError, match=f"^{[*given][-1]} is .*; expected a"):
+        with pytest.raises(TypeError, match=f"^{[*given][-1]} is .*; expected "):
             await getattr(group, call)(**given)
         await asyncio.sleep(1)
         after = group.status()
@@ -123,3 +130,44 @@ def test_an_argument_of_a_wrong_type_is_named_and_nothing_happens(call, given):
         await cluster.end()
 
     run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("named", "call"),
+    [
+        ("options", lambda host: Host.open({"cluster": "c"})),
+        ("name", lambda host: host.open_group(1, Notebook())),
+        ("founders", lambda host: host.open_group("g", Notebook(), founders=["1"])),
+        ("founders", lambda host: host.open_group("g", Notebook(), founders="1")),
+        ("options", lambda host: host.open_group("g", Notebook(), options={"election_ticks": 5})),
+        ("name", lambda host: host.close_group(host.groups["main"])),
+        ("name", lambda host: host.destroy_group(host.groups["main"])),
+        ("seconds", lambda host: host.drain(seconds="3")),
+        ("an address", lambda host: serve_clients(host.groups["main"], 8000, system=host.system)),
+        ("seconds", lambda host: Client(["10.0.0.1:8000"], seconds="3")),
+        ("an address", lambda host: HostOptions(cluster="c", node=1, founders={1: 7000})),
+        ("founders", lambda host: HostOptions(cluster="c", node=1, founders=["10.0.0.1:7000"])),
+        ("tls", lambda host: HostOptions(cluster="c", node=1, listen="10.0.0.1:7000", tls="a.pem")),
+        ("limits", lambda host: HostOptions(cluster="c", node=1, listen="10.0.0.1:7000", limits={})),
+    ],
+)
+def test_a_host_names_an_argument_of_a_wrong_type_and_serves_on(named, call):
+    async def scenario(hosts):
+        await hosts.start_all("main")
+        with pytest.raises(TypeError, match=f"^{named} is .*; expected "):
+            await hosts.on(1, call(hosts.hosts[1]))
+        assert await hosts.propose(1) == b"1"
+        assert list(hosts.hosts[1].groups) == ["main"]
+
+    play(scenario, size=1)
+
+
+@pytest.mark.parametrize(("founders", "reason"), [([1, 2, 3], "a majority of the voters"), ([2], "not a member")])
+def test_a_request_without_a_leader_says_what_is_missing(founders, reason):
+    async def scenario(hosts):
+        await hosts.start(1)
+        await hosts.open_group(1, "main", founders)
+        with pytest.raises(NotServedError, match=reason):
+            await hosts.propose(1)
+
+    play(scenario)

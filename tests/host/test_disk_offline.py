@@ -72,7 +72,7 @@ TOOLS: dict[str, Callable[[Path], object]] = {"describe": describe, "changing": 
 @pytest.mark.parametrize("tool", TOOLS.values(), ids=TOOLS)
 def test_a_directory_in_use_is_refused_with_the_process(tmp_path: Path, tool: Callable[[Path], object]) -> None:
     with closing(open_log(tmp_path)) as log:
-        with pytest.raises(DataDirectoryError, match=f"is locked by process {os.getpid()}. Stop that process"):
+        with pytest.raises(DataDirectoryError, match=f"is locked by process {os.getpid()}. This process"):
             tool(tmp_path)
         (tmp_path / "raft.lock").unlink()
         with pytest.raises(DataDirectoryError, match=r"is locked by another process"):

@@ -300,3 +300,10 @@ def test_a_wrong_setting_is_named(given, text):
 def test_a_node_does_not_run_alone_because_of_a_typo(name, meant):
     with pytest.raises(SettingsError, match=f"write PYRAFT_{meant}, or unset"):
         Settings.from_env({f"PYRAFT_{name}": "1=a:1"})
+
+
+def test_settings_of_a_wrong_type_are_named():
+    with pytest.raises(TypeError, match="settings is a dict; expected Settings"):
+        Service(settings={"node": 1})
+    with pytest.raises(TypeError, match="expected a dict of addresses"):
+        Settings(founders=["127.0.0.1:9021"]).host_options()

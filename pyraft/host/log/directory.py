@@ -364,6 +364,9 @@ def _lock(path: Path) -> int:
     except BlockingIOError:
         owner = os.pread(fd, 32, 0).decode("ascii", "replace").strip()
         os.close(fd)
+        if owner == str(os.getpid()):
+            way_out = "This process has that id. Close the host that has the directory, here or in another container"
+            raise DataDirectoryError(path, f"is locked by process {owner}", way_out) from None
         raise in_use(path, f"process {owner}" if owner.isdecimal() else "another process") from None
     except OSError:
         with contextlib.suppress(OSError):

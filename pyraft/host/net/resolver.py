@@ -13,6 +13,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final
 
+from pyraft.host.base.arguments import check_type
 from pyraft.host.base.workers import outlive
 
 Target = tuple[socket.AddressFamily, tuple[str | int, ...]]
@@ -80,6 +81,7 @@ def _settle(result: asyncio.Future[list[Target]], found: list[Target], failure: 
 
 def split_address(listen: str) -> tuple[str, int]:
     """Return host and port. Raises ValueError."""
+    check_type("an address", listen, str, "text of the form host:port")
     host, _, port = listen.strip().rpartition(":")
     host = host.removeprefix("[").removesuffix("]")
     with suppress(ValueError):

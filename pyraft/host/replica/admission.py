@@ -33,6 +33,9 @@ _QUIET: Final = 6
 
 _BEHIND: Final = "this node is overloaded: its state machine applies requests more slowly than they come"
 _LATE: Final = "the group is overloaded: it answers requests more slowly than they come"
+_REFUSING: Final = (
+    "group %s: new requests are refused, because %s; send fewer, make them cheaper, or raise `request_seconds`"
+)
 
 
 class _Applied(NamedTuple):
@@ -80,7 +83,7 @@ class Admission:
         room, reason = min(((room, reason) for room, reason in rooms if room is not None), default=(0, ""))
         if outbox.has_refused and outbox.overload:
             if self._clock >= self._quiet_until:
-                logger.warning("group %s: new requests are refused, because %s", self._name, outbox.overload)
+                logger.warning(_REFUSING, self._name, outbox.overload)
             self._quiet_until = self._clock + _QUIET * self._patience
         outbox.limit(room, reason)
 

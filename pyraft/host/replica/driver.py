@@ -27,6 +27,7 @@ from pyraft import (
     CampaignRefusal,
     ConfChangeError,
     Config,
+    DropReason,
     Duties,
     ForwardedProposalDroppedError,
     LogWrite,
@@ -500,10 +501,17 @@ class Driver(Duties):
             try:
                 self.node.propose(entry.encode())
             except ProposalDroppedError as error:
-                self.outbox.put_back(error.reason.value)
+                self.outbox.put_back(self._why_dropped(error.reason))
                 break
             self.outbox.note_sent()
             self._batching.note_sent()
+
+    def _why_dropped(self, reason: DropReason) -> str:
+        if reason not in (DropReason.NO_LEADER, DropReason.CAMPAIGNING):
+            return str(reason.value)
+        if self.id not in self.members.ids and not self.node.basic_status().is_member:
+            return "this node is not a member of the group yet; a member has to add it"
+        return "no leader is known; a majority of the voters has to run, and to reach each other"
 
     def time_requests(self, count: int) -> None:
         """So many ticks passed for the requests and reads that wait, and none for the core."""
@@ -644,7 +652,7 @@ class Driver(Duties):
         """Serve nothing any more: the log says that this node was removed, or a member that has read it there does."""
         if not self.is_removed:
             self.is_removed = True
-            logger.warning("group %s: %s", self.name, REMOVED)
+            logger.warning("group %s: %s; stop the node unless it has other groups", self.name, REMOVED)
             self.fail_waiters(REMOVED)
 
     def suspend(self, reason: str) -> None:

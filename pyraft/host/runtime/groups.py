@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Generic, TypeVar
 
+from pyraft.host.base.arguments import check_type
 from pyraft.host.errors import GroupBusyError, GroupError
 from pyraft.host.identity import group_number
 from pyraft.host.replica.driver import Driver
@@ -56,6 +57,7 @@ class GroupTable(Generic[H]):
 
     def find(self, name: str) -> Entry[H] | None:
         """Return the entry of an open group, or None. Raises GroupBusyError if it is loading or closing."""
+        check_type("name", name, str, "the name of a group")
         entry = self._entries.get(group_number(name))
         if entry is not None and entry.life.phase in _BUSY:
             raise GroupBusyError(f"group {name} is being opened, closed or destroyed; wait for the end of that")
