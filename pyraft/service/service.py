@@ -161,7 +161,7 @@ class Service(ServiceParts):
 
 async def _open_host(settings: Settings) -> Host:
     if settings.admin_listen:
-        import_module("pyraft.admin")  # now: it takes up to a second, in which a running host would miss its ticks
+        _ = import_module("pyraft.admin").serve_admin  # aiohttp loads slowly; a running host would miss its ticks
     try:
         return await Host.open(settings.host_options())
     except DataDirectoryError as error:
