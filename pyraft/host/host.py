@@ -221,7 +221,8 @@ class Host:
         try:
             await host._start(founded)
         except BaseException:
-            await host.close()
+            with suppress(TimeoutError):  # closing goes on; the caller needs the reason why it did not start
+                await host.close()
             raise
         return host
 

@@ -10,7 +10,16 @@ from host_cluster import Cluster, Notebook
 from virtual_hosts import play
 from virtual_time import run
 
-from pyraft.host import Client, ClientNumber, Host, HostOptions, NotServedError, TermChangedError, serve_clients
+from pyraft.host import (
+    Client,
+    ClientNumber,
+    Host,
+    HostOptions,
+    NotServedError,
+    TermChangedError,
+    TlsFiles,
+    serve_clients,
+)
 from pyraft.host.base.sessions import Refusal
 
 
@@ -171,3 +180,15 @@ def test_a_request_without_a_leader_says_what_is_missing(founders, reason):
             await hosts.propose(1)
 
     play(scenario)
+
+
+def test_a_start_that_fails_says_why_even_if_closing_takes_too_long(tmp_path):
+    tls = TlsFiles(*[tmp_path / "missing.pem"] * 3)
+
+    async def scenario():
+        options = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:9"}, tls=tls, close_seconds=1e-9)
+        with pytest.raises(OSError, match=r"missing\.pem"):
+            await Host.open(options)
+        await asyncio.gather(*(asyncio.all_tasks() - {asyncio.current_task()}))
+
+    asyncio.run(scenario())
