@@ -33,7 +33,7 @@ logger = logging.getLogger(__name__)
 _said: Final[dict[tuple[str, ...], str]] = {}
 """What was logged last about each set of files. A node reads the same ones for several ports and directions."""
 
-_BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]{1,40})-----((?:[^-]|-(?!----))*+)-----END \1-----")
+_BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]{1,40})-----((?>(?:[^-]++|-(?!----))*))-----END \1-----")
 _DER_STARTS: Final = (b"\x30\x81", b"\x30\x82")
 
 

@@ -25,7 +25,7 @@ from typing import Any, Final, Literal, Self
 
 from pyraft.host.base import forks
 
-_GAP: Final = r"(?:[\s;\ufeff]|--[^\n]*+|/\*.*?\*/)*+"
+_GAP: Final = r"(?>(?:[\s;\ufeff]++|--[^\n]*+|/\*.*?\*/)*)"
 _CONTROL: Final = re.compile(
     rf"{_GAP}(?:BEGIN|COMMIT|END|(?P<rollback>ROLLBACK)(?!(?:{_GAP}\w++){{0,2}}{_GAP}TO\b))\b",
     re.IGNORECASE | re.DOTALL,

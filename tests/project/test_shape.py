@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 from collections.abc import Iterator
 from importlib.util import resolve_name
 from pathlib import Path
@@ -235,3 +236,16 @@ def test_what_a_group_has_knows_no_socket() -> None:
     net = {name for name in HOST if name.startswith("pyraft.host.net.")} - {"pyraft.host.net.nodes"}
     for name in (name for name in HOST if name.startswith("pyraft.host.replica")):
         assert not GRAPH[name] & net, name
+
+
+def test_no_regular_expression_repeats_a_group_possessively():
+    """Python 3.11.0 to 3.11.4, so Debian 12, matches `(?:...)*+` wrongly (CPython gh-106052). Write `(?>(?:...)*)`."""
+    found = [
+        f"{path.relative_to(ROOT)}:{node.lineno}"
+        for package in PACKAGES
+        for path in (ROOT / package).rglob("*.py")
+        if ".build" not in path.parts and re.search(r"\)[*+?]\+", text := path.read_text(encoding="utf-8"))
+        for node in ast.walk(ast.parse(text))
+        if isinstance(node, ast.Constant) and isinstance(node.value, str) and re.search(r"\)[*+?]\+", node.value)
+    ]
+    assert not found

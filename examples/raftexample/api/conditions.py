@@ -16,7 +16,7 @@ from .answers import bad_request
 MAX_TAGS: Final = 64
 
 _TAG: Final = re.compile(r'(W/)?"([^"]*)"|([0-9]+)')
-_TAGS: Final = re.compile(rf"[ \t,]*+(?:(?:{_TAG.pattern})[ \t]*+(?:,[ \t,]*+|\Z))*+")
+_TAGS: Final = re.compile(rf"[ \t,]*+(?>(?:(?:{_TAG.pattern})[ \t]*+(?:,[ \t,]*+|\Z))*)")
 _REVISION: Final = re.compile(r"[0-9]{1,19}")
 
 
