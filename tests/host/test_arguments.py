@@ -114,6 +114,7 @@ def test_a_client_is_named_by_a_client_number() -> None:
         ("change", {"remove": [3], "seconds": "3"}),
         ("change", {"remove": [3], "catch_up_seconds": "3"}),
         ("change", {"priorities": [1]}),
+        ("change", {"priorities": {"1": 1}}),
         ("change", {"add": [4]}),
         ("change", {"add": {"4": "here:1"}}),
         ("change", {"remove": ["3"]}),

@@ -138,7 +138,7 @@ def test_lease_reads_see_every_write_while_the_leadership_moves():
     play(scenario)
 
 
-@pytest.mark.parametrize("priorities", [{9: 1}, {"1": 1}, {1: 1.5}, {1: True}, {1: 2**31}])
+@pytest.mark.parametrize("priorities", [{9: 1}, {1: 1.5}, {1: True}, {1: 2**31}])
 def test_wrong_priorities_are_refused(priorities):
     async def scenario(hosts: Hosts):
         await hosts.start_all("main")
