@@ -23,7 +23,7 @@ from aiohttp.http_exceptions import HttpProcessingError
 from aiohttp.http_parser import RawRequestMessage
 from yarl import URL
 
-from pyraft.host.support import QuietLog, outlive, report_crash
+from pyraft.host.support import QuietLog, abort, outlive, report_crash
 
 logger = logging.getLogger(__name__)
 
@@ -229,7 +229,7 @@ class ClientListener:
                 self._is_free.clear()
                 await self._is_free.wait()
                 continue
-            self._ends[silent].abort()  # `close` would wait until the client has read its answers
+            abort(self._ends[silent])  # `close` would wait until the client has read its answers
             while silent in server.connections:
                 await asyncio.sleep(0)
 
@@ -253,7 +253,7 @@ class ClientListener:
                     break
                 end = self._ends.get(connection)
                 if end is not None and end not in unread and connection not in self._busy:
-                    end.abort()
+                    abort(end)
             seen = {one: seen[one] if seen.get(one, (0,))[0] == size else (size, now) for one, size in unread.items()}
             for one in [one for one in unread if now - seen[one][1] > _READ_SECONDS]:
                 self._give_up(one)
@@ -271,7 +271,7 @@ class ClientListener:
 
     def _give_up(self, transport: asyncio.WriteTransport) -> None:
         self._log.warn(0, "a client does not read its answers, and is hung up on")
-        transport.abort()
+        abort(transport)
 
 
 def unread_bytes(transport: asyncio.WriteTransport) -> int:

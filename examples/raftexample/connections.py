@@ -29,6 +29,8 @@ from aiohttp import web
 from aiohttp.base_protocol import BaseProtocol
 from aiohttp.http import SERVER_SOFTWARE, HttpRequestParser, HttpVersion11
 
+from pyraft.host.support import abort
+
 from .api import HttpApi
 from .api.answers import FAILED_INSIDE, KeyAnswer, ProblemError, answer_problem, as_response
 from .clients import ClientListener
@@ -211,7 +213,7 @@ class Connection(AnsweringInJson):
         message = "a client's connection was closed after an error"
         self._loop.call_exception_handler({"message": message, "exception": error, "protocol": self})
         if self.transport is not None:
-            self.transport.abort()
+            abort(self.transport)
 
     def connection_lost(self, exc: BaseException | None) -> None:
         """See `asyncio.Protocol`. If aiohttp only waits for the rest of a body that was refused, it stops: until then

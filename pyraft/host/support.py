@@ -1,6 +1,6 @@
 """Parts of the host for the code around it: a server of your own, files beside the log, metrics, a proxy for tests.
 
-outlive, report_crash, QuietLog                       tasks, and log lines that a client can cause
+outlive, report_crash, abort, QuietLog                tasks, transports, and log lines that a client can cause
 sync_directory, has_log, kind_of, refuse_traces       files in or beside a data directory
 LATE_MILLISECONDS                                     the buckets of late ticks in `Host.figures`
 HELLO_BYTES, decode_hello, split_frame, Kind, Lane    what nodes send each other (docs/wire.md)
@@ -12,6 +12,7 @@ from pyraft.host.log.directory import has_log, kind_of, refuse_traces, sync_dire
 from pyraft.host.net.frames import HELLO_BYTES, Kind, Lane, decode_hello, split_frame
 from pyraft.host.net.problems import report_crash
 from pyraft.host.net.quiet_log import QuietLog
+from pyraft.host.net.tcp import abort
 
 __all__ = [
     "HELLO_BYTES",
@@ -19,6 +20,7 @@ __all__ = [
     "Kind",
     "Lane",
     "QuietLog",
+    "abort",
     "decode_hello",
     "has_log",
     "kind_of",

@@ -27,6 +27,7 @@ from typing import Final
 from aiohttp import web
 
 from pyraft.host import Group, HostError, NotServedError
+from pyraft.host.support import abort
 
 from ..json_bytes import from_bytes
 from ..store import Event, HistoryLostError, Store
@@ -122,7 +123,7 @@ class Watches:
                 await watch.send(problem_of(error).answer)
         except (OSError, TimeoutError):  # it left, or does not read
             if request.transport is not None:
-                request.transport.abort()
+                abort(request.transport)
         finally:
             self._streaming.remove(watch)
 

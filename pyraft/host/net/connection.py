@@ -17,7 +17,7 @@ from pyraft.host.base.workers import outlive
 from pyraft.host.net.frames import FrameError, Kind, encode_frame, split_frame
 from pyraft.host.net.limits import Limits
 from pyraft.host.net.streams import peer_names
-from pyraft.host.net.tcp import cancel_later
+from pyraft.host.net.tcp import abort, cancel_later
 
 WRITE_BUFFER_BYTES: Final = 256 * 1024
 """With more than this unsent, writing pauses."""
@@ -247,7 +247,7 @@ class Connection(asyncio.Protocol):
         if self._reason is None:
             self._reason = reason
         if self._transport is not None:
-            self._transport.abort()
+            abort(self._transport)
 
     def when_ended(self, call: Callable[[Exception], None]) -> None:
         """Call `call` with the reason once it has ended."""
@@ -259,7 +259,7 @@ class Connection(asyncio.Protocol):
 
     def close(self) -> None:
         """Hang up once everything is sent."""
-        if self._transport is not None:
+        if self._transport is not None and not self._transport.is_closing():
             self._transport.close()
 
     def finish(self, last: bytes = b"") -> None:

@@ -185,3 +185,11 @@ def cancel_later(task: asyncio.Future[object], turns: int = _TURNS_TO_OPEN) -> N
         task.get_loop().call_soon(cancel_later, task, turns - 1)
     else:
         task.cancel()
+
+
+def abort(transport: asyncio.WriteTransport) -> None:
+    """Hang up at once. A TLS transport of asyncio that was closed twice has let go of its connection, which ends by
+    itself; early releases of Python 3.11 raise AttributeError if it is aborted then.
+    """
+    if getattr(transport, "_ssl_protocol", transport) is not None:
+        transport.abort()

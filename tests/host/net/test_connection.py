@@ -199,3 +199,18 @@ def test_finishing_after_a_reset_that_the_loop_has_not_seen() -> None:
             assert isinstance(await ours.wait_ended(), OSError)
 
     run(test())
+
+
+def test_a_tls_transport_that_was_closed_twice_can_be_ended():
+    """An opening that is cancelled does that. The transport is as in Python 3.11.2."""
+
+    async def test():
+        transport = Mock(get_extra_info=lambda _: None)
+        one = Connection(Limits(), 100, {})
+        one.connection_made(transport)
+        transport._ssl_protocol, transport.abort.side_effect = None, AttributeError
+        one.end(reason := ConnectionResetError("hung up"))
+        one.connection_lost(None)
+        assert await one.wait_ended() is reason
+
+    run(test())
