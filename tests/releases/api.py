@@ -10,12 +10,10 @@ from __future__ import annotations
 
 import argparse
 import importlib
-import io
 import json
 import re
 import subprocess
 import sys
-import tarfile
 import tempfile
 import warnings
 from collections.abc import Iterator
@@ -43,8 +41,7 @@ def export(commit: str, to: Path) -> Path:
         raise LookupError(
             f"release {commit} is not in this checkout's history; a shallow clone needs `git fetch --unshallow`"
         )
-    with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
-        archive.extractall(to, filter="data")
+    subprocess.run(["tar", "-x"], cwd=to, input=done.stdout, check=True)
     return to
 
 
