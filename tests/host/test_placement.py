@@ -180,6 +180,26 @@ def test_a_node_that_does_not_know_priorities_prevents_them_or_is_refused(caplog
     play(scenario)
 
 
+def test_a_newcomer_that_does_not_know_priorities_gets_no_snapshot():
+    async def scenario(hosts: Hosts):
+        await hosts.start_all("main", options=GroupOptions(catch_up_entries=0))
+        await hosts.lead(1)
+        await prefer(hosts, {1: 1})
+        await hosts.propose(1)
+        await hosts.on(1, hosts.group(1).snapshot())
+        (await hosts.start(4, "main"))._levels.announce(PRIORITIES, False)
+        await hosts.on(1, hosts.group(1).change(learners={4: address(4)}))
+        await hosts.on(1, hosts.group(1).snapshot())
+        await asyncio.sleep(10)
+        assert hosts.group(4).status().applied == 0
+        hosts.kill(4)
+        await hosts.start(4, "main")
+        assert await hosts.serves(4)
+        assert hosts.notebooks[4, "main"].lines == [b"x"]
+
+    play(scenario)
+
+
 def test_balancing_undoes_a_rolling_restart():
     async def scenario(hosts: Hosts):
         for id in hosts.founders:
