@@ -202,6 +202,8 @@ def test_the_ways_out_when_a_copy_was_taken_for_newer(
 
     async def scenario() -> None:
         async with cluster(tmp_path, "main") as nodes:
+            await nodes.group(3).read()
+            await nodes.group(3).transfer(1)  # else the copy would acknowledge the first entry of a new leader
             await nodes.group(3).propose(b"kept")
             await nodes.stop(3)
             assert main(["readmit", str(real), "--yes"]) == 1
