@@ -84,7 +84,8 @@ def summarize(states: Mapping[str, NodeState], asked: list[int], failures: Mappi
     up -= {id for id, error in failures.items() if error.code == "timeout"}
     groups = [_group(views[name], urls, up) for name in sorted(views)]
     nodes = list(_nodes(states, groups, up, failures))
-    problems = [*_node_problems(states.values(), nodes), *_group_problems(groups, views)]
+    draining = {node.id for node in nodes if node.is_draining}
+    problems = [*_node_problems(states.values(), nodes), *_group_problems(groups, views, draining)]
     return ClusterStatus(next(iter(states.values())).cluster, asked, nodes, groups, problems)
 
 
@@ -155,12 +156,16 @@ def _node_problems(states: Iterable[NodeState], nodes: list[NodeSummary]) -> Ite
                 yield f"node {state.id} cannot reach node {id}: {peer.problem or 'not connected'}"
 
 
-def _group_problems(groups: list[GroupSummary], views: Mapping[str, Mapping[int, GroupState]]) -> Iterator[str]:
+def _group_problems(
+    groups: list[GroupSummary], views: Mapping[str, Mapping[int, GroupState]], draining: set[int]
+) -> Iterator[str]:
     """Yield each problem once, with the groups that have it."""
     found: defaultdict[str, list[str]] = defaultdict(list)
     for group in groups:
         for problem in _problems_of(group, views[group.name]):
             found[problem].append(group.name)
+        if group.voters and draining.issuperset(group.voters):
+            found["all voters are draining, so none is ready; use `pyraft drain ID --end`"].append(group.name)
     for problem, names in found.items():
         yield f"{name_groups(names)}: {problem}"
 

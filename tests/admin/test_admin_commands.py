@@ -161,6 +161,9 @@ def test_a_node_is_drained_by_way_of_another(tmp_path):
             assert (await nodes.at(2, "drain", "--json")).json["results"][0]["outcome"] == "unchanged"
             assert (await nodes.at(1, "drain", 9)).code == 1
             assert (await nodes.at(1, "drain", "--admin", nodes.servers[2].url)).code == 1, "which of the two?"
+            await nodes.at(1, "drain", "--timeout=0.2")
+            done = await nodes.at(1, "status", "--check")
+            assert (done.code, "all voters are draining" in done.out) == (1, True)
             assert (await nodes.at(2, "drain", "--end")).code == 0
             assert not nodes.hosts[2].is_draining
 

@@ -112,7 +112,7 @@ class Complaints:
         if group.id not in members.ids:
             if group.basic_status().is_member:
                 return "this node has not applied the founding of the group yet; its disk or processor is overloaded"
-            return "this node waits to be let in; add it at a member of the group"
+            return "this node waits to be let in; add it at a member of the group. An id that was removed cannot return"
         peers = self._peers()
         away = []
         for id in sorted(members.voters - {group.id}):
