@@ -44,7 +44,7 @@ from pyraft.host.net.client_frames import (
     encode_requests,
 )
 from pyraft.host.net.connection import Connection
-from pyraft.host.net.frames import BATCH_BYTES, FrameError, Kind, decode_refusal
+from pyraft.host.net.frames import BATCH_BYTES, FrameError, Kind, decode_refusal, encode_frame
 from pyraft.host.net.handshake import name_stranger
 from pyraft.host.net.limits import Limits
 from pyraft.host.net.nodes import PeerRefusedError
@@ -57,6 +57,10 @@ _ATTEMPT_SECONDS: Final = 10.0
 """After so long without an answer another node is asked; a node gives up after 5 (`GroupOptions.request_seconds`)."""
 _LAST_ATTEMPT_SECONDS: Final = 160.0
 """Each time that this happens the next node gets twice as long, up to this: the group may only be slow."""
+_SILENT_SHARE: Final = 0.2
+"""A node is left after this share of that time if it does not even answer a hello or a ping, which wait for no disk and
+no quorum. The others have elected a leader by then."""
+_PING_SWEEPS: Final = 5
 _QUICK_SECONDS: Final = 1.0
 """A node that refuses a request sooner is busy, and asked again; one that takes longer, and has answered nothing
 meanwhile, may have lost its quorum."""
@@ -139,6 +143,9 @@ class Client:
         self._answered_at = self._served_at = float("-inf")
         """When the last frame of answers came, and the last one that had a reply."""
         self._attempt_seconds = _ATTEMPT_SECONDS
+        self._heard_at = 0.0
+        self._silent_sweeps = 0
+        """Sweeps since `_heard_at` with requests under way. The clock would also count a stall of this process."""
         self._session = 0
         self._next = _REGISTRATION + 1
         self._waiting: dict[int, _Request] = {}
@@ -258,15 +265,29 @@ class Client:
             late.append(request)
         for request in late:
             self._give_up(request, f"no answer within {self._seconds} s: {self.problem}")
-        oldest = next(iter(self._under_way.values()), None)
-        connection = self._connection
-        is_answering = connection is not None and connection.is_receiving and now - connection.heard < _QUICK_SECONDS
-        if oldest is not None and not is_answering:
-            patience = self._attempt_seconds + self._bytes / self._limits.least_snapshot_bytes_per_second
-            if now - max(oldest.sent_at, self._served_at) > patience:
-                self._attempt_seconds = min(2 * self._attempt_seconds, _LAST_ATTEMPT_SECONDS)
-                self._leave(f"no answer within {patience:.0f} s")
+        if self._connection is not None and self._under_way:
+            self._watch_node(self._connection, now)
         self._sweeper = loop.call_later(_SWEEP_SECONDS, self._sweep) if self._waiting else None
+
+    def _watch_node(self, connection: Connection, now: float) -> None:
+        """Ask a node that has requests for a sign of life. Leave one that gives none, or serves nothing for long."""
+        self._silent_sweeps = self._silent_sweeps + 1 if connection.heard == self._heard_at else 0
+        self._heard_at = connection.heard
+        if self._silent_sweeps == _PING_SWEEPS:
+            connection.write(encode_frame(Kind.PING))
+        sending = self._bytes / self._limits.least_snapshot_bytes_per_second
+        waited = now - max(next(iter(self._under_way.values())).sent_at, self._served_at)
+        is_answering = connection.is_receiving and now - connection.heard < _QUICK_SECONDS
+        if (silence := self._silent_sweeps * _SWEEP_SECONDS) >= _SILENT_SHARE * self._attempt_seconds + sending:
+            self._back_off()
+            self._tried.add(self._nodes[self._window.node])
+            self._leave(f"no sign of life for {silence:.0f} s")
+        elif waited > (patience := self._attempt_seconds + sending) and not is_answering:
+            self._back_off()
+            self._leave(f"no answer within {patience:.0f} s")
+
+    def _back_off(self) -> None:
+        self._attempt_seconds = min(2 * self._attempt_seconds, _LAST_ATTEMPT_SECONDS)
 
     # -- to the node
 
@@ -519,7 +540,7 @@ class Client:
         self._nodes = {id: known for id, known in self._nodes.items() if known != address}  # another may be there now
         connection = Connection(self._limits, LONGEST_ANSWERS, self._open_ones)
         try:
-            async with asyncio.timeout(self._limits.handshake_seconds):
+            async with asyncio.timeout(min(self._limits.handshake_seconds, _SILENT_SHARE * self._attempt_seconds)):
                 host, port = split_address(address)
                 loop = asyncio.get_running_loop()
                 await connection.open(loop.create_connection(lambda: connection, host, port, ssl=self._context))
@@ -537,6 +558,8 @@ class Client:
             self._flush()
             return await connection.wait_ended()
         except (OSError, FrameError, UnicodeError) as error:  # the last is that of a name that cannot be looked up
+            if isinstance(error, TimeoutError):
+                self._back_off()
             if isinstance(error, FrameError) and name_stranger(connection.peek()) == "HTTP":
                 return FrameError("it answers in HTTP, as an admin port does; give a client the port for clients")
             return error
