@@ -65,7 +65,7 @@ class AsyncClient(AsyncParts):
         try:
             reply = await (self._read(request) if found.is_query else self._client().propose(request))
         except ValueError as refusal:
-            raise error_of(refusal) from None
+            raise error_of(refusal, found) from None
         result: R = found.result(reply)
         return result
 

@@ -1,8 +1,9 @@
 """Gate: whether a call may be made now, so that no member meets a command that it cannot apply.
 
 A method's `since` must be in force. In case its author has forgotten `since`, members also announce the commands that
-they know, by name and number of arguments, as a Bloom filter in 16 levels. It catches nearly all such mistakes, among
-the members that have connected; one that it misses stops the members that lack the command.
+they know, by name and number of arguments, and the fields and values of enums within the arguments, as a Bloom filter
+in 32 levels. It catches nearly all such mistakes, among the members that have connected. One that it misses stops the
+members that lack the command; those that lack a field drop it, with a warning.
 """
 
 from __future__ import annotations
@@ -12,11 +13,12 @@ from hashlib import blake2b
 from typing import Final
 
 from pyraft.host import Group, VersionError
+from pyraft.service.argument_names import Name
 from pyraft.service.method import Method
 
 _COMPLETE: Final = "service.calls"
 """Announced after the levels of the filter, which have a number after this name."""
-_LEVELS: Final = 16
+_LEVELS: Final = 32
 _LEVEL_BITS: Final = 63
 _HASHES: Final = 3
 
@@ -29,7 +31,7 @@ class Gate:
         """Commands that need no further check. They have been called, so no member can do without them any more."""
         self._group = group
         levels: dict[str, int] = {}
-        for form in (form for method in methods if not method.is_query for form in method.forms):
+        for form in (form for method in methods if not method.is_query for form in _forms(method)):
             for name, bit in _places(form):
                 levels[name] = levels.get(name, 0) | bit
         for name, level in {**levels, _COMPLETE: 1}.items():
@@ -56,8 +58,28 @@ class Gate:
                 f"the members {lacking} run a program that lacks {method.title}, or has it with other parameters: "
                 "start this program there, or remove them. A new command needs since=, and an old one must not change"
             )
-        if all(_has(levels, form) for levels in heard.values() for form in method.forms):
+        names = method.argument_names
+        unknown = {name: id for id, levels in heard.items() for name in names.known if _lacks(levels, name)}
+        for name in names.needed(method.arguments(request)) if unknown else ():
+            if name in unknown:
+                raise VersionError(
+                    f"member {unknown[name]} runs a program whose {name[0]} lacks {name[1]!r}, which this call of "
+                    f"{method.title} uses: start this program on all members first"
+                )
+        if not unknown and all(_has(levels, form) for levels in heard.values() for form in method.forms):
             self.open_commands.add(method)
+
+
+def _forms(method: Method) -> Iterator[bytes]:
+    """Yield what a member announces for a command."""
+    yield from method.forms
+    for name in method.argument_names.known:
+        yield from (name[0].encode(), ".".join(name).encode())
+
+
+def _lacks(levels: Mapping[str, int], name: Name) -> bool:
+    """Return True if a member has the class without the name in it. Nothing is known of a class that was renamed."""
+    return _has(levels, name[0].encode()) and not _has(levels, ".".join(name).encode())
 
 
 def _has(levels: Mapping[str, int], form: bytes) -> bool:

@@ -19,11 +19,11 @@ from typing import Any, Final
 from msgspec.msgpack import Decoder, decode, encode
 
 from pyraft.host import NewerVersionError, Request
-from pyraft.service.lost_fields import lost_fields
-from pyraft.service.method import FORMAT, NOT_ENCODED, failure
+from pyraft.service.lost_fields import LostFields
+from pyraft.service.method import FORMAT, failure
 from pyraft.service.schema import Schema, has_own_snapshot
 from pyraft.service.state import State, mark_of
-from pyraft.service.value_types import Comparable
+from pyraft.service.value_types import NOT_ENCODED, Comparable
 
 logger = logging.getLogger(__name__)
 
@@ -243,7 +243,13 @@ class Machine:
 
 def _check_fields(state: State, data: bytes) -> None:
     """Raise ValueError if a field seems renamed. One that is only missing here is normal on a node that goes back."""
-    for name, dropped, added in lost_fields(state, data):
+    for name, dropped, added, _ in LostFields(type(state)).find(state, data):
+        if type(state) is State:
+            raise ValueError(
+                f"the snapshot has a state with the field {dropped[0]}, and this Service() was given no class, so data "
+                "would be lost. Start the program that has made it, or choose another PYRAFT_DATA_DIR. To drop the "
+                "fields, give the service an empty class derived from State"
+            )
         if added:
             raise ValueError(
                 f"the snapshot has {name}.{dropped[0]}, which this program lacks, and not {name}.{added[0]}, so data "

@@ -10,23 +10,34 @@ own node too, so neither an argument nor a result shares an object with the stat
 from __future__ import annotations
 
 import inspect
+import logging
 import typing
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
+from copy import deepcopy
+from enum import Enum
 from typing import Any, Final
 
-import msgspec
 from msgspec.msgpack import Decoder, Encoder
 
 from pyraft.host import NewerVersionError
+from pyraft.service.argument_names import ArgumentNames
 from pyraft.service.errors import ArgumentError, ResultError
+from pyraft.service.lost_fields import Loss, LostFields
+from pyraft.service.raised import decode_raised, encode_raised
 from pyraft.service.state import Mark
-from pyraft.service.value_types import check_depth, check_type, has_any_depth, has_floats, has_varying_defaults
+from pyraft.service.value_types import (
+    NOT_ENCODED,
+    check_depth,
+    check_type,
+    has_any_depth,
+    has_floats,
+    has_varying_defaults,
+)
+from pyraft.user_input import quoted
+
+logger = logging.getLogger(__name__)
 
 FORMAT: Final = 1
-
-NOT_ENCODED: Final = (TypeError, ValueError, ArithmeticError, RecursionError, msgspec.MsgspecError)
-"""What msgspec raises for a value that it cannot encode, or for bytes that are not of a type; and `Decimal` for a
-comparison with a signalling NaN."""
 
 _RESULT: Final = b"\0"
 _RAISED: Final = b"\1"
@@ -36,8 +47,8 @@ _ARRAY: Final = 0x90
 _MOST_ARGUMENTS: Final = 15
 _MOST_NAME_BYTES: Final = 255
 _encode: Final = Encoder().encode
-_encode_sorted: Final = Encoder(order="deterministic").encode
-_decode_raised: Final = Decoder(tuple[list[str], list[Any], dict[str, Any]]).decode
+_IMMUTABLE: Final = (type(None), type, int, float, str, bytes, Enum)
+"""Defaults that need no copy; a parameter without one has a class in its place."""
 
 
 class Method:
@@ -69,7 +80,11 @@ class Method:
         self._has_any_depth = any(map(has_any_depth, types))
         self._has_varying_defaults = any(map(has_varying_defaults, types))
         self._positional = sum(one.kind is not one.KEYWORD_ONLY for one in parameters)
-        self._has_keywords = self._positional < len(parameters)
+        self._defaults = tuple(one.default for one in parameters)
+        self._is_plain = self._positional == len(parameters) and all(isinstance(d, _IMMUTABLE) for d in self._defaults)
+        self._lost = LostFields(together := tuple.__class_getitem__(tuple(types)))
+        self._warned: set[Loss] = set()
+        self.argument_names = ArgumentNames(together)
         self._least = max((n for n, one in enumerate(parameters, 1) if one.default is one.empty), default=0)
         self._decoders = {
             _ARRAY + count: Decoder(tuple.__class_getitem__(tuple(types[:count]))).decode
@@ -89,6 +104,8 @@ class Method:
             if self._has_any_depth:
                 check_depth(data)
             decoded = self._decoders[data[0]](data)
+            if self._lost.can_lose and (losses := self._lost.find(decoded, data)):
+                raise TypeError(_lack(losses[0]))
             if self._has_varying_defaults:  # a dict may stand for a record, and lack a field
                 data = _encode(decoded)
         except NOT_ENCODED as error:
@@ -111,27 +128,12 @@ class Method:
         """Return the result in a reply. Raises the exception in it, or ResultError."""
         if reply[0]:
             if reply.startswith(_RAISED):
-                raise self._rebuild(*_decode_raised(reply[1:]))
+                raise decode_raised(reply[1:], self._raises, self.title)
             raise ResultError(f"{self.title} {reply[1:].decode(errors='replace')}")
         try:
             return self._decode_result(reply[1:])
         except NOT_ENCODED as error:
             raise ResultError(f"{self.title} has run, but its result does not fit its annotation: {error}") from None
-
-    def _rebuild(self, names: list[str], args: list[Any], attributes: dict[str, Any]) -> Exception:
-        """Make an exception of the first of the classes `names` that is declared here, or derives from one that is."""
-        known = {cls.__qualname__: cls for declared in self._raises for cls in _family(declared)}
-        cls = next((known[name] for name in names if name in known), None)
-        if cls is None:
-            return ResultError(f"{self.title} has raised {names[0]}{tuple(args)!r}, which it does not declare here")
-        built_in: Any = next(base for base in cls.__mro__ if base.__module__ == "builtins")
-        try:  # its own __init__ may take other arguments than it passes on
-            error: Exception = built_in.__new__(cls, *args)
-            built_in.__init__(error, *args)
-        except TypeError:
-            return ResultError(f"{self.title} has raised {names[0]}{tuple(args)!r}, which cannot be made again here")
-        vars(error).update(attributes)
-        return error
 
     # -- at the state
 
@@ -141,19 +143,42 @@ class Method:
             arguments: tuple[Any, ...] = self._decoders[request[self._start]](request[self._start :])
         except (LookupError, *NOT_ENCODED) as error:
             problem = "their number is another" if isinstance(error, LookupError) else self._with_names(error)
-            raise NewerVersionError(
-                f"a call of {self.title} has arguments that this program does not take ({problem}): start the program "
-                "that has made it. A method must keep its parameters; add a new one with since="
-            ) from None
+            raise self._not_taken(problem) from None
         return arguments
 
-    def check_depth(self, request: bytes) -> None:
-        """Raise ArgumentError if the arguments in a client's request are nested too deep."""
+    def _not_taken(self, problem: str) -> NewerVersionError:
+        return NewerVersionError(
+            f"a call of {self.title} has arguments that this program does not take ({problem}): start the program "
+            "that has made it. A method must keep its parameters; add a new one with since="
+        )
+
+    def check_request(self, request: bytes) -> None:
+        """Raise NewerVersionError unless this program takes all of a client's arguments; ArgumentError if they are
+        nested too deep.
+        """
+        arguments, data = self.arguments(request), request[self._start :]
         if self._has_any_depth:
             try:
-                check_depth(request[self._start :])
+                check_depth(data)
             except NOT_ENCODED as error:
                 raise ArgumentError(f"{self.title}: {error}") from None
+        if self._lost.can_lose and (losses := self._lost.find(arguments, data)):
+            raise self._not_taken(_lack(losses[0]))
+
+    def _call(self, state: object, args: tuple[Any, ...]) -> object:
+        """Call the method with keywords, and with copies of its defaults: it may keep one in the state."""
+        args += deepcopy(self._defaults[len(args) :])
+        named = dict(zip(self._names[self._positional :], args[self._positional :], strict=True))
+        return self._function(state, *args[: self._positional], **named)
+
+    def _check_fields(self, args: tuple[Any, ...], request: bytes) -> None:
+        """Raise NewerVersionError if a field seems renamed. One that is only missing here is normal in a deployment."""
+        for loss in self._lost.find(args, request[self._start :]):
+            if loss.added and loss.has_other_values:
+                raise self._not_taken(f"{_lack(loss)}; was it renamed to {loss.added[0]}?")
+            if loss not in self._warned:
+                self._warned.add(loss)
+                logger.warning("calls of %s have a value that is dropped here: %s", self.title, _lack(loss))
 
     def run(self, state: object, request: bytes) -> bytes:
         """Call the method, and return the reply. Raises what it raises and does not declare; NewerVersionError."""
@@ -161,14 +186,12 @@ class Method:
             args = self._decoders[request[self._start]](request[self._start :])
         except Exception:
             args = self.arguments(request)
+        if self._lost.can_lose:
+            self._check_fields(args, request)
         try:
-            if not self._has_keywords:
-                result = self._function(state, *args)
-            else:
-                named = dict(zip(self._names[self._positional :], args[self._positional :], strict=False))
-                result = self._function(state, *args[: self._positional], **named)
+            result = self._function(state, *args) if self._is_plain else self._call(state, args)
         except self._raises as error:
-            return _RAISED + _encode_exception(error)
+            return _RAISED + encode_raised(error)
         except Exception as error:
             error.add_note(f"raised by {self.title}, which does not declare it with raises=")
             raise
@@ -184,6 +207,10 @@ class Method:
 def failure(text: str) -> bytes:
     """Return the reply that makes the caller raise ResultError."""
     return _FAILED + text.encode(errors="replace")
+
+
+def _lack(loss: Loss) -> str:
+    return f"{loss.name} has no field {quoted(loss.dropped[0])}"
 
 
 def _annotations(
@@ -203,29 +230,3 @@ def _annotations(
             raise TypeError(f"the parameter {one.name} of {title} needs an annotation")
         check_type(hints[one.name], f"the parameter {one.name} of {title}")
     return [hints[one.name] for one in parameters], hints.get("return", Any)
-
-
-def _family(cls: type[Exception]) -> Iterator[type[Exception]]:
-    """Yield the classes derived from `cls`, then itself."""
-    for derived in cls.__subclasses__():
-        yield from _family(derived)
-    yield cls
-
-
-def _encode_exception(error: Exception) -> bytes:
-    """Encode the names of its classes, its arguments and its attributes. No module: it may be `__main__`."""
-    names = [cls.__qualname__ for cls in type(error).__mro__ if issubclass(cls, Exception)]
-    attributes = {name: _plain(value) for name, value in vars(error).items()}
-    args = error.args
-    if isinstance(error, OSError) and error.filename is not None:  # it keeps the name apart from its arguments
-        args = (error.errno, error.strerror, error.filename)
-    return _encode_sorted((names, [_plain(value) for value in args], attributes))
-
-
-def _plain(value: object) -> object:
-    """Return `value` if it can be sent, else the name of its type: its `repr` may differ between nodes."""
-    try:
-        msgspec.msgpack.decode(_encode_sorted(value))
-    except NOT_ENCODED:
-        return f"<{type(value).__name__}>"
-    return value

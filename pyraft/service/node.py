@@ -305,8 +305,8 @@ async def _keep_running(task: Callable[..., Awaitable[object]], *arguments: obje
     while True:
         try:
             await task(*arguments)
-        except Exception:
-            if this is not None and this.cancelling():  # it has turned its cancellation into an error
+        except (Exception, asyncio.CancelledError):  # it may have awaited something that another has cancelled
+            if this is not None and this.cancelling():
                 return
             name = getattr(task, "__qualname__", task)
             logger.exception("the task %s has failed, and starts again in %g s", name, _RESTART_SECONDS)

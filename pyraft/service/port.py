@@ -9,18 +9,22 @@ from collections.abc import Callable
 from typing import Final
 
 from pyraft.host import Group, HostError, NewerVersionError, NotServedError, VersionError
-from pyraft.service.errors import ArgumentError
+from pyraft.service.errors import ArgumentError, ResultError
 from pyraft.service.gate import Gate
 from pyraft.service.machine import Machine
 from pyraft.service.method import Method
 
 _VERSION: Final = "version: "
 _ARGUMENT: Final = "argument: "
+_TOO_LONG: Final = "its answer has "
+"""How the host refuses an answer that does not fit into a frame."""
 
 
-def error_of(refusal: ValueError) -> HostError | ValueError:
-    """At the client: return the error that a node's refusal stands for."""
+def error_of(refusal: ValueError, method: Method) -> HostError | ValueError:
+    """At the client: return the error that a node's refusal of a call stands for."""
     text = str(refusal)
+    if text.startswith(_TOO_LONG):
+        return ResultError(f"{method.title} has run, but {text}")
     if text.startswith(_VERSION):
         return VersionError(text.removeprefix(_VERSION))
     return ArgumentError(text.removeprefix(_ARGUMENT))
@@ -56,12 +60,13 @@ class Port:
     def _method_of(self, request: bytes) -> Method:
         try:
             method = self._machine.schema.method_of(request)
-            method.arguments(request)
+            method.check_request(request)
         except NewerVersionError as error:
             raise ValueError(f"{_VERSION}node {self._node} does not know the call: {error}") from None
+        except ArgumentError:
+            raise
         except Exception as error:  # of the `__post_init__` of an argument
             raise ValueError(f"{_ARGUMENT}an argument cannot be made: {error!r}") from None
-        method.check_depth(request)
         try:
             self._gate.check(method, request, self._machine.version)
         except VersionError as error:

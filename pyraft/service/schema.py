@@ -9,9 +9,9 @@ from typing import Any, Final
 import msgspec
 
 from pyraft.host import NewerVersionError, Versions
-from pyraft.service.method import FORMAT, NOT_ENCODED, Method
+from pyraft.service.method import FORMAT, Method
 from pyraft.service.state import State, mark_of
-from pyraft.service.value_types import check_type
+from pyraft.service.value_types import NOT_ENCODED, check_type
 
 GROUP: Final = "service"
 """The name of a service's group."""

@@ -156,7 +156,7 @@ class Service(ServiceParts):
                 await self.stop()
             finally:
                 if host.failure.done():
-                    _exit()
+                    end_process(1)
 
 
 async def _open_host(settings: Settings) -> Host:
@@ -173,16 +173,16 @@ async def _open_host(settings: Settings) -> Host:
 async def _end_after_failure(host: Host) -> None:
     error = await asyncio.shield(host.failure)
     logger.critical("the process ends, because its node has failed: %s: %s", type(error).__name__, error)
-    timer = threading.Timer(_EXIT_SECONDS, _exit)
+    timer = threading.Timer(_EXIT_SECONDS, end_process, [1])
     timer.daemon = True
     timer.start()
     os.kill(os.getpid(), signal.SIGTERM)
 
 
-def _exit() -> NoReturn:
-    """End with a status that makes a supervisor start the process again; a server would end with 0, or by SIGTERM."""
+def end_process(status: int) -> NoReturn:
+    """End at once. After a failure a supervisor needs the status 1; a server would end with 0, or by SIGTERM."""
     try:
         logging.shutdown()
         sys.stdout.flush()
     finally:
-        os._exit(1)
+        os._exit(status)

@@ -8,12 +8,14 @@ import logging
 import os
 import signal
 import sys
-from typing import Any
+from typing import Any, Final
 
 from pyraft.host import new_event_loop
-from pyraft.service.service import Service
+from pyraft.service.service import Service, end_process
 
 logger = logging.getLogger(__name__)
+
+_CANCEL_SECONDS: Final = 2.0
 
 
 def serve(name: str | None, log_level: str) -> int:
@@ -23,7 +25,11 @@ def serve(name: str | None, log_level: str) -> int:
     service = Service() if name is None else find_service(name)
     logging.basicConfig(level=log_level.upper(), format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
-        return runner.run(_run(service))
+        status = runner.run(_run(service))
+        if stuck := runner.run(_cancel_others()):  # closing the loop would wait for them for ever
+            logger.warning("the process ends, though %d of its tasks go on after they were cancelled", stuck)
+            end_process(status)
+    return status
 
 
 def find_service(name: str) -> Service:
@@ -65,3 +71,11 @@ async def _run(service: Service) -> int:
         host = service.node.host
         await asyncio.wait([stopped, host.failure], return_when=asyncio.FIRST_COMPLETED)
     return 1 if host.failure.done() else 0
+
+
+async def _cancel_others() -> int:
+    """Cancel the tasks that the application has left; return the number of those that do not end."""
+    tasks = asyncio.all_tasks() - {asyncio.current_task()}
+    for task in tasks:
+        task.cancel()
+    return len((await asyncio.wait(tasks, timeout=_CANCEL_SECONDS))[1]) if tasks else 0

@@ -195,6 +195,11 @@ def _token_in(path: str) -> str:
     return token
 
 
+def _addresses(text: str) -> list[str]:
+    """Read a list of addresses; one that was copied from PYRAFT_FOUNDERS has an id before each."""
+    return list(typed_members(text).values()) if "=" in text else typed_list(text)
+
+
 def _switch(text: str) -> bool:
     on, off = ("1", "true", "yes", "on"), ("0", "false", "no", "off")
     return typed_choice(text, on + off) in on
@@ -214,7 +219,7 @@ _READERS: Final[dict[str, Callable[[str], Any]]] = {
     "DATA_DIR": typed_path,
     "LOG": typed_text,
     "FOUNDERS": typed_members,
-    "JOIN": typed_list,
+    "JOIN": _addresses,
     "ACCEPT_JOINERS": _switch,
     "LISTEN": typed_text,
     "ADVERTISE": typed_text,

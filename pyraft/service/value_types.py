@@ -8,6 +8,10 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect as info
 
+NOT_ENCODED: Final = (TypeError, ValueError, ArithmeticError, RecursionError, msgspec.MsgspecError)
+"""What msgspec raises for a value that it cannot encode, or for bytes that are not of a type; and `Decimal` for a
+comparison with a signalling NaN."""
+
 _RECORDS: Final = (info.StructType, info.DataclassType)
 _OF_ANY_DEPTH: Final = (info.AnyType, info.RawType, info.TypedDictType, info.NamedTupleType, *_RECORDS)
 """A record may contain itself, and fields that it does not know are skipped."""
@@ -20,7 +24,7 @@ _NO_CONTAINER: Final = bytes(byte for byte in range(256) if not (0x80 <= byte <=
 def check_type(annotation: object, what: str, *, may_have_sets: bool = False) -> None:
     """Raise TypeError unless a value of this type is the same on every node after it was encoded and decoded."""
     try:
-        parts = list(_parts(info.type_info(annotation), set()))
+        parts = types_in(annotation)
         msgspec.msgpack.Decoder(annotation)
     except (TypeError, NameError) as error:
         raise TypeError(f"{what} cannot be encoded: {error}") from None
@@ -36,19 +40,19 @@ def check_type(annotation: object, what: str, *, may_have_sets: bool = False) ->
 
 def has_floats(annotation: object) -> bool:
     """Return True if there is a float within the type. An int may stand in its place until it is decoded."""
-    return any(isinstance(part, info.FloatType) for part in _parts(info.type_info(annotation), set()))
+    return any(isinstance(part, info.FloatType) for part in types_in(annotation))
 
 
 def has_any_depth(annotation: object) -> bool:
     """Return True if the type does not limit how deep its values are nested."""
-    return any(isinstance(part, _OF_ANY_DEPTH) for part in _parts(info.type_info(annotation), set()))
+    return any(isinstance(part, _OF_ANY_DEPTH) for part in types_in(annotation))
 
 
 def has_varying_defaults(annotation: object) -> bool:
     """Return True if decoding may call a factory that has another result on each node, such as `uuid4`."""
-    records = (part for part in _parts(info.type_info(annotation), set()) if isinstance(part, _RECORDS))
+    records = (part for part in types_in(annotation) if isinstance(part, _RECORDS))
     optional = (field for record in records for field in record.fields if not field.required)
-    return any(_default(field) is msgspec.NODEFAULT for field in optional)
+    return any(default_of(field) is msgspec.NODEFAULT for field in optional)
 
 
 def check_depth(data: bytes) -> None:
@@ -70,9 +74,14 @@ def check_depth(data: bytes) -> None:
     raise ValueError(f"a value is nested more than {_MOST_DEPTH} levels deep")
 
 
-def records_in(cls: type) -> dict[type, info.StructType | info.DataclassType]:
+def types_in(annotation: object) -> list[info.Type]:
+    """Return a type and all types within it, the outermost first."""
+    return list(_parts(info.type_info(annotation), set()))
+
+
+def records_in(annotation: object) -> dict[type, info.StructType | info.DataclassType]:
     """Return the structs and dataclasses within a type, by class, the outermost first."""
-    parts = _parts(info.type_info(cls), set())
+    parts = types_in(annotation)
     return {getattr(part.cls, "__origin__", part.cls): part for part in parts if isinstance(part, _RECORDS)}
 
 
@@ -98,7 +107,7 @@ class Comparable:
         records = records_in(cls)
         self._fields = {
             kind: [
-                (field.name, field.encode_name, _default(field))
+                (field.name, field.encode_name, default_of(field))
                 for field in sorted(record.fields, key=lambda field: field.encode_name)
             ]
             for kind, record in records.items()
@@ -126,7 +135,7 @@ class Comparable:
         return [self.of(inner) for inner in value] if isinstance(value, list | tuple) else value
 
 
-def _default(field: info.Field) -> object:
+def default_of(field: info.Field) -> object:
     """Return the default of a field, if it is the same on every node: a factory may look at a clock."""
     factory: Any = field.default_factory
     return factory() if factory in (list, dict, tuple, bytearray) or _is_fixed_record(factory) else field.default
@@ -135,4 +144,4 @@ def _default(field: info.Field) -> object:
 def _is_fixed_record(factory: Any) -> bool:
     if not isinstance(factory, type) or not isinstance(record := info.type_info(factory), _RECORDS):
         return False
-    return all(_default(field) is not msgspec.NODEFAULT for field in record.fields)
+    return all(default_of(field) is not msgspec.NODEFAULT for field in record.fields)

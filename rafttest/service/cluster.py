@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Coroutine, Iterator
+from contextlib import suppress
 from dataclasses import replace
 from itertools import permutations
 from random import Random
@@ -26,6 +27,7 @@ from rafttest.service.replay import History
 _LATENCY_SECONDS: Final = 0.001
 _WAIT_SECONDS: Final = 60.0
 _POLL_SECONDS: Final = 0.02
+_SETTLE_SECONDS: Final = 0.1
 _MOST_NODES: Final = 250
 
 
@@ -60,6 +62,8 @@ def run(
 
     try:
         result: R = loop.run_until_complete(bounded())
+        for cluster in loop.clusters:
+            loop.run_until_complete(cluster._settle())
         for failure in loop.find_failures():
             raise AssertionError(failure["message"]) from failure.get("exception")
         for cluster in loop.clusters:
@@ -349,8 +353,16 @@ class Cluster:
         """
         self._history.check()
 
+    def _serving(self) -> list[Node]:
+        return [one.node for one in self if one.is_up and not one.node.group.closed]
+
+    async def _settle(self) -> None:
+        """Let followers apply what the leader has, so that `check` can compare them."""
+        with suppress(TimeoutError):
+            await self.until(lambda: len({one.group.status().applied for one in self._serving()}) <= 1, _SETTLE_SECONDS)
+
     def check(self) -> None:
-        """Raise AssertionError if a node has failed, the replay differs, or the members have seen different digests."""
+        """Raise AssertionError if a node has failed, the replay differs, or members have had different states."""
         for one in self:
             if one.failure is not None:
                 raise AssertionError(f"node {one.id} has failed: {one.failure!r}") from one.failure
@@ -359,3 +371,11 @@ class Cluster:
         for one in self:
             if one.is_up and (differing := one.node.group.status().differing):
                 raise AssertionError(f"the state of node {one.id} differs from that of the nodes {sorted(differing)}")
+        first: dict[int, Node] = {}
+        for node in (node for node in self._serving() if node.group.driver.is_readable):
+            other = first.setdefault(node.group.status().applied, node)
+            if other is not node and other.machine.digest() != node.machine.digest():
+                raise AssertionError(
+                    f"the nodes {other.id} and {node.id} have different states after the same commands: a query or a "
+                    "task changes the state, or a command uses something outside it, such as a global variable"
+                )

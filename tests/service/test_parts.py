@@ -425,3 +425,59 @@ def test_what_is_no_job_is_refused_where_it_is_defined():
             app.singleton(every=1)(wrong)
     with pytest.raises(ValueError, match="every"):
         app.singleton(every=0)
+
+
+def test_a_lock_outlives_a_leader_that_falls_silent():
+    async def main():
+        nodes = await start_cluster(Service(), replay=False)
+        client, leader = nodes.client(), await nodes.leader()
+        async with client.lock("a") as held:
+            await asyncio.sleep(2.6)  # a renewal is nearly due
+            leader.pause()
+            await asyncio.sleep(30)
+            assert held.is_held
+        began = now()
+        for _ in nodes:  # each begins with the first address
+            await nodes.client().kv.set("k", 1)
+        assert now() - began < 3 * 2.5
+
+    for seed in range(3):
+        run(main(), seed=seed)
+
+
+def test_a_job_that_awaits_a_cancelled_task_has_its_next_turn(caplog):
+    service, runs = Service(), []
+
+    async def slip(name):
+        runs.append(name)
+        helper = asyncio.create_task(asyncio.sleep(1))
+        helper.cancel()
+        await helper
+
+    @service.singleton(every=1)
+    async def job(turn):
+        await slip("job")
+
+    @service.while_running
+    async def task(node):
+        await slip("task")
+
+    async def main():
+        await start_cluster(service, 1, replay=False)
+        await asyncio.sleep(10)
+
+    run(main())
+    assert min(runs.count("job"), runs.count("task")) >= 5
+    assert "of the job job has failed" in caplog.text
+
+
+def test_a_lock_is_made_for_each_block():
+    async def main():
+        client = (await start_cluster(Service(), 1, replay=False)).client()
+        async with (lock := client.lock("a")):
+            pass
+        with pytest.raises(RuntimeError, match=r"call lock\(\) or turn\(\) for each block"):
+            async with lock:
+                pass
+
+    run(main())

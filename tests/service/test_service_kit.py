@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 from shops import Shop, app
 
-from pyraft.service import NotServedError, Service, State, command
+from pyraft.service import NotServedError, Service, State, command, query
 from rafttest import host_sim
 from rafttest.service import DeterminismError, run, start_cluster
 
@@ -193,3 +193,25 @@ def test_the_test_in_the_manual_passes(tmp_path):
     blocks = re.findall(r"^```py(?:thon)?\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
     (tmp_path / "shop.py").write_text(blocks[0])
     assert "1 passed" in (said := run_pytest(tmp_path, blocks[-1])), said
+
+
+class Counting(State):
+    reads: int = 0
+
+    @query
+    def look(self) -> None:
+        self.reads += 1
+
+    @command
+    def nothing(self) -> None:
+        pass
+
+
+def test_a_query_that_changes_the_state_fails_the_test():
+    async def main():
+        leader = await (await start_cluster(Service(Counting), replay=False)).leader()
+        await leader.call(Counting.look)
+        await leader.call(Counting.nothing)
+
+    with pytest.raises(AssertionError, match="different states after the same commands"):
+        run(main())

@@ -298,3 +298,34 @@ def test_a_failed_node_ends_uvicorn_with_an_error_and_a_forked_child_is_told(tmp
     log = (tmp_path / "log").read_text()
     assert "the process ends, because its node has failed: ZeroDivisionError" in log
     assert log.count("child: the service was started before this process was forked") == 2
+
+
+STUBBORN = """
+import asyncio, contextlib
+import pyraft.service.node
+from pyraft.service import Service
+
+pyraft.service.node._CANCEL_SECONDS = 0.1
+app = Service()
+
+@app.while_running
+async def stubborn(node):
+    print("it runs", flush=True)
+    while True:
+        with contextlib.suppress(BaseException):
+            await asyncio.sleep(1)
+"""
+
+
+@pytest.mark.long
+def test_serve_ends_though_a_task_swallows_its_cancellation(tmp_path):
+    (tmp_path / "stubborn.py").write_text(STUBBORN)
+    given = environment(tmp_path, listen=addresses(1)[0])
+    with Supervisor({1: Child([*PYRAFT, "serve", "stubborn"], tmp_path / "1.log", tmp_path, given)}) as nodes:
+        nodes.start_all()
+        end = time.monotonic() + 120
+        while "it runs" not in nodes.tail(1):
+            assert time.monotonic() < end, nodes.tail(1)
+            time.sleep(0.05)
+        assert nodes.stop(1, 60) == 0
+        assert "go on after they were cancelled" in nodes.tail(1)

@@ -307,3 +307,8 @@ def test_settings_of_a_wrong_type_are_named():
         Service(settings={"node": 1})
     with pytest.raises(TypeError, match="expected a dict of addresses"):
         Settings(founders=["127.0.0.1:9021"]).host_options()
+
+
+def test_join_takes_addresses_that_were_copied_from_the_founders():
+    given = {"PYRAFT_NODE": "4", "PYRAFT_LISTEN": "127.0.0.1:4", "PYRAFT_JOIN": "1=127.0.0.1:1, 2=127.0.0.1:2"}
+    assert Settings.from_env(given).join == ["127.0.0.1:1", "127.0.0.1:2"]

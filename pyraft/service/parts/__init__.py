@@ -22,7 +22,7 @@ from pyraft.service.callers import BlockingCaller, Caller, LocalNode, Tasks
 from pyraft.service.parts.blocking import BlockingHold, BlockingKeys
 from pyraft.service.parts.jobs import Job, Turn, name_job, run_job, take_turn
 from pyraft.service.parts.keys import Keys
-from pyraft.service.parts.locks import LEAST_TTL, Locks
+from pyraft.service.parts.locks import LEAST_TTL, Locks, UsedOnce
 from pyraft.service.parts.state import PartsState
 from pyraft.service.parts.timing import keep_time, milliseconds
 from pyraft.service.state import State
@@ -48,7 +48,7 @@ class AsyncParts(Caller):
         many seconds; 0: if the lock is not free. If it cannot be renewed in time, the block is cancelled, and
         LockLostError is raised in its place. It is not reentrant (RuntimeError). Raises as `call`, too.
         """
-        return self._locks.hold(name, ttl, timeout)
+        return UsedOnce(self._locks.hold(name, ttl, timeout))
 
     def turn(self, name: str, *, every: float | None = None, ttl: float = 5.0) -> AbstractAsyncContextManager[Turn]:
         """Wait for the next turn of the job `name`, and have it for an `async with` block.
@@ -56,7 +56,7 @@ class AsyncParts(Caller):
         Of all who wait, one gets it: when the last turn has ended, and began at least `every` seconds ago. `ttl` and
         the errors are those of `lock`.
         """
-        return take_turn(self._locks, name, every, ttl)
+        return UsedOnce(take_turn(self._locks, name, every, ttl))
 
     @cached_property
     def _locks(self) -> Locks:

@@ -98,12 +98,15 @@ async def run_job(
     job: Job, locks: Locks, node: LocalNode, term: int, name: str, every: float | None, ttl: float
 ) -> None:
     """Run the turns of a job while this node leads `term`. Without `every`, end when a run returns."""
+    this = asyncio.current_task()
     while node.group.term == term and node.group.leader == node.id:  # a job may swallow its cancellation
         turn = None
         try:
             async with take_turn(locks, name, every, ttl, term=term) as turn:
                 await job(turn)
-        except Exception as error:
+        except (Exception, asyncio.CancelledError) as error:
+            if isinstance(error, asyncio.CancelledError) and this is not None and this.cancelling():
+                raise
             if turn is not None:
                 logger.exception("turn %d of the job %s has failed", turn.number, name)
             elif not isinstance(error, HostError):

@@ -9,9 +9,9 @@ import asyncio
 import logging
 import os
 from collections.abc import AsyncIterator, Awaitable, Coroutine
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from pyraft.blocks import Held, LockLostError, keep_renewed, now
 from pyraft.host import HostError
@@ -37,6 +37,23 @@ class _Gate:
 
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     callers: set[object] = field(default_factory=set)
+
+
+class UsedOnce(Generic[T]):
+    """A lock or turn that explains a second `async with`, which an `asyncio.Lock` would allow."""
+
+    def __init__(self, block: AbstractAsyncContextManager[T]) -> None:
+        self._block = block
+        self._is_used = False
+
+    async def __aenter__(self) -> T:
+        if self._is_used:
+            raise RuntimeError("this has been used in an `async with` before; call lock() or turn() for each block")
+        self._is_used = True
+        return await self._block.__aenter__()
+
+    async def __aexit__(self, *exception: Any) -> bool | None:
+        return await self._block.__aexit__(*exception)
 
 
 class Locks:

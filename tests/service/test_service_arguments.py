@@ -1,0 +1,172 @@
+"""Arguments lose nothing on their way: not at the caller, and not between two programs during a deployment."""
+
+# ruff: noqa: RUF012, B006
+import asyncio
+from dataclasses import dataclass, field, make_dataclass
+from decimal import Decimal
+from enum import Enum
+from typing import TypedDict
+
+import pytest
+
+from pyraft.service import ArgumentError, NewerVersionError, ResultError, Service, State, VersionError, command, query
+
+pytest_plugins = ["pytest_pyraft"]
+
+
+def program(kind):
+    """Return a service whose one command stores values of a type."""
+
+    class Desk(State):
+        values: list[kind] = []
+
+        @command
+        def add(self, values: list[kind]) -> int:
+            self.values += values
+            return len(self.values)
+
+    return Desk, Service(Desk)
+
+
+def order(**more):
+    return make_dataclass("Order", [("id", int), *((name, type(value), value) for name, value in more.items())])
+
+
+async def deploy(nodes, service, *ids):
+    for id in ids:
+        await nodes[id].restart(service)
+        await asyncio.sleep(3)
+
+
+NOTED = order(note="none")
+COLOUR = Enum("Colour", {"RED": "red", "BLUE": "blue"})
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "harmless", "newer", "name"),
+    [
+        (order(), NOTED, NOTED(1), NOTED(2, ""), "note"),
+        (Enum("Colour", {"RED": "red"}), COLOUR, COLOUR.RED, COLOUR.BLUE, "blue"),
+        (TypedDict("Row", {"a": int}), TypedDict("Row", {"a": int, "b": int}, total=False), {"a": 1}, {"b": 1}, "b"),
+    ],
+)
+async def test_a_new_name_in_an_argument_waits_for_the_members_that_lack_it(
+    raft_cluster, old, new, harmless, newer, name
+):
+    nodes, (desk, service) = await raft_cluster(program(old)[1], replay=False), program(new)
+    await deploy(nodes, service, 1)
+    await nodes[1].run(nodes[1].node.group.transfer(1))
+    for caller in (nodes[1], nodes.client(service)):
+        assert await caller.call(desk.add, [harmless])
+        with pytest.raises(VersionError, match=f"lacks '{name}'"):
+            await caller.call(desk.add, [harmless, newer])
+    await deploy(nodes, service, 2, 3)
+    assert await nodes[1].call(desk.add, [newer]) == 3
+    await asyncio.sleep(1)
+    assert [node.state(desk).values for node in nodes] == [[harmless, harmless, newer]] * 3
+
+
+async def test_an_old_leader_refuses_a_client_s_field_that_it_would_drop(raft_cluster):
+    nodes, (desk, service) = await raft_cluster(program(order())[1], replay=False), program(NOTED)
+    with pytest.raises(VersionError, match="Order has no field 'note'"):
+        await nodes.client(service).call(desk.add, [NOTED(1, "gift")])
+
+
+async def test_a_field_in_the_log_is_not_lost_in_silence(raft_cluster, caplog):
+    desk, service = program(NOTED)
+    node = (await raft_cluster(service, size=1, replay=False))[1]
+    await node.call(desk.add, [NOTED(1)])
+    await node.restart(program(order(remark="none"))[1])
+    await node.restart(service)
+    for _ in range(2):
+        await node.call(desk.add, [NOTED(2, "gift")])
+    await node.stop()
+    with pytest.raises(NewerVersionError, match="no field 'note'; was it renamed to remark"):
+        await node.restart(program(order(remark="none"))[1])
+    caplog.clear()
+    await node.restart(program(order())[1])
+    assert caplog.text.count("dropped here: Order has no field 'note'") == 1
+
+
+@dataclass
+class Limits:
+    daily: int = 0
+    most: float = field(init=False, default=0)
+
+
+@dataclass
+class WeeklyLimits(Limits):
+    weekly: int = 0
+
+
+class OverdrawnError(Exception):
+    limits: Limits
+
+    def __init__(self, short: Decimal, days: tuple[int, int]) -> None:
+        super().__init__("overdrawn")
+        self.short, self.days, self.limits, self.other = short, days, Limits(3), (1, 2)
+
+
+class Bank(State):
+    tags: dict[str, list[str]] = {}
+    limits: Limits | None = None
+
+    @command
+    def open(self, name: str, tags: list[str] = []) -> None:
+        self.tags[name] = tags
+
+    @command
+    def tag(self, name: str, tag: str) -> dict[str, list[str]]:
+        self.tags[name].append(tag)
+        return self.tags
+
+    @command
+    def limit(self, limits: Limits) -> Limits:
+        self.limits = limits
+        return limits
+
+    @command(raises=OverdrawnError)
+    def draw(self) -> None:
+        raise OverdrawnError(Decimal("1.50"), (1, 2))
+
+    @query
+    def everything(self) -> bytes:
+        return bytes(17 << 20)
+
+
+async def test_a_default_is_copied_for_each_call(raft_cluster):
+    node = (await raft_cluster(Service(Bank)))[1]
+    await node.call(Bank.open, "a")
+    await node.call(Bank.tag, "a", "vip")
+    await node.call(Bank.open, "b")
+    assert await node.call(Bank.tag, "b", "new") == {"a": ["vip"], "b": ["new"]}
+
+
+async def test_a_value_with_fields_that_the_parameter_lacks_is_refused(raft_cluster):
+    node = (await raft_cluster(Service(Bank), size=1, replay=False))[1]
+    for wrong, name in [({"dayly": 5}, "dayly"), (order()(1), "id"), (WeeklyLimits(1, 7), "weekly")]:
+        with pytest.raises(ArgumentError, match=rf"Bank\.limit: Limits has no field '{name}'"):
+            await node.call(Bank.limit, wrong)
+    assert node.state(Bank).limits is None
+    assert await node.call(Bank.limit, {"daily": 5}) == await node.call(Bank.limit, Limits(5)) == Limits(5)
+
+
+async def test_the_attributes_of_an_exception_have_their_annotated_types(raft_cluster):
+    with pytest.raises(OverdrawnError) as caught:
+        await (await raft_cluster(Service(Bank), size=1, replay=False))[1].call(Bank.draw)
+    assert vars(caught.value) == {"short": Decimal("1.50"), "days": (1, 2), "limits": Limits(3), "other": [1, 2]}
+
+
+async def test_a_result_that_is_too_long_for_a_client_is_no_fault_of_the_arguments(raft_cluster):
+    with pytest.raises(ResultError, match=r"Bank\.everything has run, but its answer has \d+ bytes"):
+        await (await raft_cluster(Service(Bank), size=1, replay=False)).client().call(Bank.everything)
+
+
+async def test_a_service_without_a_class_does_not_erase_a_state(raft_cluster):
+    node = (await raft_cluster(Service(Bank), size=1, replay=False))[1]
+    await node.call(Bank.open, "a")
+    await node.run(node.node.group.snapshot())
+    with pytest.raises(ValueError, match="was given no class"):
+        await node.restart(Service())
+    await node.restart(Service(Bank))
+    assert await node.call(Bank.tag, "a", "kept") == {"a": ["kept"]}
