@@ -463,6 +463,7 @@ class Group:
         Raises ChangeRefusedError if this node may not campaign, NotServedError if no leader is known after `seconds`.
         """
         check_is_number("seconds", seconds)
+        _check_timeout(seconds)
         self._check_serving()
         return await self.driver.elect(seconds)
 
@@ -550,9 +551,11 @@ class Group:
 
 
 def _check_timeout(seconds: float | None) -> None:
-    """Raise TypeError before the call has any effect. None waits for ever, as in `asyncio.timeout`."""
+    """Raise TypeError or ValueError before the call has any effect. None waits for ever, as in `asyncio.timeout`."""
     if seconds is not None:
         check_is_number("seconds", seconds)
+        if isinstance(seconds, float) and math.isnan(seconds):  # it would put all timers of the loop out of order
+            raise ValueError("seconds is nan; expected a number")
 
 
 def _normalized(addresses: Mapping[int, str] | None) -> dict[int, str]:

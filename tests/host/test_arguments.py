@@ -193,3 +193,13 @@ def test_a_start_that_fails_says_why_even_if_closing_takes_too_long(tmp_path):
         await asyncio.gather(*(asyncio.all_tasks() - {asyncio.current_task()}))
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("call", ["campaign", "transfer", "snapshot", "change"])
+def test_a_timeout_of_nan_is_refused(call):
+    async def scenario(hosts):
+        await hosts.start_all("main")
+        with pytest.raises(ValueError, match="seconds is nan"):
+            await hosts.on(1, getattr(hosts.group(1), call)(seconds=float("nan")))
+
+    play(scenario, 1)

@@ -16,7 +16,7 @@ from pyraft.host.base import forks
 from pyraft.host.base.workers import outlive
 from pyraft.host.net.frames import FrameError, Kind, encode_frame, split_frame
 from pyraft.host.net.limits import Limits
-from pyraft.host.net.streams import peer_names
+from pyraft.host.net.streams import as_os_error, peer_names
 from pyraft.host.net.tcp import abort, cancel_later
 
 WRITE_BUFFER_BYTES: Final = 256 * 1024
@@ -347,6 +347,7 @@ class Connection(asyncio.Protocol):
                 timer.cancel()
         self._transport = None
         self._open_ones.pop(self, None)
+        exc = None if exc is None else as_os_error(exc)
         self._ended.set_result(self._reason or exc or ConnectionResetError("the peer has closed the connection"))
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)

@@ -25,7 +25,7 @@ from pyraft.host.net.frames import (
 )
 from pyraft.host.net.limits import Limits
 from pyraft.host.net.nodes import Hello, NodeTable, PeerRefusedError, Refusal, RefusedByPeerError
-from pyraft.host.net.streams import Streams
+from pyraft.host.net.streams import Streams, as_os_error
 from pyraft.host.net.tls import TlsFiles, explain
 
 FAILURES: Final = (OSError, FrameError, PeerRefusedError)
@@ -68,7 +68,10 @@ class Dialer:
         try:
             async with asyncio.timeout(self._limits.handshake_seconds):
                 connection = Connection(self._limits, HELLO_BYTES, self._open_ones)
-                await connection.open(self._streams.connect(address, lambda: connection))
+                try:
+                    await connection.open(self._streams.connect(address, lambda: connection))
+                except Exception as error:
+                    raise as_os_error(error) from None
                 return connection, await self._greet(connection, to, lane)
         except TimeoutError:
             raise TimeoutError(f"no answer within {self._limits.handshake_seconds} s") from None

@@ -64,6 +64,11 @@ def peer_names(transport: asyncio.BaseTransport) -> list[str] | None:
     return None
 
 
+def as_os_error(error: Exception) -> OSError:
+    """Return the failure of a stream as the host takes it. Libraries for networks have exceptions of their own."""
+    return error if isinstance(error, OSError) else ConnectionResetError(f"the stream has failed: {error!r}")
+
+
 async def run_stream(
     protocol: asyncio.Protocol,
     read: Callable[[], Awaitable[bytes]],
@@ -77,7 +82,8 @@ async def run_stream(
 
     `read` returns the next bytes, and b"" at the end. `write` sends at most 256 KiB, and waits while the other side
     has no room. `write_eof` says that nothing more follows; give it if closing would drop what is still on its way.
-    An OSError of any of them ends the stream. `connection_made` is called before anything is awaited.
+    An exception of any of them ends the stream, and is raised here unless it is an OSError. `connection_made` is called
+    before anything is awaited.
     """
     transport = _Relay(protocol, {"peername": peername, "peer_names": peer_names})
     protocol.connection_made(transport)

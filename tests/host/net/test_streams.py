@@ -217,3 +217,48 @@ def test_what_is_no_streams_is_refused_before_anything_is_opened(tmp_path):
     with pytest.raises(TypeError, match="expected Streams"):
         asyncio.run(Host.open(options, streams="grpc"))
     assert not (tmp_path / "data").exists()
+
+
+def test_a_stream_that_fails_with_its_library_s_own_error_is_opened_again(folder):
+    class Nothing:
+        def apply(self, requests):
+            return [b"done" for _ in requests]
+
+        def capture(self):
+            return bytes
+
+        def install(self, data):
+            pass
+
+    class Failing(UnixStreams):
+        attempts = 0
+
+        async def connect(self, address, protocol_factory):
+            self.attempts += 1
+            if self.attempts == 1:
+                raise EOFError
+            if self.attempts > 2:
+                return await super().connect(address, protocol_factory)
+
+            async def fail(*_):
+                raise EOFError
+
+            async def carry():
+                with suppress(EOFError):
+                    await run_stream(protocol_factory(), fail, fail)
+
+            self.tasks.add(asyncio.ensure_future(carry()))
+            return await asyncio.sleep(0)
+
+    async def scenario():
+        founders = {1: "failing:1", 2: "failing:2"}
+        one, two = (HostOptions(cluster="c", node=id, founders=founders, tick_seconds=0.02) for id in founders)
+        async with (
+            await Host.open(one, streams=Failing(folder)) as first,
+            await Host.open(two, streams=Failing(folder)) as second,
+        ):
+            group, _ = [await host.open_group("main", Nothing()) for host in (first, second)]
+            await until(lambda: group.leader)
+            assert await group.propose(b"x") == b"done"
+
+    asyncio.run(asyncio.wait_for(scenario(), 60))
