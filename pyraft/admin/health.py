@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from http import HTTPStatus
 from typing import Final
 
@@ -21,10 +22,13 @@ _MOST_READS: Final = 16
 
 class Health:
     """The two answers of one node, as handlers for aiohttp. A state that may be older than `max_age` seconds is not
-    ready. `group`: the only one that counts.
+    ready. `group`: the only one that counts. `problem`: as for `serve_admin`.
     """
 
-    def __init__(self, host: Host, group: Group | None = None, *, max_age: float = 5.0) -> None:
+    def __init__(
+        self, host: Host, group: Group | None = None, *, max_age: float = 5.0, problem: Callable[[], str] = str
+    ) -> None:
+        self._problem = problem
         self._host = host
         self._group = group
         self._max_age = max_age
@@ -50,6 +54,8 @@ class Health:
         """Return why requests would not be served here; empty if they would."""
         if self._is_leaving:
             return "this node is shutting down"
+        if reason := self._problem():
+            return reason
         if self._group is not None:
             return await self._read(self._group)
         if self._host.failure.done():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import aclosing
 from http import HTTPStatus
 from typing import Annotated, Final
@@ -38,7 +38,8 @@ class Query(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class Operations:
     """The handlers. Each raises ProblemError, or what the host raises."""
 
-    def __init__(self, host: Host, refuse_changes: str) -> None:
+    def __init__(self, host: Host, refuse_changes: str, problem: Callable[[], str] = str) -> None:
+        self.problem = problem
         self._host = host
         self._refuse_changes = refuse_changes
 
@@ -56,7 +57,7 @@ class Operations:
 
     async def status(self, _: web.Request, query: Query) -> web.Response:
         """Answer with what this node knows, also without a quorum."""
-        return answer_json(await describe(self._host, () if query.group is None else [query.group]))
+        return answer_json(await describe(self._host, () if query.group is None else [query.group], self.problem()))
 
     async def members(self, _: web.Request, query: Query) -> web.Response:
         """Answer with the members, as a quorum has confirmed them."""

@@ -51,6 +51,7 @@ async def serve_admin(
     administrators: Collection[str] = ("admin",),
     collectors: Iterable[Collector] = (),
     refuse_changes: str = "",
+    problem: Callable[[], str] = str,
 ) -> AdminServer:
     """Open a port for operators of `host` at `address` (host:port; port 0: any free port): the commands of `pyraft`,
     metrics, health and the dashboard, for all groups, also those that are opened later. Close it before the host.
@@ -60,6 +61,7 @@ async def serve_admin(
     change and take backups. `tls`: serve https, and take certificates of `tls.authority` that have one of the DNS names
     in `administrators`, and no node's name. Files that change are read again. `collectors`: more metrics.
     `refuse_changes`: for an application that manages the members itself, the text with which changes are refused.
+    `problem`: returns what keeps the application from serving, or ""; the node is then not ready, and `status` says so.
 
     Raises ValueError for an address or credentials that cannot be used; OSError if the port cannot be bound, or a file
     cannot be read.
@@ -73,7 +75,7 @@ async def serve_admin(
     listening = await _listen(name, port, guard)
     try:
         bound = join(name, listening.getsockname()[1])
-        server = AdminServer(host, bound, guard, tls, collectors, Operations(host, refuse_changes))
+        server = AdminServer(host, bound, guard, tls, collectors, Operations(host, refuse_changes, problem))
         await server._start(listening)
     except BaseException:
         listening.close()
@@ -119,7 +121,8 @@ class AdminServer:
         self._overview = AdminOverview(host, tls)
         self._busy: set[object] = set()
         self._closing: asyncio.Task[None] | None = None
-        health, metrics, page = Health(host), Metrics(host, collectors=collectors), Dashboard()
+        health = Health(host, problem=operations.problem)
+        metrics, page = Metrics(host, collectors=collectors), Dashboard()
         self._open: dict[str, tuple[Role, Callable[[web.Request], Awaitable[web.Response]]]] = {
             "/": (Role.NOBODY, page.serve),
             "/-/dashboard": (Role.NOBODY, page.serve),

@@ -84,9 +84,11 @@ class NodeState(msgspec.Struct, frozen=True):
     cluster_id: str = ""
     is_draining: bool = False
     failure: str = ""
+    problem: str = ""
+    """What the application says keeps it from serving."""
 
 
-async def describe(host: Host, names: Collection[str]) -> NodeState:
+async def describe(host: Host, names: Collection[str], problem: str = "") -> NodeState:
     """Return the state of a node with the groups `names`, or with all. Asks no other node."""
     groups = []
     urls: dict[int, str] = {}
@@ -107,6 +109,7 @@ async def describe(host: Host, names: Collection[str]) -> NodeState:
         release=__version__,
         is_draining=host.is_draining,
         failure=failure,
+        problem=problem,
         peers=peers,
         groups=groups,
     )

@@ -151,6 +151,8 @@ def _node_problems(states: Iterable[NodeState], nodes: list[NodeSummary]) -> Ite
     for state in states:
         if state.failure:
             yield f"node {state.id} has failed: {state.failure}"
+        if state.problem:
+            yield f"node {state.id} is not ready: {state.problem}"
         for id, peer in state.peers.items():
             if not peer.connected and {id, state.id} <= members:
                 yield f"node {state.id} cannot reach node {id}: {peer.problem or 'not connected'}"

@@ -274,3 +274,17 @@ def test_without_the_extra_help_lists_all_commands_and_a_command_names_the_extra
         "show",
         "restore",
     }
+
+
+def test_a_problem_of_the_application_is_one_of_the_node(tmp_path):
+    async def scenario():
+        problems = ["its index is missing"]
+        async with operated(tmp_path, "main", size=1, serve=False) as nodes:
+            await nodes.serve(1, problem=lambda: "".join(problems))
+            done = await nodes.at(1, "status", "--check")
+            assert (done.code, "node 1 is not ready: its index is missing" in done.out) == (1, True)
+            assert (await http("GET", f"{nodes.servers[1].url}/-/ready"))[0] == 503
+            problems.clear()
+            assert (await http("GET", f"{nodes.servers[1].url}/-/ready"))[0] == 200
+
+    run(scenario())
