@@ -19,6 +19,7 @@ from functools import partial
 from typing import Final
 
 from pyraft.host import (
+    ChangeRefusedError,
     ClientServer,
     Group,
     GroupBusyError,
@@ -70,6 +71,10 @@ class Agent:
         """
         self.shards: dict[int, BaseShard] = {}
         """The state machines of the open groups, by group."""
+        self.refused_changes: dict[int, str] = {}
+        """Why a group that this node leads refuses the members that the map wants, for people; by group."""
+        self._waiting: dict[int, str] = {}
+        """The reason why a change waits, as it was logged; by group."""
         self._host = host
         self._server = server
         self._routes = routes
@@ -226,7 +231,10 @@ class Agent:
         self._changing = {number: task for number, task in self._changing.items() if not task.done()}
         for number, wanted in found.all_groups().items():
             group = self._host.groups.get(group_name(number))
-            if wanted.change and number not in self._changing and group is not None and group.leader == self._host.node:
+            if not wanted.change or group is None or group.leader != self._host.node:
+                self.refused_changes.pop(number, None)
+                self._waiting.pop(number, None)
+            elif number not in self._changing:
                 self._changing[number] = asyncio.create_task(self._change(number, wanted, group, found.peers))
 
     async def _change(self, number: int, wanted: ShardGroup, group: Group, peers: Mapping[int, str]) -> None:
@@ -248,7 +256,13 @@ class Agent:
             await self._routes.change(f"settled {number} {wanted.change}")
             logger.info("group %s has the members %s now", number or META_NAME, ", ".join(map(str, wanted.nodes)))
         except (HostError, RefusedError) as error:
-            logger.info("group %s waits for its new members: %s", number or META_NAME, error)
+            text = f"group {number or META_NAME} waits for its new members: {error}"
+            self.refused_changes.pop(number, None)
+            if isinstance(error, ChangeRefusedError) and nodes & members.removed:  # by `pyraft recover`
+                self.refused_changes[number] = f"{text}; give it others with `shardkv ctl members`"
+            if self._waiting.get(number) != text:
+                self._waiting[number] = text
+                logger.info("%s", text)
 
     async def _destroy(self, number: int) -> None:
         """Delete a group, also one that was open when this node last stopped."""

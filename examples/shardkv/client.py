@@ -189,7 +189,7 @@ class ShardClient:
         try:
             if opening.done() or (await asyncio.wait([opening], timeout=seconds))[0]:
                 return opening.result()
-            reason = f"no session was opened in {self._seconds} s"
+            reason = f"no session was opened in {round(self._seconds, 2)} s"
         except NotServedError as error:
             reason = error.reason
         raise NotServedError(reason, may_still_happen=False)
@@ -249,7 +249,9 @@ class ShardClient:
                     ) from None
                 raise NoSpaceError(str(error)) if str(error).startswith(NO_SPACE) else error from None
             if loop.time() + delay > deadline:
-                raise NotServedError(f"not served in {self._seconds} s; {problem}", may_still_happen=is_doubtful)
+                raise NotServedError(
+                    f"not served in {round(self._seconds, 2)} s; {problem}", may_still_happen=is_doubtful
+                )
             if not is_known:
                 self._places.pop(slot, None)
                 await self._refresh(deadline)

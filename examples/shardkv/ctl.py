@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import sys
 from argparse import ArgumentParser, ArgumentTypeError, Namespace
@@ -34,7 +35,11 @@ def main(arguments: list[str]) -> int:
     """Do one thing and print what came of it; return the status to exit with: 1 if it was refused, 3 if a write may
     have taken effect or not.
     """
-    return asyncio.run(run(arguments))
+    try:
+        return asyncio.run(run(arguments))
+    except KeyboardInterrupt:
+        print("interrupted; a change that was sent goes on, and `ctl status` shows it", file=sys.stderr)
+        return 130
 
 
 async def run(arguments: list[str]) -> int:
@@ -54,14 +59,14 @@ def _parser() -> ArgumentParser:
     parser.add_argument("--seconds", type=float, default=30.0, help="how long to try (%(default)s)")
     certificates.add_arguments(parser)
     add = parser.add_subparsers(dest="command", required=True).add_parser
-    for name, text in (
-        ("status", "nodes, groups, leaders, moves"),
-        ("groups", "all groups"),
-        ("slots", "who has which slots"),
-    ):
-        add(name, help=text)
+    status = add("status", help="nodes, groups, leaders, moves")
+    status.add_argument("--check", action="store_true", help="exit with 1 if a node or a group has a problem")
+    add("groups", help="all groups")
+    add("slots", help="who has which slots")
     changes = ArgumentParser(add_help=False)
-    changes.add_argument("--version", type=int, default=0, help="refuse the change unless the map has this version")
+    changes.add_argument(
+        "--version", type=_version, default=0, help="refuse the change unless the map has this version"
+    )
     change = partial(add, parents=[changes])
     join = change("join", help="add groups, and give them their share of the slots")
     join.add_argument("groups", nargs="+", type=_nodes, metavar="NODE,NODE,NODE", help="the members of a group")
@@ -77,7 +82,8 @@ def _parser() -> ArgumentParser:
     move.add_argument("group", type=int)
     change("cancel", help="undo the move of a slot").add_argument("slot", type=int)
     change("rebalance", help="give each group about as many slots")
-    add("wait", help="wait until no slot is on its way, and each group has its members")
+    wait = add("wait", help="wait until no slot is on its way, and each group has its members")
+    wait.add_argument("--timeout", type=float, default=math.inf, metavar="SECONDS", help="then exit with 1 (no limit)")
     for name in ("get", "del", "put", "add", "append"):
         command = add(name, help=f"{name.upper()} of one key")
         command.add_argument("key", type=os.fsencode)
@@ -93,17 +99,44 @@ async def _run(given: Namespace) -> int:
     async with Routes(typed_list(given.servers), given.seconds, certificates.read(given)) as routes:
         if given.command == "status":
             return await _status(routes, given)
-        await routes.refresh()
+        if given.command in ("put", "add", "append", "del") and not given.key:
+            raise ValueError("expected a key, got an empty one")
+        try:
+            await routes.refresh()
+        except NotServedError as error:
+            text = f"the map cannot be read; the meta group needs a quorum, see `ctl status`: {error.reason}"
+            raise NotServedError(text, may_still_happen=False) from None
         if given.command in _KEY_COMMANDS:
             return await _KEY_COMMANDS[given.command](ShardClient(routes, given.seconds), given)
         if given.command in _VIEWS:
             print(_VIEWS[given.command](routes.map))
         elif given.command == "wait":
-            while (found := await routes.refresh()).moves or found.is_changing():
-                await asyncio.sleep(_LOOK_SECONDS)
+            await _wait(routes, given.timeout)
         else:
             await _change(routes, given)
         return 0
+
+
+async def _wait(routes: Routes, timeout: float) -> None:
+    now = asyncio.get_running_loop().time
+    began = said = now()
+    while (found := await routes.refresh()).moves or found.is_changing():
+        if now() - began >= timeout:
+            raise NotServedError(f"not done in {timeout:g} s: {await _pending(routes)}", may_still_happen=False)
+        if now() - said >= _PROGRESS_SECONDS and sys.stderr.isatty():
+            print(await _pending(routes), file=sys.stderr)
+            said = now()
+        await asyncio.sleep(_LOOK_SECONDS)
+
+
+async def _pending(routes: Routes) -> str:
+    """Return what is under way, and what the nodes say is wrong."""
+    found, seen = routes.map, await survey(routes.map, routes.tls)
+    parts = [f"{len(found.moves)} slots are on their way"] if found.moves else []
+    if changing := [_name(number) for number, group in found.all_groups().items() if group.change]:
+        parts.append(f"the members of groups {', '.join(changing)} change")
+    parts += [f"node {id} is {seen.state(id)}" for id in seen.reports if seen.state(id) != "up"]
+    return printable("; ".join(parts))
 
 
 async def _status(routes: Routes, given: Namespace) -> int:
@@ -119,10 +152,11 @@ async def _status(routes: Routes, given: Namespace) -> int:
     if is_current:
         found = await asking
     asking.cancel()
-    print(show_status(found, await survey(found, routes.tls)))
+    print(show_status(found, seen := await survey(found, routes.tls)))
     if not is_current:
         print("the meta group does not answer; this is the newest map that a node has", file=sys.stderr)
-    return 0 if is_current else 1
+    is_well = all(seen.state(id) == "up" for id in found.nodes) and all(map(seen.leader, (META, *found.groups)))
+    return 0 if is_current and (is_well or not given.check) else 1
 
 
 async def _change(routes: Routes, given: Namespace) -> None:
@@ -132,7 +166,7 @@ async def _change(routes: Routes, given: Namespace) -> None:
         await guards.check_members(routes, given.group, _numbers(given.nodes))
     elif given.command == "replace":
         await _wait_for_node(routes, given.new, given.seconds)
-        await guards.check_replace(routes, given.new)
+        await guards.check_replace(routes, given.old, given.new)
     done = 0
     try:
         for command in _commands(given, routes.map):
@@ -165,10 +199,15 @@ async def _wait_until_replaced(routes: Routes, node: int) -> None:
             await routes.refresh()
         if now() - said >= _PROGRESS_SECONDS:
             said = now()
-            left = [_name(number) for number, group in routes.map.all_groups().items() if node in group.members()]
-            print(f"groups {', '.join(left)} still need a copy, or a quorum; this goes on after Ctrl-C", flush=True)
+            print(f"{await _pending(routes)}; this goes on after Ctrl-C", flush=True)
     print(f"version {routes.map.version}; node {node} is in no group any more, and can be switched off")
     print(f"export SHARDKV_SERVERS={printable(','.join(address for _, address in sorted(routes.map.nodes.items())))}")
+
+
+def _version(text: str) -> int:
+    if not typed_text(text).isdecimal() or not int(text):  # the meta group takes 0 for any version
+        raise ArgumentTypeError(f"expected a version that `status` has shown, got {quoted(text)}")
+    return int(text)
 
 
 def _group(text: str) -> int:
@@ -208,7 +247,11 @@ def _commands(given: Namespace, found: ClusterMap) -> list[str]:
             return [f"cancel {given.slot}"]
         case "move":
             first, _, last = given.slots.partition("-")
-            slots = range(int(first), int(last or first) + 1)
+            slots = (
+                range(int(first), int(last or first) + 1)
+                if (first + last).replace(" ", "").isdecimal() and first
+                else range(0)
+            )
             if not slots or slots[0] < 0 or slots[-1] >= len(found.owners):
                 raise ValueError(f"expected slots from 0 to {len(found.owners) - 1}, as 7 or 7-12, got {given.slots}")
             return [f"move {slot} {given.group}" for slot in slots if found.homes()[slot] != given.group]
@@ -272,8 +315,7 @@ _VIEWS: Final = {"groups": show_groups, "slots": show_slots}
 async def _get(client: ShardClient, given: Namespace) -> int:
     value = await client.get(given.key)
     if value is None:
-        print(f"{printable(given.key)}: no such key (slot {slot_of(given.key)})", file=sys.stderr)
-        return 1
+        return _say_absent(given.key)
     _print(value)
     return 0
 
@@ -284,11 +326,20 @@ async def _put(client: ShardClient, given: Namespace) -> int:
 
 
 async def _delete(client: ShardClient, given: Namespace) -> int:
-    return 0 if await client.delete(given.key) else 1
+    return 0 if await client.delete(given.key) else _say_absent(given.key)
+
+
+def _say_absent(key: bytes) -> int:
+    print(f"{printable(key)}: no such key (slot {slot_of(key)})", file=sys.stderr)
+    return 1
 
 
 async def _add(client: ShardClient, given: Namespace) -> int:
-    print(await client.add(given.key, int(given.value)))
+    try:
+        amount = int(given.value)
+    except ValueError:
+        raise ValueError(f"expected a whole number to add, got {quoted(os.fsdecode(given.value))}") from None
+    print(await client.add(given.key, amount))
     return 0
 
 

@@ -29,9 +29,11 @@ async def check_members(routes: Routes, number: int, nodes: Sequence[int]) -> No
         raise down[min(down)]
 
 
-async def check_replace(routes: Routes, new: int) -> None:
-    """Raise RefusedError if the node that takes the place of another one does not run."""
+async def check_replace(routes: Routes, old: int, new: int) -> None:
+    """Raise RefusedError if the node that takes the place of another one does not run, or a third has taken it."""
     _check_level(routes)
+    if old in routes.map.replaced and not any(new in group.nodes for group in routes.map.all_groups().values()):
+        raise RefusedError(f"node {old} was replaced already, and not by node {new}; `ctl status` shows the members")
     if down := await _down(routes, [new]):
         raise down[new]
 

@@ -122,7 +122,7 @@ class Node:
         await self.server.start(host.options.client_address, host.options.tls)
         if host.options.founders:
             await self.agent.open_meta()
-        for work in (self.agent.run(), Upkeep(host, self.agent, self.meta).run()):
+        for work in (self.agent.run(), Upkeep(host, self.agent, self.meta, self.states).run()):
             self._tasks.append(asyncio.create_task(work))
             self._tasks[-1].add_done_callback(self._note_end)
 
@@ -153,10 +153,14 @@ class Node:
             problem = f"its data directory {host.options.data_dir} is missing"
         if host.failure.done():
             problem = f"it has failed: {host.failure.result()}"
-        own = [number for number, group in self.agent.map.groups.items() if host.node in group.members()]
-        notes = [self.states.shortage, *(self.states.why_not_open(number) for number in own if number not in groups)]
+        notes = [self.states.shortage, self.why_not_ready(), *self.agent.refused_changes.values()]
         refusals = {id: "" if peer.connected else peer.problem or "no connection" for id, peer in host.peers().items()}
         return Report(host.node, problem, "; ".join(filter(None, notes)), groups, refusals)
+
+    def why_not_ready(self) -> str:
+        """Return which groups belong here and are not open, for people; empty if there is none."""
+        own = [number for number, group in self.agent.map.groups.items() if self.host.node in group.members()]
+        return "; ".join(self.states.why_not_open(number) for number in own if number not in self.agent.shards)
 
     def _note_end(self, task: asyncio.Task[None]) -> None:
         """Fail as a whole if the agent has failed: a node that does not follow the map would look well."""

@@ -30,6 +30,30 @@ _USE_CTL: Final = "the map decides the members: use `shardkv ctl members` or `sh
 
 def main(arguments: list[str]) -> int:
     """Run a node until a signal comes or something fails; return the status to exit with."""
+    parser = _parser()
+    given = parser.parse_args(arguments)
+    for address, module in ((given.grpc, ".rpc.service"), (given.http or given.admin, ".page")):
+        if address:
+            import_module(module, __package__)  # a missing extra is reported before the node starts
+    handler = logging.StreamHandler()
+    handler.addFilter(escape_record)
+    logging.basicConfig(handlers=[handler], level=logging.INFO, format="%(asctime)s %(message)s")
+    if given.admin_tokens and not given.admin:
+        parser.error("--admin-tokens needs --admin HOST:PORT")
+    if (given.grpc_cert or given.grpc_key or given.grpc_ca) and not given.grpc:
+        logging.warning("the certificates for gRPC are not used without --grpc HOST:PORT")
+    try:
+        options, group_options, state = settings.read(given)
+    except ValueError as error:
+        parser.error(str(error))
+    except DataDirectoryError as error:
+        logging.error("node %d stops: %s", given.id, error)
+        return 1
+    with asyncio.Runner(loop_factory=new_event_loop) as runner:
+        return runner.run(_run_until_signal(_run(options, group_options, state, given), options.node))
+
+
+def _parser() -> ArgumentParser:
     parser = ArgumentParser(prog="shardkv serve", description=__doc__)
     add = parser.add_argument
     add("--id", type=int, required=True, help="this node's, for ever")
@@ -80,22 +104,7 @@ def main(arguments: list[str]) -> int:
     )
     settings.add_arguments(parser)
     certificates.add_arguments(parser)
-    given = parser.parse_args(arguments)
-    for address, module in ((given.grpc, ".rpc.service"), (given.http or given.admin, ".page")):
-        if address:
-            import_module(module, __package__)  # a missing extra is reported before the node starts
-    handler = logging.StreamHandler()
-    handler.addFilter(escape_record)
-    logging.basicConfig(handlers=[handler], level=logging.INFO, format="%(asctime)s %(message)s")
-    try:
-        options, group_options, state = settings.read(given)
-    except ValueError as error:
-        parser.error(str(error))
-    except DataDirectoryError as error:
-        logging.error("node %d stops: %s", given.id, error)
-        return 1
-    with asyncio.Runner(loop_factory=new_event_loop) as runner:
-        return runner.run(_run_until_signal(_run(options, group_options, state, given), options.node))
+    return parser
 
 
 async def _run(options: HostOptions, group_options: GroupOptions, state: StateOptions, given: Namespace) -> None:
@@ -135,6 +144,7 @@ async def _run(options: HostOptions, group_options: GroupOptions, state: StateOp
                 tls=options.tls,
                 collectors=[Figures(node)],
                 refuse_changes=_USE_CTL,
+                problem=node.why_not_ready,
             )
             await stack.enter_async_context(await admin)
         raise await node.host.failure

@@ -46,6 +46,8 @@ class StateOptions:
     def __post_init__(self) -> None:
         if self.kind not in KINDS:
             raise ValueError(f"the kind of state is {self.kind!r}; expected one of {', '.join(KINDS)}")
+        if self.directory is not None and self.directory.is_file():
+            raise ValueError(f"expected a directory for the states, got the file {self.directory}")
         for name in ("min_free_bytes", "max_group_bytes"):
             if getattr(self, name) < 0:
                 raise ValueError(f"{name} is {getattr(self, name)}; expected at least 0")

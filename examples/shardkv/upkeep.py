@@ -3,7 +3,8 @@
 - A leader raises the level of its group as soon as that is safe (`levels`).
 - The leader of the meta group writes its members into the map: at first, and after `pyraft recover`.
 - With `HostOptions.balance_leaders`, a leader gives priority to the member that should lead. The host's own rule, a
-  hash, is even only for many groups; it still decides while that member is down.
+  hash, is even only for many groups; it still decides while that member is down. A member whose disk is full would
+  refuse writes: it gets the lowest priority, unless it leads already.
 - A member that has rows of dropped slots sends empty requests, since only `apply` may delete them.
 """
 
@@ -26,18 +27,21 @@ from .routes import group_name
 from .shard.commands import NO_COMMAND
 from .shard.durable import DurableShard
 from .slots import META
+from .states import States
 
 logger = logging.getLogger(__name__)
 
 Work = Callable[[], Awaitable[object]]
 
 _LOOK_SECONDS: Final = 0.2
+_DISK_FULL: Final = "shardkv.disk_full"
 
 
 class Upkeep:
     """Looks after each group in a task of its own: one without a quorum holds up no other."""
 
-    def __init__(self, host: Host, agent: Agent, meta: Meta) -> None:
+    def __init__(self, host: Host, agent: Agent, meta: Meta, states: States) -> None:
+        self._states = states
         self._host = host
         self._agent = agent
         self._meta = meta
@@ -61,6 +65,9 @@ class Upkeep:
 
     def _work(self, number: int, group: Group) -> Work | None:
         """Return what a group needs now, if anything."""
+        is_full = int(number != META and bool(self._states.shortage))
+        if is_full != group.announcements().get(self._host.node, {}).get(_DISK_FULL, 0):
+            group.announce(_DISK_FULL, is_full)
         if group.leader == self._host.node and group.members.goal is None:
             work = self._level_work(number, group) if number != META else self._meta_work(group)
             if work := work or self._priority_work(number, group):
@@ -86,7 +93,9 @@ class Upkeep:
             return None
         if self._leaders[0] != self._agent.map.version:
             self._leaders = (self._agent.map.version, spread_leaders(self._agent.map))
-        wanted = {self._leaders[1][number]: 1} if self._host.options.balance_leaders else {}
+        full = {id for id, levels in group.announcements().items() if levels.get(_DISK_FULL)} - {self._host.node}
+        wanted = {self._leaders[1][number]: 1} | dict.fromkeys(sorted(full & members.voters), -1)
+        wanted = wanted if self._host.options.balance_leaders else {}
         if wanted == members.priorities or not wanted.keys() <= members.voters:
             return None
         return partial(group.change, priorities=dict.fromkeys(members.priorities, 0) | wanted, version=members.version)

@@ -11,7 +11,7 @@ from functools import partial
 
 import pytest
 from deployment import simulate
-from manual import commands, fill, section
+from manual import commands, fill, section, succeed
 from test_shardkv_recovery import KEYS, SLOTS, Shards
 
 from examples.shardkv import ctl, states
@@ -30,7 +30,7 @@ class Store(Shards):
 
     def __init__(self, *arguments, **options):
         super().__init__(*arguments, **options)
-        self.kinds, self.places, self.servers = {}, {}, self.meta
+        self.kinds, self.places, self.opened, self.servers = {}, {}, {}, self.meta
 
     def address(self, id):
         return super().address(self.places.get(id, id))
@@ -44,6 +44,7 @@ class Store(Shards):
         servers, open_host = list(map(self.server, self.servers)), partial(self.open_host, node)
         opened = await Node.open(options, servers, OPTIONS, open_host=open_host, slots=SLOTS, state=state)
         node.machines["states"] = opened.states
+        self.opened[node.id] = opened
 
     async def say(self, *words, to=(1, 2, 3), code=0):
         output = io.StringIO()
@@ -114,7 +115,7 @@ def test_all_founders_are_replaced(tmp_path):
 def test_a_founder_that_has_lost_its_disk_is_down_and_is_replaced_at_its_address(tmp_path):
     async def scenario(cluster):
         cluster.places[4] = 1
-        await cluster.found_store(4, "1,2,3")
+        await cluster.found_store(5, "1,2,3")
         cluster.kill(1)
         assert "node 1 at 10.0.0.1:8301 is down: does not answer" in await cluster.say("status")
         shutil.rmtree(cluster.nodes[1].directory)
@@ -124,7 +125,12 @@ def test_a_founder_that_has_lost_its_disk_is_down_and_is_replaced_at_its_address
         cluster.kill(1)
         await cluster.start(4)
         assert "look at it again" in await cluster.say("replace", "1", "4", "--version", "1", code=1)
+        await cluster.say("status", "--check", code=1)
         await cluster.say("replace", "1", "4")
+        await cluster.say("replace", "1", "4")
+        await cluster.say("status", "--check")
+        await cluster.start(5)
+        assert "replaced already, and not by node 5" in await cluster.say("replace", "1", "5", code=1)
         cluster.kill(2)
         assert await cluster.count() == {2}
         cluster.kill(4)
@@ -170,5 +176,62 @@ def test_a_full_disk_refuses_writes_and_loses_nothing(tmp_path, monkeypatch):
                 assert await client.get(KEYS[0]) == b"1"
             await asyncio.sleep(1)
             assert await client.add(KEYS[0], 1) == 2
+
+    simulate(scenario, tmp_path, kind=Store)
+
+
+@pytest.mark.long
+def test_balancing_gives_no_group_to_a_node_whose_disk_is_full(tmp_path, monkeypatch):
+    async def scenario(cluster):
+        await cluster.found_store(3, "1,2,3", "1,2,3", "1,2,3")
+        cluster.kill(3)
+        assert await cluster.count() == {2}
+        await asyncio.sleep(5)
+        with monkeypatch.context() as patch:
+            full = cluster.nodes[3].directory
+            patch.setattr(
+                states.shutil, "disk_usage", lambda path: type("Disk", (), {"free": not path.is_relative_to(full)})
+            )
+            await cluster.start(3)
+            await asyncio.sleep(15)
+            assert await cluster.count() == {3}
+        await cluster.until_status(r"\n +3 +\d +3 +2 +sqlite")
+
+    simulate(scenario, tmp_path, kind=Store)
+
+
+@pytest.mark.long
+def test_a_change_that_cannot_end_after_a_recovery_says_why_once(tmp_path, caplog):
+    async def scenario(cluster):
+        await cluster.found_store(4, "1,2,3")
+        await asyncio.sleep(1)
+        cluster.kill(1, 2, 3)
+        succeed(["pyraft", "recover", str(cluster.nodes[1].directory), "--group", "shard-1", "--yes"])
+        await cluster.start(1, 2, 3, 4)
+        await asyncio.sleep(5)
+        with caplog.at_level(logging.INFO):
+            await cluster.say("members", "1", "1,3,4")
+            text = await cluster.say("wait", "--timeout", "10", code=1)
+        assert re.search("node 3 was removed .* give it others with `shardkv ctl members`", text)
+        assert caplog.text.count("node 3 was removed") == 1
+        await cluster.say("members", "1", "1,4")
+        await cluster.say("wait")
+        assert await cluster.count() == {2}
+
+    simulate(scenario, tmp_path, kind=Store)
+
+
+@pytest.mark.long
+def test_a_node_is_not_ready_while_it_lacks_a_state(tmp_path):
+    async def scenario(cluster):
+        await cluster.found_store(3, "1")
+        assert (await cluster.count(), await cluster.count(), cluster.opened[1].why_not_ready()) == ({2}, {3}, "")
+        await asyncio.sleep(2)
+        cluster.kill(1)
+        shutil.rmtree(cluster.nodes[1].directory / "shards")
+        await cluster.start(1)
+        await asyncio.sleep(5)
+        assert "group 1 is not open" in cluster.opened[1].why_not_ready()
+        await cluster.say("status", "--check", code=1)
 
     simulate(scenario, tmp_path, kind=Store)

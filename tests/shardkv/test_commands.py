@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -42,7 +43,15 @@ def test_ctl_changes_the_map_and_the_keys(tmp_path: Path, capsysbinary: pytest.C
             assert await say("put", other, "x") == (0, "", "")
             assert sorted((await say("scan", "count"))[1].splitlines()) == sorted([f"{key}\t42!", f"{other}\tx"])
             assert await say("del", key) == (0, "", "")
-            assert (await say("get", key))[0] == 1
+            for words, text in [
+                (["get", key], "no such key"),
+                (["del", key], "no such key"),
+                (["put", "", "x"], "expected a key"),
+                (["add", key, "1.5"], "expected a whole number"),
+                (["move", "1,2", "1"], "as 7 or 7-12"),
+            ]:
+                code, _, said = await say(*words)
+                assert (code, text in said) == (1, True), said
             assert await say("add", other, "1") == (1, "", f"ADD {other.encode()!r}: NOT_A_NUMBER")
             assert (await say("move", "0-47", "2"))[0] == 0
             assert await say("wait") == (0, "", "")
@@ -99,6 +108,8 @@ def test_processes_are_killed_and_nothing_is_lost(tmp_path: Path) -> None:
     ("flags", "reason"),
     [
         ("--state leveldb", "sqlite, rocksdb, memory"),
+        ("--admin-tokens tokens", "needs --admin"),
+        (f"--state-dir {__file__}", "got the file"),
         ("--log file", "segments, sqlite, rocksdb"),
         ("--min-free-bytes 1,5GB", "such as 4096, 64MiB"),
         ("--tick-seconds 0", "tick_seconds is 0"),
@@ -114,3 +125,13 @@ def test_a_wrong_setting_is_refused_before_anything_is_made(
         serve.main(["--id", "1", "--data-dir", str(tmp_path / "data"), *flags.split()])
     assert reason in capsys.readouterr().err
     assert not (tmp_path / "data").exists()
+
+
+def test_ctl_ends_with_one_line_after_ctrl_c(monkeypatch, capsys):
+    async def interrupt(_):
+        signal.raise_signal(signal.SIGINT)
+        await asyncio.sleep(60)
+
+    monkeypatch.setattr(ctl.Routes, "refresh", interrupt)
+    assert ctl.main(["--servers", "127.0.0.1:1", "wait"]) == 130
+    assert capsys.readouterr().err.count("\n") == 1

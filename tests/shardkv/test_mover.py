@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
 from virtual_time import run
 
 from examples.shardkv.meta import Meta
@@ -24,11 +25,13 @@ class TwoGroups(Routes):
     def __init__(self, meta: Meta) -> None:
         super().__init__(["127.0.0.1:1"])
         self.meta = meta
+        self.timeout = 0
         self.shard = Shard()
 
     async def ask(self, group: int, question: bytes) -> bytes:
         """As the group does."""
         if group == 1:
+            await asyncio.sleep(self.timeout)
             raise NotServedError("no quorum", may_still_happen=False)
         return answer(self.shard, question)
 
@@ -37,7 +40,8 @@ class TwoGroups(Routes):
         return (self.meta if group == META else self.shard).apply([Request(1, 1, command)])[0]
 
 
-def test_slots_of_a_group_without_a_quorum_do_not_hold_up_the_others() -> None:
+@pytest.mark.parametrize("timeout", [0, 6])
+def test_slots_of_a_group_without_a_quorum_do_not_hold_up_the_others(timeout) -> None:
     async def scenario() -> None:
         meta = Meta(SLOTS)
         moves = {slot: Move(1, 1 if slot < 2 * MOST_AT_ONCE else 2) for slot in range(SLOTS)}
@@ -45,6 +49,7 @@ def test_slots_of_a_group_without_a_quorum_do_not_hold_up_the_others() -> None:
         meta.map = ClusterMap(1, 2, {1: "127.0.0.1:1"}, groups, (META,) * SLOTS, moves)
         errors: list[BaseException] = []
         mover = Mover(meta, TwoGroups(meta), errors.append)
+        mover.routes.timeout = timeout
         mover.leader_started(1)
         await asyncio.sleep(10)
         assert meta.map.owners.count(2) == mover.done == MOST_AT_ONCE

@@ -92,6 +92,9 @@ def test_a_write_with_a_token_counts_once_also_after_a_move(tmp_path: Path) -> N
             assert routes.map.owners[slot] == to
             assert (await stub.one(pb.ADD, KEYS[0], b"1", session=session, number=1)).value == b"1"
             assert (await stub.one(pb.ADD, KEYS[0], b"1", session=session, number=2)).value == b"2"
+            assert await failure_of(stub.one(pb.ADD, KEYS[0], b"1", number=3)) == ("INVALID_ARGUMENT", True)
+            unknown = pb.ClusterShardGroupChangeReq(change_type=9)
+            assert await failure_of(stub.change(unknown)) == ("FAILED_PRECONDITION", True)
 
     run(scenario())
 

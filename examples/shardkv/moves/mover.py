@@ -24,6 +24,9 @@ logger = logging.getLogger(__name__)
 MOST_AT_ONCE: Final = 32
 """Slots that are moved at the same time."""
 
+_MOST_STUCK: Final = 8
+"""Those of them between groups whose last move has failed: a group without a quorum holds up its own slots alone."""
+
 _LOOK_SECONDS: Final = 0.05
 _PAUSE_SECONDS: Final = 0.5
 """After a failure the slot waits so long: its groups may have no quorum."""
@@ -46,7 +49,9 @@ class Mover(Listener):
         self._task: asyncio.Task[None] | None = None
         self._moving: dict[int, asyncio.Task[None]] = {}
         self._failures: dict[int, int] = {}
-        """Failed attempts by slot. Those with fewer go first: a group without a quorum holds up its own slots alone."""
+        """Failed attempts by slot. Those with fewer go first."""
+        self._stuck: set[tuple[int, int]] = set()
+        """The source and the receiver of moves that have failed, until one between them ends."""
 
     def leader_started(self, term: int) -> None:
         """Begin to move slots."""
@@ -74,10 +79,11 @@ class Mover(Listener):
             moves = self._meta.map.moves
             self.routes.learn(self._meta.map)
             self._failures = {slot: count for slot, count in self._failures.items() if slot in moves}
+            stuck = {slot for slot, move in moves.items() if (self._meta.map.owners[slot], move.to) in self._stuck}
             for slot, move in sorted(moves.items(), key=lambda one: self._failures.get(one[0], 0)):
                 if len(self._moving) >= MOST_AT_ONCE:
                     break
-                if slot not in self._moving:
+                if slot not in self._moving and (slot not in stuck or len(stuck & self._moving.keys()) < _MOST_STUCK):
                     self._moving[slot] = asyncio.create_task(self._carry(slot, move))
             waiting = [*self._moving.values()]
             if waiting:
@@ -94,6 +100,7 @@ class Mover(Listener):
         try:
             await Carrier(self.routes, slot, source, move).run(is_cancelled)
             self.done += 1
+            self._stuck.discard((source, move.to))
             self.problems.pop(move.to, None)
         except Exception as error:  # whatever it is, the other slots go on, and this one is tried again
             self._note_failure(slot, source, move.to, error)
@@ -103,6 +110,7 @@ class Mover(Listener):
 
     def _note_failure(self, slot: int, source: int, to: int, error: Exception) -> None:
         self._failures[slot] = self._failures.get(slot, 0) + 1
+        self._stuck.add((source, to))
         if to not in self.problems:
             is_bug = not isinstance(error, HostError) and not str(error).startswith(NO_SPACE)
             way = f"from group {source} to group {to}" if source != META else f"to group {to}"

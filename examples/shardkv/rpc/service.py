@@ -104,10 +104,13 @@ class Service:
             pb.ADD_SHARDGROUP: f"join {','.join(map(str, request.servers))}",
             pb.REMOVE_SHARDGROUP: f"leave {request.shardgroup_id}",
             pb.MOVE_SLOT: f"move {request.slot} {request.shardgroup_id}",
+            pb.QUERY: "",
         }
 
         async def prepare() -> tuple[str, int]:
-            return commands.get(request.change_type, ""), request.config_version
+            if request.change_type not in commands:
+                raise RefusedError(f"expected a change_type that this node knows, got {request.change_type}")
+            return commands[request.change_type], request.config_version
 
         return _describe(await self._change(prepare, context))
 
@@ -127,7 +130,7 @@ class Service:
         routes, number, server = self._routes, request.shardgroup_id, request.server
         await routes.refresh()
         if request.change_type == pb.REPLACE_SERVER:
-            await guards.check_replace(routes, request.new_server)
+            await guards.check_replace(routes, server, request.new_server)
             return f"replace {server} {request.new_server}", request.config_version
         if request.change_type not in (pb.ADD_SERVER, pb.REMOVE_SERVER):
             raise RefusedError(f"expected a change_type that this node knows, got {request.change_type}")
@@ -185,6 +188,8 @@ async def _carry_out(client: ShardClient, pair: pb.KvOpPair) -> pb.KvOpPair:
         raise KeyValueError(f"expected an operation on a key, got {pair!s:.100}")
     if kind is not Kind.OPEN and token.session and not token.number:
         raise KeyValueError("expected a client_token with a number from 1 on, which is another for each write")
+    if kind is not Kind.OPEN and token.number and not token.session:  # a retry would count twice
+        raise KeyValueError("expected a client_token with a session, which OPEN_SESSION returns")
     if kind is Kind.OPEN or token.session:
         answer = await client.send(Operation(kind, key, value, token.session, token.number, token.low))
     else:
