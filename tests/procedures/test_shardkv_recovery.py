@@ -33,9 +33,10 @@ class Shards(Deployment):
         founders = {id: self.address(id) for id in self.meta}
         node.founders, node.join = (founders, []) if node.id in founders else ({}, list(founders.values()))
         options = self.options_of(node, client_address=self.server(node.id))
-        await Node.open(
+        opened = await Node.open(
             options, list(map(self.server, self.meta)), open_host=partial(self.open_host, node), slots=SLOTS
         )
+        node.machines["states"] = opened.states
 
     async def ctl(self, *words):
         output = io.StringIO()

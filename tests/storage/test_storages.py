@@ -123,7 +123,11 @@ def test_a_log_store_that_loses_data_is_refused_by_the_law_that_it_breaks(store:
 
 @pytest.mark.parametrize("make", [SavedMemory, lambda: SqliteStorage(Path(":memory:"))], ids=["memory", "sqlite"])
 def test_our_storages_give_the_core_what_was_written(make: Callable[[], WrittenStorage]) -> None:
-    check_storage(make, settings(FEW, max_examples=20))
+    made = []
+    check_storage(lambda: made.append(make()) or made[-1], settings(FEW, max_examples=20))
+    for storage in made:
+        if isinstance(storage, SqliteStorage):
+            storage.close()
 
 
 @pytest.mark.long
