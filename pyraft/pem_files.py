@@ -17,6 +17,7 @@ import ssl
 import stat
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -34,6 +35,8 @@ _said: Final[dict[tuple[str, ...], str]] = {}
 """What was logged last about each set of files. A node reads the same ones for several ports and directions."""
 
 _BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]{1,40})-----((?>(?:[^-]++|-(?!----))*))-----END \1-----")
+_VALIDITY: Final = re.compile(rb"(?:\x17\x0d\d{12}|\x18\x0f\d{14})Z(?:\x18\x0f(\d{14})|\x17\x0d(\d{12}))Z")
+"""The two times of a certificate in DER, with two or four digits a year (RFC 5280 §4.1.2.5). `ssl` shows a peer's."""
 _DER_STARTS: Final = (b"\x30\x81", b"\x30\x82")
 
 
@@ -72,6 +75,18 @@ def load_certificate(context: ssl.SSLContext, certificate: StrPath, key: StrPath
         except ssl.SSLError as error:
             cause = f"its first certificate and the key in {os.fspath(key)} are damaged or do not fit together: {error}"
             raise _refusal(certificate, cause, error) from None
+        _warn_if_expired(os.fspath(certificate), Path(chain_file).read_text("ascii"))
+
+
+def _warn_if_expired(name: str, pem: str) -> None:
+    """Only the other side would notice, and it just hangs up."""
+    body = next(body for label, body in _BLOCK.findall(pem) if label.endswith("CERTIFICATE"))
+    if (found := _VALIDITY.search(base64.b64decode(body))) is not None:
+        end = (found[1] or (b"20" if found[2] < b"50" else b"19") + found[2]).decode()
+        if end < time.strftime("%Y%m%d%H%M%S", time.gmtime()) and _said.get((name, "expired")) != end:
+            _said[name, "expired"] = end
+            day = f"{end[:4]}-{end[4:6]}-{end[6:8]}"
+            logger.warning("the certificate %s has expired on %s, so others refuse it: renew it", printable(name), day)
 
 
 def read_pem(path: StrPath, kind: str) -> bytes:

@@ -37,7 +37,8 @@ class Guard:
             self._tokens = Reloading(partial(Tokens.of_administrator, token))
         elif tokens is not None:
             path = as_path(tokens, "tokens")
-            self._tokens = Reloading(partial(Tokens.read, path), path)
+            # Deleting the last line revokes its token, but a port does not begin without any.
+            self._tokens = Reloading(lambda: Tokens.read(path, may_be_empty=self._tokens is not None), path)
         names = [administrators] if isinstance(administrators, str) else administrators
         self._administrators = {name.lower() for name in names}
         self._node_name = tls.node_name if tls is not None else ""

@@ -54,7 +54,7 @@ class _Token:
 class Tokens:
     """All tokens that a node knows, as digests."""
 
-    def __init__(self, lines: list[str], place: str) -> None:
+    def __init__(self, lines: list[str], place: str, *, may_be_empty: bool = False) -> None:
         """Raises ValueError, which names the line and not its token."""
         self._tokens: list[_Token] = []
         for number, line in enumerate(lines, start=1):
@@ -66,13 +66,13 @@ class Tokens:
             if len(words[2]) < LEAST_CHARACTERS:
                 raise ValueError(f"{place}, line {number}: expected a token of {LEAST_CHARACTERS} characters at least")
             self._tokens.append(_Token(_digest(words[2]), Caller(words[0], ROLES[words[1].lower()])))
-        if not self._tokens:
+        if not (self._tokens or may_be_empty):
             raise ValueError(f"{place} has no token: nobody could do anything")
 
     @classmethod
-    def read(cls, path: Path) -> Tokens:
+    def read(cls, path: Path, *, may_be_empty: bool = False) -> Tokens:
         """Read a file. Raises OSError, ValueError."""
-        return cls(read_secret(path).splitlines(), str(path))
+        return cls(read_secret(path).splitlines(), str(path), may_be_empty=may_be_empty)
 
     @classmethod
     def of_administrator(cls, token: str) -> Tokens:

@@ -560,6 +560,9 @@ class Client:
         except (OSError, FrameError, UnicodeError) as error:  # the last is that of a name that cannot be looked up
             if isinstance(error, TimeoutError):
                 self._back_off()
+            if isinstance(error, ConnectionResetError):
+                guess = "not trust the certificate of this client" if self._context else "expect TLS"
+                return ConnectionResetError(f"it hung up in the handshake: see its log, it may {guess}")
             if isinstance(error, FrameError) and name_stranger(connection.peek()) == "HTTP":
                 return FrameError("it answers in HTTP, as an admin port does; give a client the port for clients")
             return error

@@ -7,6 +7,7 @@ import json
 import logging
 import re
 import ssl
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -239,3 +240,30 @@ def test_a_node_without_a_quorum_is_alive_and_not_ready(tmp_path, monkeypatch, m
 
     monkeypatch.setattr(health, "_MOST_READS", most_reads)
     run(scenario())
+
+
+def test_deleting_the_last_token_revokes_it(tmp_path):
+    async def scenario():
+        (file := tmp_path / "tokens").write_text(f"ann admin {TOKEN}")
+        file.chmod(0o600)
+        async with operated(tmp_path, "main", size=1, serve=False) as nodes:
+            server = await nodes.serve(1, tokens=file)
+            async with AdminClient(server.address, token=TOKEN) as client:
+                await client.status()
+                file.write_text("# nobody")
+                with pytest.raises(RefusedError):
+                    await client.status()
+            assert (await http("GET", f"{server.url}/-/status"))[0] == 401
+
+    run(scenario())
+
+
+@pytest.mark.parametrize(("year", "warnings"), [(1999, 1), (2020, 1), (2049, 0), (2060, 0)])
+def test_an_expired_certificate_is_named_once(tmp_path, caplog, year, warnings):
+    authority, file = trustme.CA(), tmp_path / "node.pem"
+    times = {"not_before": datetime(1990, 1, 1, tzinfo=UTC), "not_after": datetime(year, 2, 3, tzinfo=UTC)}
+    authority.issue_cert("node-1", **times).private_key_and_cert_chain_pem.write_to_path(file)
+    authority.cert_pem.write_to_path(tmp_path / "ca")
+    for is_server in (True, False):
+        TlsFiles(file, file, tmp_path / "ca").context(is_server)
+    assert caplog.text.count(f"has expired on {year}-02-03") == warnings
