@@ -304,6 +304,13 @@ class Group:
                 f"members {lacking} have not announced version {to}: start the new program there, or remove them"
             )
         await self.propose(self._versioned.versions.request(to))
+        if self._versioned.version < to:
+            await self.read()  # a snapshot may be replacing the state
+        if self._versioned.version < to:
+            raise ChangeRefusedError(
+                f"the upgrade was applied, but the state machine's version is still {self._versioned.version}: its "
+                "apply must ask versions.requested(data), and raise it"
+            )
         return to
 
     # -- membership

@@ -35,6 +35,15 @@ class Counting(Notebook):
         self.lines = [b""] * first
 
 
+def test_a_difference_is_forgotten_once_a_later_digest_is_equal():
+    digests = Digests()
+    for index in (7, 8, 9):
+        digests.add(index, b"a")
+    for index, digest, differing in [(8, b"b", {2: 8}), (7, b"a", {2: 8}), (9, b"a", {})]:
+        digests.compare(2, index, digest)
+        assert digests.differing == differing
+
+
 @pytest.mark.parametrize(
     ("events", "differing"),
     [

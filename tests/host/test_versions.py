@@ -143,3 +143,16 @@ def test_a_member_hears_of_a_joiner_until_it_is_added():
         assert (asked, joiner.cluster_id) == ([], hosts.hosts[1].cluster_id)
 
     play(scenario, size=1)
+
+
+def test_an_upgrade_that_the_state_machine_ignores_is_no_success():
+    class Forgetful(Counter):
+        def one(self, data):
+            return b""
+
+    async def scenario(hosts):
+        group = await hosts.on(1, (await hosts.start(1)).open_group("main", Forgetful(2)))
+        with pytest.raises(ChangeRefusedError, match="version is still 1"):
+            await hosts.on(1, group.upgrade())
+
+    play(scenario, 1)

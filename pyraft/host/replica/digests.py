@@ -3,8 +3,8 @@
 At every `EVERY`th index, and at each membership change, each member computes a digest of its state and sends it to the
 others: of members, sessions, all replies so far, and of the state machine if it has a digest (`ReplicaState.digest`).
 Who has another one at the same index has another state: a state machine that depends on more than the log, a damaged
-memory, or a log that was joined from two histories. It is logged once for each member and shown in `Group.status()`;
-what to do is the operator's decision.
+memory, or a log that was joined from two histories. It is logged once for each member and shown in `Group.status()`
+until a later digest is equal; what to do is the operator's decision.
 
 A quiet group may not reach such an index for months. So members also send the digest of their last index when they go
 to rest, and every `QUIET_TICKS` while they do not rest and apply nothing.
@@ -63,6 +63,8 @@ class Digests:
                 self._early[member] = (index, digest)
             return False
         self._early.pop(member, None)
+        if own == digest and index > self.differing.get(member, index):  # as after a change of `digest` itself
+            del self.differing[member]
         if own == digest or member in self.differing:
             return False
         self.differing[member] = index
