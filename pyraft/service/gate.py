@@ -1,7 +1,7 @@
 """Gate: whether a call may be made now, so that no member meets a command that it cannot apply.
 
 A method's `since` must be in force. In case its author has forgotten `since`, members also announce the commands that
-they know, by name and number of arguments, and the fields and values of enums within the arguments, as a Bloom filter
+they know, by name and number of arguments, and the types within the arguments (`ArgumentTypes`), as a Bloom filter
 in 32 levels. It catches nearly all such mistakes, among the members that have connected. One that it misses stops the
 members that lack the command; those that lack a field drop it, with a warning.
 """
@@ -13,7 +13,7 @@ from hashlib import blake2b
 from typing import Final
 
 from pyraft.host import Group, VersionError
-from pyraft.service.argument_names import Name
+from pyraft.service.argument_types import Use
 from pyraft.service.method import Method
 
 _COMPLETE: Final = "service.calls"
@@ -58,28 +58,27 @@ class Gate:
                 f"the members {lacking} run a program that lacks {method.title}, or has it with other parameters: "
                 "start this program there, or remove them. A new command needs since=, and an old one must not change"
             )
-        names = method.argument_names
-        unknown = {name: id for id, levels in heard.items() for name in names.known if _lacks(levels, name)}
-        for name in names.needed(method.arguments(request)) if unknown else ():
-            if name in unknown:
+        types = method.argument_types
+        unknown = {
+            use: id for id, levels in heard.items() for use in types.allowed if not _has(levels, _form(method, use))
+        }
+        for use in types.used(method.arguments(request)) if unknown else ():
+            if use in unknown:
                 raise VersionError(
-                    f"member {unknown[name]} runs a program whose {name[0]} lacks {name[1]!r}, which this call of "
-                    f"{method.title} uses: start this program on all members first"
+                    f"member {unknown[use]} runs a program whose {method.title} does not take {use.what} at "
+                    f"`{method.parameters[use.position]}{use.path}`: start this program on all members first"
                 )
         if not unknown and all(_has(levels, form) for levels in heard.values() for form in method.forms):
             self.open_commands.add(method)
 
 
-def _forms(method: Method) -> Iterator[bytes]:
-    """Yield what a member announces for a command."""
-    yield from method.forms
-    for name in method.argument_names.known:
-        yield from (name[0].encode(), ".".join(name).encode())
+def _forms(method: Method) -> list[bytes]:
+    """Return what a member announces for a command."""
+    return [*method.forms, *(_form(method, use) for use in method.argument_types.allowed)]
 
 
-def _lacks(levels: Mapping[str, int], name: Name) -> bool:
-    """Return True if a member has the class without the name in it. Nothing is known of a class that was renamed."""
-    return _has(levels, name[0].encode()) and not _has(levels, ".".join(name).encode())
+def _form(method: Method, use: Use) -> bytes:
+    return method.head + f"{use.position}{use.path} {use.what}".encode(errors="replace")
 
 
 def _has(levels: Mapping[str, int], form: bytes) -> bool:

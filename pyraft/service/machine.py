@@ -21,14 +21,16 @@ from msgspec.msgpack import Decoder, decode, encode
 from pyraft.host import NewerVersionError, Request
 from pyraft.service.lost_fields import LostFields
 from pyraft.service.method import FORMAT, failure
-from pyraft.service.schema import Schema, has_own_snapshot
-from pyraft.service.state import State, mark_of
+from pyraft.service.schema import Schema, has_hook, has_own_snapshot
+from pyraft.service.state import State
 from pyraft.service.value_types import NOT_ENCODED, Comparable
 
 logger = logging.getLogger(__name__)
 
 BEGIN: Final = b"\0"
 MAGIC: Final = b"pyraft service\n"
+_OWN: Final = "own"
+"""The name of the user's state in a snapshot, in place of "", if its own `capture` has made the bytes."""
 
 
 def begin(cluster: str, epoch: int, version: int) -> bytes:
@@ -91,8 +93,14 @@ class _Own:
 
     def capture(self, state: Any) -> Callable[[], bytes]:
         """See `State`."""
-        encoder: Callable[[], bytes] = state.capture()
-        return encoder
+        encoder = state.capture()
+
+        def checked() -> bytes:
+            if not isinstance(data := encoder(), bytes | bytearray | memoryview):  # OSError: the log is kept
+                raise OSError(f"the function of {type(state).__name__}.capture has returned a {type(data).__name__}")
+            return bytes(data)
+
+        return checked
 
     def digest(self, state: Any) -> bytes:
         """Return its snapshot."""
@@ -198,11 +206,11 @@ class Machine:
 
     def capture(self) -> Callable[[], bytes]:
         """See `StateMachine`."""
-        kept = replace(self._contents)
+        kept, users = replace(self._contents), _OWN if has_own_snapshot(self.schema.classes[""]) else ""
         encoders = {name: self._codecs[name].capture(state) for name, state in kept.states.items()}
 
         def encode_all() -> bytes:
-            states = {name: encoder() for name, encoder in encoders.items()}
+            states = {name or users: encoder() for name, encoder in encoders.items()}
             return MAGIC + bytes((FORMAT,)) + encode((kept.cluster, kept.epoch, kept.version, states))
 
         return encode_all
@@ -221,6 +229,15 @@ class Machine:
         except NOT_ENCODED as error:
             raise ValueError(f"the snapshot cannot be read: {error}") from None
         self.versions.check(version)
+        cls = self.schema.classes[""]
+        if _OWN in saved:
+            if not has_own_snapshot(cls):
+                raise NewerVersionError(
+                    f"the snapshot needs {cls.__name__}.from_snapshot: start the program that has it"
+                )
+            saved[""] = saved.pop(_OWN)
+        elif "" in saved and has_own_snapshot(cls):
+            saved[""] = _as_own_snapshot(cls, saved[""])
         if unknown := sorted(saved.keys() - self._codecs.keys()):
             raise NewerVersionError(f"the snapshot has the parts {unknown}: use a newer pyraft")
         states = {name: self._load(name, saved.get(name)) for name in self._codecs}
@@ -239,6 +256,21 @@ class Machine:
         if data is not None and not has_own_snapshot(cls):
             _check_fields(state, data)
         return state
+
+
+def _as_own_snapshot(cls: type[State], data: bytes) -> bytes:
+    """Convert a snapshot that was made of the fields, before the class had `capture`. Raises ValueError."""
+    try:
+        state = decode(data, type=cls)
+        if not (losses := LostFields(cls).find(state, data)):
+            return _Own(cls).capture(state)()
+        problem = f"it lacks {losses[0].name}.{losses[0].dropped[0]}"
+    except NOT_ENCODED as error:
+        problem = str(error)
+    raise ValueError(
+        f"the snapshot was made of the fields, before {cls.__name__} had from_snapshot, and {problem}. Keep the old "
+        "fields and types until each node has made a new snapshot"
+    )
 
 
 def _check_fields(state: State, data: bytes) -> None:
@@ -263,6 +295,4 @@ def _check_fields(state: State, data: bytes) -> None:
 
 
 def _hook(state: State, name: str) -> Callable[..., Any] | None:
-    """Return the plain method of that name. A field, a command or a query may have the name by chance."""
-    function = getattr(type(state), name, None)
-    return getattr(state, name) if callable(function) and mark_of(function) is None else None
+    return getattr(state, name) if has_hook(type(state), name) else None

@@ -20,7 +20,7 @@ from typing import Any, Final
 from msgspec.msgpack import Decoder, Encoder
 
 from pyraft.host import NewerVersionError
-from pyraft.service.argument_names import ArgumentNames
+from pyraft.service.argument_types import ArgumentTypes
 from pyraft.service.errors import ArgumentError, ResultError
 from pyraft.service.lost_fields import Loss, LostFields
 from pyraft.service.raised import decode_raised, encode_raised
@@ -72,7 +72,7 @@ class Method:
         self._raises = mark.raises
         parameters = list(inspect.signature(function).parameters.values())[1:]
         self._signature = inspect.Signature(parameters)
-        self._names = [one.name for one in parameters]
+        self.parameters = [one.name for one in parameters]
         types, result = _annotations(function, parameters, title, owner)
         check_type(result, f"the result of {title}", may_have_sets=self.is_query)
         self._decode_result = Decoder(result).decode
@@ -84,7 +84,7 @@ class Method:
         self._is_plain = self._positional == len(parameters) and all(isinstance(d, _IMMUTABLE) for d in self._defaults)
         self._lost = LostFields(together := tuple.__class_getitem__(tuple(types)))
         self._warned: set[Loss] = set()
-        self.argument_names = ArgumentNames(together)
+        self.argument_types = ArgumentTypes(together)
         self._least = max((n for n, one in enumerate(parameters, 1) if one.default is one.empty), default=0)
         self._decoders = {
             _ARRAY + count: Decoder(tuple.__class_getitem__(tuple(types[:count]))).decode
@@ -114,13 +114,13 @@ class Method:
 
     def _by_position(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[Any, ...]:
         bound = self._signature.bind(*args, **kwargs)
-        count = max((n for n, name in enumerate(self._names, 1) if name in bound.arguments), default=0)
+        count = max((n for n, name in enumerate(self.parameters, 1) if name in bound.arguments), default=0)
         bound.apply_defaults()
-        return tuple(bound.arguments[name] for name in self._names[:count])
+        return tuple(bound.arguments[name] for name in self.parameters[:count])
 
     def _with_names(self, error: Exception) -> str:
         text = str(error)
-        for position, name in enumerate(self._names):
+        for position, name in enumerate(self.parameters):
             text = text.replace(f"`$[{position}]", f"`{name}")
         return text
 
@@ -168,7 +168,7 @@ class Method:
     def _call(self, state: object, args: tuple[Any, ...]) -> object:
         """Call the method with keywords, and with copies of its defaults: it may keep one in the state."""
         args += deepcopy(self._defaults[len(args) :])
-        named = dict(zip(self._names[self._positional :], args[self._positional :], strict=True))
+        named = dict(zip(self.parameters[self._positional :], args[self._positional :], strict=True))
         return self._function(state, *args[: self._positional], **named)
 
     def _check_fields(self, args: tuple[Any, ...], request: bytes) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Mapping
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -84,13 +84,39 @@ def has_own_snapshot(cls: type[State]) -> bool:
     return hasattr(cls, "from_snapshot")
 
 
+def has_hook(cls: type[State], name: str) -> bool:
+    """Return True if the class has a plain method of that name. A field, a command or a query may have it by chance."""
+    function = getattr(cls, name, None)
+    return callable(function) and mark_of(function) is None
+
+
 def _check_state(cls: type[State]) -> None:
     if not (isinstance(cls, type) and issubclass(cls, State)):
         raise TypeError(f"expected a class derived from pyraft.service.State, got {cls!r}")
     if has_own_snapshot(cls):
-        if not callable(getattr(cls, "capture", None)):
-            raise TypeError(f"{cls.__name__} has from_snapshot, and so needs capture")
-        return
+        _check_own_snapshot(cls)
+    elif has_hook(cls, "capture"):
+        raise TypeError(f"{cls.__name__} has capture, and so needs from_snapshot")
+    else:
+        _check_fields(cls)
+    if has_hook(cls, "digest") and not isinstance(digest := cast(Any, cls()).digest(), bytes):
+        raise TypeError(f"{cls.__name__}.digest must return bytes, not {type(digest).__name__}")
+
+
+def _check_own_snapshot(cls: Any) -> None:
+    """Make a snapshot of a new state, and load it."""
+    name = cls.__name__
+    if not has_hook(cls, "capture"):
+        raise TypeError(f"{name} has from_snapshot, and so needs capture")
+    if not isinstance(inspect.getattr_static(cls, "from_snapshot"), classmethod | staticmethod):
+        raise TypeError(f"{name}.from_snapshot needs @classmethod")
+    if not (callable(encode := cls().capture()) and isinstance(data := encode(), bytes)):
+        raise TypeError(f"{name}.capture must return a function that returns bytes")
+    if not isinstance(loaded := cls.from_snapshot(data), cls):
+        raise TypeError(f"{name}.from_snapshot must return a {name}, not {type(loaded).__name__}")
+
+
+def _check_fields(cls: type[State]) -> None:
     try:
         fields = msgspec.structs.fields(cls)
     except NameError as error:

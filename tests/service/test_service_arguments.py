@@ -1,13 +1,15 @@
 """Arguments lose nothing on their way: not at the caller, and not between two programs during a deployment."""
 
-# ruff: noqa: RUF012, B006
+# ruff: noqa: RUF012, B006, UP014
 import asyncio
+import re
 from dataclasses import dataclass, field, make_dataclass
 from decimal import Decimal
-from enum import Enum
-from typing import TypedDict
+from enum import Enum, Flag
+from typing import Annotated, Literal, NamedTuple, TypedDict
 
 import pytest
+from msgspec import Meta, Struct, defstruct
 
 from pyraft.service import ArgumentError, NewerVersionError, ResultError, Service, State, VersionError, command, query
 
@@ -40,30 +42,52 @@ async def deploy(nodes, service, *ids):
 
 NOTED = order(note="none")
 COLOUR = Enum("Colour", {"RED": "red", "BLUE": "blue"})
+RIGHTS = Flag("Rights", "READ RUN")
+PUT, CUT, GET = (defstruct(name, [("key", str)], tag=True) for name in ("Put", "Cut", "Get"))
+PAIR = NamedTuple("Pair", [("a", int), ("b", int)])
+STRICT = defstruct("Strict", [("a", int), ("b", int, 0)], forbid_unknown_fields=True)
+
+
+class Tree(Struct):
+    below: list["Tree"] = []
+
+
+class NamedTree(Struct):
+    below: list["NamedTree"] = []
+    name: str = ""
 
 
 @pytest.mark.parametrize(
-    ("old", "new", "harmless", "newer", "name"),
+    ("old", "new", "harmless", "newer", "text"),
     [
-        (order(), NOTED, NOTED(1), NOTED(2, ""), "note"),
-        (Enum("Colour", {"RED": "red"}), COLOUR, COLOUR.RED, COLOUR.BLUE, "blue"),
-        (TypedDict("Row", {"a": int}), TypedDict("Row", {"a": int, "b": int}, total=False), {"a": 1}, {"b": 1}, "b"),
+        (order(), NOTED, [NOTED(1)], NOTED(2, ""), "str at `values[].note`"),
+        (dict[str, order()], dict[str, NOTED], [{"a": NOTED(1)}], {"a": NOTED(2, "")}, "str at `values[][].note`"),
+        (Tree, NamedTree, [NamedTree([NamedTree()])], NamedTree([NamedTree(name="a")]), "str at `values[].name`"),
+        (Enum("Color", {"RED": "red"}), COLOUR, [COLOUR.RED], COLOUR.BLUE, "'blue' at"),
+        (Flag("Rights", "READ"), RIGHTS, [RIGHTS.READ], RIGHTS.READ | RIGHTS.RUN, "2 at"),
+        (Literal["a"], Literal["a", "b"], ["a"], "b", "'b' at"),
+        (TypedDict("A", {"a": int}), TypedDict("B", {"a": int, "b": int}, total=False), [{"a": 1}], {"b": 1}, ".b`"),
+        (PUT | CUT, GET | PUT | CUT, [CUT("a")], GET("a"), "a record(Get) at"),
+        (tuple[str, int], tuple[str, int | None], [("a", 1)], ("a", None), "none at `values[][1]`"),
+        (Annotated[int, Meta(le=5)], Annotated[int, Meta(le=9)], [], 9, "int le=9 at"),
+        (NamedTuple("Pair", [("a", int)]), PAIR, [], PAIR(1, 0), ".b`"),
+        (defstruct("Strict", [("a", int)], forbid_unknown_fields=True), STRICT, [], STRICT(1), ".b`"),
     ],
 )
-async def test_a_new_name_in_an_argument_waits_for_the_members_that_lack_it(
-    raft_cluster, old, new, harmless, newer, name
+async def test_what_is_new_in_an_argument_waits_for_the_members_that_lack_it(
+    raft_cluster, old, new, harmless, newer, text
 ):
     nodes, (desk, service) = await raft_cluster(program(old)[1], replay=False), program(new)
     await deploy(nodes, service, 1)
     await nodes[1].run(nodes[1].node.group.transfer(1))
     for caller in (nodes[1], nodes.client(service)):
-        assert await caller.call(desk.add, [harmless])
-        with pytest.raises(VersionError, match=f"lacks '{name}'"):
-            await caller.call(desk.add, [harmless, newer])
+        await caller.call(desk.add, harmless)
+        with pytest.raises(VersionError, match=re.escape(text)):
+            await caller.call(desk.add, [*harmless, newer])
     await deploy(nodes, service, 2, 3)
-    assert await nodes[1].call(desk.add, [newer]) == 3
+    await nodes[1].call(desk.add, [newer])
     await asyncio.sleep(1)
-    assert [node.state(desk).values for node in nodes] == [[harmless, harmless, newer]] * 3
+    assert [node.state(desk).values for node in nodes] == [[*harmless, *harmless, newer]] * 3
 
 
 async def test_an_old_leader_refuses_a_client_s_field_that_it_would_drop(raft_cluster):

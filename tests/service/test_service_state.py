@@ -57,6 +57,9 @@ def method(**annotations):
     return command(put)
 
 
+LOAD = classmethod(lambda cls, data: cls())
+
+
 @dataclass
 class Tagged:
     tags: frozenset[str]
@@ -82,6 +85,12 @@ class Tagged:
         (lambda: state(put=staticmethod(method(value=int))), "must be a plain method with @command"),
         (lambda: type(State)("Bad", (Shop,), {"add": lambda self: 1}), "Bad.add must be a plain method with @command"),
         (lambda: state(move=migration(2)(lambda self, x: None)), "takes no arguments"),
+        (lambda: state(capture=lambda self: bytes), "has capture, and so needs from_snapshot"),
+        (lambda: state(capture=lambda self: b"", from_snapshot=LOAD), "a function that returns bytes"),
+        (lambda: state(capture=lambda self: str, from_snapshot=LOAD), "a function that returns bytes"),
+        (lambda: state(capture=lambda self: bytes, from_snapshot=lambda cls, data: cls()), "needs @classmethod"),
+        (lambda: state(capture=lambda self: bytes, from_snapshot=classmethod(lambda *_: {})), "a Bad, not dict"),
+        (lambda: state(digest=lambda self: "ab"), "digest must return bytes, not str"),
         (lambda: command(raises="KeyError"), "expected raises="),
         (lambda: query(since=0), "expected since="),
         (lambda: migration(lambda self: None), r"expected @migration\(version\)"),
@@ -312,3 +321,23 @@ def test_settings_of_a_wrong_type_are_named():
 def test_join_takes_addresses_that_were_copied_from_the_founders():
     given = {"PYRAFT_NODE": "4", "PYRAFT_LISTEN": "127.0.0.1:4", "PYRAFT_JOIN": "1=127.0.0.1:1, 2=127.0.0.1:2"}
     assert Settings.from_env(given).join == ["127.0.0.1:1", "127.0.0.1:2"]
+
+
+def test_a_class_gets_a_snapshot_of_its_own_later():
+    plain = state({"n": int}, n=0)
+    hooks = {
+        "capture": lambda self: (b"%d" % self.n).strip if self.n < 9 else str,
+        "from_snapshot": classmethod(lambda cls, data: cls(int(data))),
+    }
+    own, old = state({"n": int}, n=0, **hooks), machine_of(plain)
+    old.states[""].n = 5
+    new = restored(restored(old, own), own)
+    assert new.states[""].n == 5
+    with pytest.raises(NewerVersionError, match=r"needs Bad\.from_snapshot"):
+        restored(new, plain)
+    old = machine_of(state({"n": int, "more": int}, n=0, more=0))
+    with pytest.raises(ValueError, match=r"it lacks Bad\.more"):
+        restored(old, own)
+    new.states[""].n = 9
+    with pytest.raises(OSError, match="has returned a str"):
+        new.capture()()
