@@ -30,7 +30,8 @@ class Hosts:
 
     def __init__(self, size: int) -> None:
         self.loop = VirtualLoop()
-        self.network = self.loop.network = VirtualNetwork(self.loop, Random(1), lambda *_: 0.001, lambda _: None)
+        self.latency = 0.001
+        self.network = self.loop.network = VirtualNetwork(self.loop, Random(1), lambda *_: self.latency, lambda _: None)
         self.founders = {id: address(id) for id in range(1, size + 1)}
         self.hosts: dict[int, Host] = {}
         self.disks: dict[int, VirtualDisk] = {}

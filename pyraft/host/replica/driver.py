@@ -532,6 +532,8 @@ class Driver(Duties):
         self._admission.on_ticks(count)
         missed, count = count, min(count, max(1, options.election_ticks // 2))
         self.log.on_ticks(count)
+        if self.leadership.leader == self.id and self._election_clock.expects_answers(count):
+            self.note_congested(count, sorted(self.members.voters - {self.id}))
         self._tick_node(missed, 1 if is_crowded else count, due)
         if self.leadership.leader != self.id:
             self._retries.on_ticks(count, self.state.index)

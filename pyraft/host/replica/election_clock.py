@@ -1,9 +1,11 @@
-"""ElectionClock: an election gets the time that slow disks need.
+"""ElectionClock: an election gets the time that slow disks and long round trips need.
 
 A candidate writes its term before it asks, and a voter its vote before it answers. If that takes longer than the
 election timeout, each candidate begins again just before it has won. So while no leader is known, the core's clock
 stands still during this node's own writes, and runs more slowly if they were slow, or if terms pass without a winner.
 A slower clock can only delay a campaign: leases belong to leaders, whose clock is never changed.
+
+The first answers to a new leader take as long as its votes did. It is not to step down for lack of a quorum before.
 """
 
 from __future__ import annotations
@@ -14,6 +16,8 @@ from pyraft import NodeLike
 
 _MOST_STRETCH: Final = 8
 """Terms without a winner make the timeout at most so many times as long."""
+_LONGEST_TERM: Final = 6
+"""Timeouts that a term without a winner may last; then a quorum is missing, and not slow. A pre-vote is part of it."""
 
 
 class ElectionClock:
@@ -31,6 +35,10 @@ class ElectionClock:
         self._given = 0
         """Ticks that the core has got in this term."""
         self._kept = 0
+        self._stretch = 1
+        self._term_ticks = 0
+        """Ticks that have passed in this term."""
+        self._grace = 0
 
     @property
     def is_slow(self) -> bool:
@@ -39,14 +47,22 @@ class ElectionClock:
 
     def stop(self) -> None:
         """Forget it all: there is a leader."""
+        is_slow = self._term == self._node.basic_status().term and self._term_ticks > self._timeout // 2
+        self._grace = min(2 * self._term_ticks, _MOST_STRETCH * self._timeout) if is_slow else 0
         self._term = None
+
+    def expects_answers(self, ticks: int) -> bool:
+        """On the leader: count ticks; return True while its first answers may still be on their way."""
+        self._grace = max(0, self._grace - ticks)
+        return self._grace > 0
 
     def pass_on(self, ticks: int, write_ticks: int) -> int:
         """Return how many of `ticks` the core takes. `write_ticks`: for how long a write has been under way."""
         status = self._node.basic_status()
         if status.soft_state.leader:
             return ticks
-        if self._term is None or self._given > 2 * self._timeout:  # no new term: a quorum is missing, and not slow
+        self._term_ticks = self._term_ticks + ticks if status.term == self._term else 0
+        if self._term is None or self._given > max(2, _LONGEST_TERM // self._stretch) * self._timeout:
             self._term, self._terms, self._write_ticks, self._given = status.term, 0, 0, 0
         elif status.term != self._term:
             self._term, self._terms, self._given = status.term, self._terms + 1, 0
@@ -55,6 +71,7 @@ class ElectionClock:
             return 0
         by_writes = min(1 + 2 * self._write_ticks // self._timeout, _MOST_STRETCH)
         by_terms = min(1 << max(0, self._terms - 1), _MOST_STRETCH)
-        given, self._kept = divmod(self._kept + ticks, max(by_writes, by_terms))
+        self._stretch = max(by_writes, by_terms)
+        given, self._kept = divmod(self._kept + ticks, self._stretch)
         self._given += given
         return given
