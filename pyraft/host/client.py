@@ -539,8 +539,9 @@ class Client:
         """Connect to a node and use it until the connection has ended; return the reason."""
         self._nodes = {id: known for id, known in self._nodes.items() if known != address}  # another may be there now
         connection = Connection(self._limits, LONGEST_ANSWERS, self._open_ones)
+        patience = min(self._limits.handshake_seconds, _SILENT_SHARE * self._attempt_seconds)
         try:
-            async with asyncio.timeout(min(self._limits.handshake_seconds, _SILENT_SHARE * self._attempt_seconds)):
+            async with asyncio.timeout(patience):
                 host, port = split_address(address)
                 loop = asyncio.get_running_loop()
                 await connection.open(loop.create_connection(lambda: connection, host, port, ssl=self._context))
@@ -560,6 +561,8 @@ class Client:
         except (OSError, FrameError, UnicodeError) as error:  # the last is that of a name that cannot be looked up
             if isinstance(error, TimeoutError):
                 self._back_off()
+                if patience == self._limits.handshake_seconds:
+                    return TimeoutError(f"no answer in time ({patience:g} s, Limits.handshake_seconds)")
             if isinstance(error, ConnectionResetError):
                 guess = "not trust the certificate of this client" if self._context else "expect TLS"
                 return ConnectionResetError(f"it hung up in the handshake: see its log, it may {guess}")

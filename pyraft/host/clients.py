@@ -84,6 +84,7 @@ class ClientServer(ClientPort):
     def add(self, group: Group, query: Query | None = None, check: Check | None = None) -> None:
         """Also serve `group`, as `serve_clients` does. After you close and open a group again, add it again."""
         forks.check(self)
+        forks.check(group)
         check_plain(query, "query")
         check_plain(check, "check")
         if group.versions is not None:
@@ -154,7 +155,12 @@ class ClientServer(ClientPort):
             return partial(ConnectedClient, self, served=self.groups[name])
         if name in self._local:
             return partial(self._serve_locally, partial(self._read_locally, self._local[name]), _LONGEST_QUERY)
-        if (address := self._where(name)) is not None:
+        try:
+            address = self._where(name)
+        except Exception as error:
+            self.log.warn(0, f"the redirection of a client has failed: {error!r}")
+            raise FrameError("the redirection has failed; the node's log says why") from None
+        if address is not None:
             answer = (Code.NOT_LEADER, encode_leader(0, address))
             longest = max([_LONGEST_REDIRECTED, *(one.group.options.max_request_bytes for one in self.groups.values())])
             return partial(self._serve_locally, lambda _kind, _data: answer, longest)
@@ -177,7 +183,7 @@ class ClientServer(ClientPort):
                 raise TypeError(f"expected at most {MAX_ANSWER_BYTES} bytes as an answer, got {answer!r:.60}")
         except ValueError as error:
             return Code.REFUSED, str(error).encode(errors="replace")[:TEXT_BYTES]
-        except Exception as error:  # bytes of a stranger must not end the node
+        except (Exception, asyncio.CancelledError) as error:  # bytes of a stranger must not end the node
             self.log.warn(0, f"a query of a client has failed: {error!r}")
             return Code.REFUSED, b"the query has failed; the node's log says why"
         return Code.DONE, answer

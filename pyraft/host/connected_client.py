@@ -193,12 +193,21 @@ class ConnectedClient:
         data, request.data = request.data, b""
         if kind == Ask.PROPOSE:
             if self._check is not None:
-                self._check(data)
+                self._run_check(self._check, data)
             request.pending = group.begin_request(request, data, client)
         elif kind == Ask.REGISTER:
             request.pending = group.begin_registration(request)
         else:
             raise ValueError(f"expected a request that this node knows, got one of kind {kind}")
+
+    def _run_check(self, check: Check, data: bytes) -> None:
+        try:
+            check(data)
+        except (HostError, ValueError):
+            raise
+        except (Exception, asyncio.CancelledError) as error:  # the client's other requests go on
+            self._port.log.warn(0, f"the check of a client's request has failed: {error!r}")
+            raise ValueError("the check has failed; the node's log says why") from None
 
     def _begin_reads(self, reads: list[_Request]) -> None:
         """Have the group confirm once, for all of them, that its state is new enough."""
@@ -280,7 +289,7 @@ class ConnectedClient:
             return Code.DONE, answer
         except ValueError as error:
             return _describe(error)
-        except Exception as error:  # bytes of a stranger must not end the node
+        except (Exception, asyncio.CancelledError) as error:  # bytes of a stranger must not end the node
             self._port.log.warn(0, f"a query of a client has failed: {error!r}")
             return _describe(ValueError("the query has failed; the node's log says why"))
 

@@ -347,12 +347,13 @@ class Group:
         """
         _check_timeout(seconds)
         check_is_number("catch_up_seconds", catch_up_seconds)
+        _check_timeout(catch_up_seconds, "catch_up_seconds")
         for name, given in (("add", add), ("learners", learners), ("priorities", priorities)):
             check_by_id(name, given or {})
         check_ids("remove", remove)
         check_type("version", version or 0, Integral, "an int")
         wish = Wish(_normalized(add), _normalized(learners), frozenset(remove), dict(priorities or {}))
-        patience = int(catch_up_seconds / self._tick_seconds + 0.999)
+        patience = 0 if catch_up_seconds == math.inf else int(catch_up_seconds / self._tick_seconds + 0.999)
         number = await self._set_goal(wish, version, patience, force)
         if not wait:
             return self.members
@@ -557,12 +558,12 @@ class Group:
         self.driver.check_open()
 
 
-def _check_timeout(seconds: float | None) -> None:
+def _check_timeout(seconds: float | None, name: str = "seconds") -> None:
     """Raise TypeError or ValueError before the call has any effect. None waits for ever, as in `asyncio.timeout`."""
     if seconds is not None:
-        check_is_number("seconds", seconds)
+        check_is_number(name, seconds)
         if isinstance(seconds, float) and math.isnan(seconds):  # it would put all timers of the loop out of order
-            raise ValueError("seconds is nan; expected a number")
+            raise ValueError(f"{name} is nan; expected a number")
 
 
 def _normalized(addresses: Mapping[int, str] | None) -> dict[int, str]:

@@ -455,12 +455,16 @@ def test_who_says_nothing_is_given_up_and_who_pings_is_not() -> None:
 def test_a_request_that_clients_may_not_make_is_refused() -> None:
     def check(data: bytes) -> None:
         if data != b"allowed":
-            raise ValueError("expected something else")
+            raise ValueError("expected something else") if data == b"x" else KeyError(data)
 
     async def scenario() -> None:
         async with serving(check=check) as (group, server), raw(server) as client:
             client.ask(Numbered(1, Ask.PROPOSE, b"x"), Numbered(2, Ask.PROPOSE, b"allowed"))
             assert await client.answers() == [Numbered(1, Code.REFUSED, b"expected something else")]
+            client.ask(Numbered(3, Ask.PROPOSE, b"bug"))
+            assert await client.answers() == [
+                Numbered(3, Code.REFUSED, b"the check has failed; the node's log says why")
+            ]
             assert [one.item.data for one in group.waiting] == [b"allowed"]
 
     run(scenario())

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from concurrent.futures import Executor, ThreadPoolExecutor
+from concurrent.futures import CancelledError, Executor, ThreadPoolExecutor
+from functools import partial
 from typing import Any, Protocol, TypeVar, cast
 
 T = TypeVar("T")
@@ -87,7 +88,7 @@ def in_thread(executor: Executor | None, work: Callable[[], T]) -> asyncio.Futur
     """As the loop's `run_in_executor`. Once the main thread has ended, executors take no work, but a host may still be
     used or closed, by `atexit` or another thread: then `work` runs here.
     """
-    loop = asyncio.get_running_loop()
+    loop, work = asyncio.get_running_loop(), partial(_run, work)
     try:
         return loop.run_in_executor(executor, work)
     except RuntimeError:
@@ -99,6 +100,22 @@ def in_thread(executor: Executor | None, work: Callable[[], T]) -> asyncio.Futur
     except Exception as error:
         done.set_exception(error)
     return done
+
+
+def _run(work: Callable[[], T]) -> T:
+    try:
+        return work()
+    except (StopIteration, asyncio.CancelledError, CancelledError) as error:  # a future cannot carry these
+        raise RuntimeError(f"{type(error).__name__} was raised") from error
+
+
+def as_error(raised: BaseException) -> Exception:
+    """Return what the application's code has raised as an Exception. Its CancelledError is no cancellation of ours."""
+    if isinstance(raised, Exception):
+        return raised
+    error = RuntimeError(f"{type(raised).__name__} was raised")
+    error.__cause__ = raised
+    return error
 
 
 def _is_exiting() -> bool:

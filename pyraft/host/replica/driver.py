@@ -44,6 +44,7 @@ from pyraft import (
     StepError,
 )
 from pyraft.host.base.requests import ClientNumber, Kind
+from pyraft.host.base.workers import as_error
 from pyraft.host.errors import ChangeRefusedError, NotServedError
 from pyraft.host.log.writer import LogError
 from pyraft.host.machine import Listener
@@ -867,7 +868,8 @@ class Driver(Duties):
         before, count, began = state.members, state.requests_applied, self._clock()
         try:
             decisions = state.apply_requests(entries, self._pace.requests)
-        except Exception as error:
+        except (Exception, asyncio.CancelledError) as raised:
+            error = as_error(raised)
             raise self._apply_error(entries[: max(1, state.index - first + 1)], error) from error
         seconds = self._clock() - began
         if state.requests_applied != count:

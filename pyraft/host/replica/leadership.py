@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from asyncio import CancelledError
 from collections import Counter
 
 from pyraft import Role, SoftState
@@ -74,7 +75,7 @@ class Leadership:
         self.events[event] += 1
         try:
             getattr(self._listener, event)(*arguments)
-        except Exception:
+        except (Exception, CancelledError):
             logger.exception("group %s: the listener failed at %s%r", self._name, event, arguments)
 
     def end(self) -> None:

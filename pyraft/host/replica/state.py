@@ -80,7 +80,7 @@ class _Commands:
         """Put each reply where it belongs, unless a later entry of the same run has forgotten the request; return them.
         Replies may be any kind of bytes: compiled code would refuse all but one kind, on every member.
         """
-        replies: list[bytes] = [one if type(one) is bytes else bytes(memoryview(one)) for one in given]
+        replies: list[bytes] = [one if type(one) is bytes else _as_bytes(one) for one in given]
         for position, reply in enumerate(replies):
             session, number = self.sessions[position], self.numbers[position]
             if number >= session.low:
@@ -89,6 +89,13 @@ class _Commands:
             if number >= session.low:
                 session.outcomes[number] = replies[position]
         return replies
+
+
+def _as_bytes(reply: Any) -> bytes:
+    try:
+        return bytes(memoryview(reply))
+    except TypeError:
+        raise TypeError(f"expected apply to return bytes for each request, got {type(reply).__name__}") from None
 
 
 class ReplicaState:
@@ -142,6 +149,8 @@ class ReplicaState:
         if commands.requests:
             self.requests_applied += len(commands.requests)
             replies: Sequence[Any] = self.machine.apply(commands.requests)
+            if not hasattr(replies, "__len__"):
+                raise TypeError(f"expected apply to return a list of replies, got {type(replies).__name__}")
             if len(replies) != len(commands.requests):
                 raise ValueError(
                     f"expected {len(commands.requests)} replies from the state machine, got {len(replies)}"

@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import threading
+from typing import Final
+from weakref import WeakValueDictionary
 
 from pyraft.host.log.interface import LogStore
 from pyraft.host.log.kinds import find_kind
 from pyraft.host.log.memory import MemoryLog
 from pyraft.host.options import HostOptions
+
+_turns: Final[WeakValueDictionary[tuple[int, str], threading.Lock]] = WeakValueDictionary()
+"""By process and directory. An opening waits for the thread of a cancelled one, which still has the directory."""
 
 
 async def open_store(options: HostOptions, cluster_id: str) -> LogStore:
@@ -19,23 +25,28 @@ async def open_store(options: HostOptions, cluster_id: str) -> LogStore:
     is_wanted = True
     opened: LogStore | None = None
 
-    def work() -> LogStore:
+    place = os.path.abspath(options.data_dir) if options.data_dir is not None else ""
+    turn = _turns.setdefault((os.getpid(), place), threading.Lock())
+
+    def work() -> None:
         nonlocal opened
-        store = _open(options, cluster_id)
-        with lock:
-            opened = store
-            if not is_wanted:
-                store.close()
-        return store
+        with turn:
+            store = _open(options, cluster_id)
+            with lock:
+                opened = store
+                if not is_wanted:
+                    store.close()
 
     try:
-        return await asyncio.to_thread(work)
+        await asyncio.to_thread(work)
     except asyncio.CancelledError:
         with lock:
             is_wanted = False
             if opened is not None:
                 opened.close()
         raise
+    assert opened is not None
+    return opened
 
 
 def _open(options: HostOptions, cluster_id: str) -> LogStore:

@@ -51,6 +51,7 @@ FREE_BYTES: Final = 256 << 20
 """Space of the disk that no incoming snapshot may use: the log needs it."""
 
 _LEAST_FREE: Final = 32 << 20
+_PACE_SECONDS: Final = 0.1
 _FREE_SHARE: Final = 32
 """A snapshot that is made leaves so many bytes free, or this part of its own if that is less: a log that finds the disk
 full ends the node, and a snapshot that does not fit is removed again."""
@@ -105,15 +106,17 @@ class SnapshotStore:
         self._files.remove(directory)  # of an earlier process
         return SnapshotWriter(self, self._files, group, directory, is_wanted)
 
-    def pace(self, size: int) -> None:
-        """Wait, in a thread that makes a snapshot, until `size` bytes more may be written."""
+    def pace(self, size: int, is_wanted: Callable[[], bool] = lambda: True) -> None:
+        """Wait, in a thread that makes a snapshot, until `size` bytes more may be written, or it is not wanted."""
         if not self._bytes_per_second:
             return
         now = time.monotonic()
         with self._lock:
             self._free_at = max(self._free_at, now) + size / self._bytes_per_second
             seconds = self._free_at - now
-        time.sleep(seconds)
+        while seconds > 0 and is_wanted():
+            time.sleep(min(seconds, _PACE_SECONDS))
+            seconds -= _PACE_SECONDS
 
     def open(self, group: int, snapshot: Snapshot) -> SnapshotReader:
         """Return a snapshot to be read, which is kept until it is closed. Raises SnapshotDamagedError."""
@@ -433,7 +436,8 @@ class SnapshotWriter:
         left, least = self._files.free() - size, min(_LEAST_FREE, self._written // _FREE_SHARE)
         if left < least:
             raise OSError(errno.ENOSPC, f"the disk has no space for a snapshot; {least} bytes stay free for the log")
-        self._store.pace(size)
+        self._store.pace(size, self.is_wanted)
+        self._check_wanted()
 
     def _check_wanted(self) -> None:
         if not self.is_wanted():

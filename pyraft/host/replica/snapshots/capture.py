@@ -59,7 +59,9 @@ class OnePiece:
 
     def capture(self) -> Capture:
         """As in FileStateMachine."""
-        return _Encoded(self._machine.capture())
+        if not callable(encode := self._machine.capture()):
+            raise TypeError(f"expected capture to return a function that returns bytes, got {type(encode).__name__}")
+        return _Encoded(encode)
 
     def install_files(self, reader: SnapshotReader) -> None:
         """As in FileStateMachine."""
@@ -74,8 +76,13 @@ class _Encoded:
         self._encode = encode
 
     def write(self, writer: SnapshotWriter) -> None:
-        with writer.open(_ONE_FILE) as file:
-            file.write(self._encode())
+        data = self._encode()
+        try:
+            view = memoryview(data)
+        except TypeError:
+            raise TypeError(f"expected bytes from the function of capture, got {type(data).__name__}") from None
+        with view, writer.open(_ONE_FILE) as file:
+            file.write(view)
 
     def close(self) -> None:
         pass

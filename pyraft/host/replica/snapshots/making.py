@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from pyraft import NO_LIMIT, WritableStorage
+from pyraft.host.base.workers import as_error
 from pyraft.host.log.interface import Record, Write
 from pyraft.host.machine import DurableStateMachine
 from pyraft.host.options import GroupOptions
@@ -160,7 +161,12 @@ class Snapshots:
         """Make one of the state as it is now; `ended` is called when there is more to do: `end`."""
         self._restart()
         term = self._storage.term(self._state.index)
-        captured = self._state.capture(term, with_machine=self._state.durable is None)
+        try:
+            captured = self._state.capture(term, with_machine=self._state.durable is None)
+        except (Exception, asyncio.CancelledError) as raised:
+            error = as_error(raised)
+            self._add_note(error)
+            raise error from error.__cause__
         self._task = self._scope.start(self._make(captured))
         self._task.add_done_callback(lambda _: ended())
         self._unwritten = captured
@@ -205,6 +211,9 @@ class Snapshots:
             self.wanted = True
             self._pause_ticks = _PAUSE_TICKS
             return 0
+        except Exception as error:
+            self._add_note(error)
+            raise
         compact_to = await self._compact_to(index)
         if self._is_overtaken(index):
             return 0
@@ -234,6 +243,9 @@ class Snapshots:
 
         self._unwritten = None
         return await self._scope.run(_WRITING, work, is_long=True, ended=captured.close)
+
+    def _add_note(self, error: Exception) -> None:
+        error.add_note(f"raised while group {self._store.name_of(self._group)} made a snapshot, by way of `capture`")
 
     def _is_open(self) -> bool:
         """Return False once the group has stopped. Threads ask between two blocks, and give up."""
