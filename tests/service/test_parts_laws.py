@@ -44,7 +44,7 @@ def snapshot_forgets_the_turns(patch):
         state.turns.clear()
         return state
 
-    patch.setattr(PartsState, "from_snapshot", forgetting)
+    patch.setattr(PartsState, "from_snapshot", staticmethod(forgetting))
 
 
 def watch_skips_a_revision(patch):
