@@ -33,7 +33,7 @@ from pyraft.host.log.memory import MemoryLog
 from pyraft.host.log.writer import LogError, LogWriter
 from pyraft.host.machine import Listener
 from pyraft.host.machine_checks import check_machine
-from pyraft.host.net.nodes import MAX_NAME_BYTES, NodeTable
+from pyraft.host.net.nodes import MAX_NAME_BYTES, NodeTable, PeerRefusedError, Refusal
 from pyraft.host.net.snapshot_frames import Ask
 from pyraft.host.net.streams import Streams
 from pyraft.host.net.transport import PeerStatus, Transport
@@ -113,7 +113,7 @@ class Host:
         self._nodes = NodeTable(
             store.identity,
             nonce=self._nonce,
-            admit=lambda cluster: self._log.write(Admission(cluster)),
+            admit=self._admit,
             address=options.own_address(),
             client=options.client_address,
             may_return=self._may_return,
@@ -709,6 +709,12 @@ class Host:
 
     def _process_of(self, id: int) -> int:
         return self._transport.process_of(id)
+
+    async def _admit(self, cluster: str) -> None:
+        try:
+            await self._log.write(Admission(cluster))
+        except LogError:  # it has failed the host, which reports it
+            raise PeerRefusedError(Refusal.BUSY, f"the disk of node {self.node} has failed: see its log") from None
 
     def _save_nodes(self) -> None:
         """Write down where the nodes are; losing the last of it does no harm."""

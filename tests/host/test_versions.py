@@ -10,6 +10,7 @@ from pyraft.host import (
     Client,
     GroupError,
     GroupOptions,
+    LogError,
     NewerVersionError,
     VersionError,
     Versions,
@@ -156,3 +157,18 @@ def test_an_upgrade_that_the_state_machine_ignores_is_no_success():
             await hosts.on(1, group.upgrade())
 
     play(scenario, 1)
+
+
+def test_a_joiner_whose_disk_fails_as_it_is_let_in_reports_that_once():
+    async def scenario(hosts):
+        host = await hosts.start(1, "main")
+        joiner = await hosts.start(2)
+        await asyncio.sleep(1)
+        hosts.disks[2].fails_after = 0
+        host.add_node(2, address(2))
+        await hosts.until(joiner.failure.done)
+        assert isinstance(joiner.failure.result(), LogError)
+        await asyncio.sleep(1)
+        hosts.kill(2)
+
+    play(scenario, 1)  # it fails for an exception that was left to the event loop

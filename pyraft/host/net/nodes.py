@@ -387,6 +387,8 @@ class NodeTable:
             await self._admit(cluster_id)
             self.identity = replace(self.identity, cluster_id=cluster_id)
             logger.info("let into cluster %s", ascii(self.identity.cluster))
+        except PeerRefusedError:
+            raise
         except Exception as error:
             asyncio.get_running_loop().call_exception_handler(
                 {"message": "the host could not take note that a member has let it in", "exception": error}
