@@ -127,7 +127,10 @@ def test_a_wrong_setting_is_refused_before_anything_is_made(
     assert not (tmp_path / "data").exists()
 
 
-def test_ctl_ends_with_one_line_after_ctrl_c(monkeypatch, capsys):
+def test_ctl_ends_with_one_line_after_ctrl_c(monkeypatch, capsys, request):
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)  # a job in the background inherits SIG_IGN
+    request.addfinalizer(lambda: signal.signal(signal.SIGINT, before))
+
     async def interrupt(_):
         signal.raise_signal(signal.SIGINT)
         await asyncio.sleep(60)
