@@ -19,6 +19,7 @@ import math
 from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from numbers import Integral
+from typing import Any, cast
 
 from pyraft.host.base import forks
 from pyraft.host.base.arguments import check_by_id, check_id, check_ids, check_is_number, check_type
@@ -32,7 +33,7 @@ from pyraft.host.replica.driver import REMOVED, Driver
 from pyraft.host.replica.outbox import Pending, W
 from pyraft.host.replica.status import GroupStatus as GroupStatus  # noqa: PLC0414
 from pyraft.host.snapshots.archive import About, pack
-from pyraft.host.versions import HasVersions, Versions, VersionStatus
+from pyraft.host.versions import HasVersions, Versions, VersionStatus, levels_of
 
 logger = logging.getLogger(__name__)
 
@@ -263,9 +264,16 @@ class Group:
         """Return the version in force here, and those that the members know; None if the state machine has none."""
         if self._versioned is None:
             return None
-        versions = self._versioned.versions
+        return self._status_of(self._versioned.versions, self._versioned.version)
+
+    def level_status(self) -> VersionStatus | None:
+        """As `version_status`, for the level of a service's own formats; None if the state machine has none."""
+        levels = levels_of(self._versioned)
+        return None if levels is None else self._status_of(levels, cast(Any, self._versioned).format_level)
+
+    def _status_of(self, versions: Versions, current: int) -> VersionStatus:
         members = {id: levels.get(versions.name, 0) for id, levels in self.announcements().items()}
-        return VersionStatus(self._versioned.version, versions.newest, members)
+        return VersionStatus(current, versions.newest, members)
 
     async def require_version(self, version: int) -> None:
         """Return if `version` or a later one is in force: call it before you propose a request of that version.
@@ -286,9 +294,17 @@ class Group:
     async def upgrade(self, to: int | None = None) -> int:
         """Put version `to` into force, by default the newest that this node knows; return the version in force. From
         then on no member can run an older program. Nothing happens if the group is at that version, or beyond.
+        Without `to`, the level of a service also rises to the highest that all members have announced.
 
-        Raises ChangeRefusedError unless all members have announced it; otherwise as `propose`.
+        Raises ChangeRefusedError unless all members have announced the version; otherwise as `propose`.
         """
+        version = await self._raise_version(to)
+        levels, status = levels_of(self._versioned), self.level_status()
+        if to is None and levels and status and (level := min(status.members.values(), default=0)) > status.current:
+            await self.propose(levels.request(level))
+        return version
+
+    async def _raise_version(self, to: int | None) -> int:
         if to is not None:
             check_number("the version", to)
         if self._versioned is None:

@@ -64,7 +64,7 @@ from pyraft.host.runtime.rest import Rest
 from pyraft.host.runtime.routing import Routing
 from pyraft.host.runtime.slowness import Slowness
 from pyraft.host.snapshots.store import SnapshotStore, snapshots_in
-from pyraft.host.versions import HasVersions, Versions
+from pyraft.host.versions import HasVersions, Versions, levels_of
 from raftpb import Message, Snapshot
 from raftpb.enums import MSG_APP, MSG_HEARTBEAT_RESP, MSG_PRE_VOTE
 
@@ -418,6 +418,8 @@ class Host:
         if number in self._groups:
             self._clock.add(number)
         if versioned is not None:
+            if levels := levels_of(versioned):  # first: a member that has announced only a version has no levels
+                group.announce(levels.name, levels.newest)
             group.announce(versioned.versions.name, versioned.versions.newest)
         driver.suspend(self._doubts.reason)
         return group

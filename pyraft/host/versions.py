@@ -5,6 +5,9 @@
     apply                                   on every member at the same index; older programs stop here
 
 The version in force is part of the state machine's state, and of its snapshots. Every log begins at the oldest one.
+
+A library that wraps the application's code, as `pyraft.service` does, has formats of its own. It counts them as levels,
+which work in the same way: the machine has a second `Versions` in `format_levels`, and `format_level` is in force.
 """
 
 from __future__ import annotations
@@ -74,6 +77,12 @@ class HasVersions(Protocol):
     def version(self) -> int:
         """The version in force, as far as the log is applied."""
         ...
+
+
+def levels_of(machine: object) -> Versions | None:
+    """Return the levels of formats that a state machine knows; None if it has none."""
+    levels = getattr(machine, "format_levels", None)
+    return levels if isinstance(levels, Versions) else None
 
 
 @dataclass(frozen=True, slots=True)

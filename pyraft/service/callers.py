@@ -22,6 +22,11 @@ class LocalNode(Protocol):
     host: Host
     group: Group
 
+    @property
+    def level(self) -> int:
+        """The level in force."""
+        ...
+
     async def call(self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Call a command or a query."""
         ...

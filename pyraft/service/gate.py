@@ -8,12 +8,13 @@ members that lack the command; those that lack a field drop it, with a warning.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from hashlib import blake2b
 from typing import Final
 
-from pyraft.host import Group, VersionError
+from pyraft.host import Group, Host, VersionError
 from pyraft.service.argument_types import Use
+from pyraft.service.machine import Machine
 from pyraft.service.method import Method
 
 _COMPLETE: Final = "service.calls"
@@ -26,7 +27,9 @@ _HASHES: Final = 3
 class Gate:
     """The methods that can be called in one group. Making it announces those of this program."""
 
-    def __init__(self, group: Group, methods: Iterable[Method]) -> None:
+    def __init__(self, host: Host, group: Group, machine: Machine) -> None:
+        self._machine = machine
+        methods = machine.schema.by_head.values()
         self.open_commands: set[Method] = set()
         """Commands that need no further check. They have been called, so no member can do without them any more."""
         self._group = group
@@ -37,10 +40,16 @@ class Gate:
         for name, level in {**levels, _COMPLETE: 1}.items():
             group.announce(name, level)
 
-    def check(self, method: Method, request: bytes, version: int) -> None:
+    async def keep_logged(self) -> None:
+        """Log this program."""
+
+    def check(self, method: Method, request: bytes) -> None:
         """Raise VersionError unless `request`, a call of `method`, may be made while `version` is in force."""
         if method in self.open_commands:
             return
+        version = self._machine.version
+        if method.level > self._machine.format_level:
+            raise VersionError(f"this needs level {method.level}: run `pyraft upgrade`")
         if method.since > version:
             raise VersionError(
                 f"{method.title} needs version {method.since}, and the service is at {version}: start the new program "

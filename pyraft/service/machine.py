@@ -19,6 +19,7 @@ from typing import Any, Final
 from msgspec.msgpack import Decoder, decode, encode
 
 from pyraft.host import NewerVersionError, Request
+from pyraft.service.levels import LEVELS
 from pyraft.service.lost_fields import LostFields
 from pyraft.service.method import FORMAT, failure
 from pyraft.service.schema import Schema, has_hook, has_own_snapshot
@@ -46,6 +47,7 @@ class _Contents:
     epoch: int
     version: int
     states: dict[str, State]
+    level: int = 1
 
 
 class _Fields:
@@ -113,6 +115,9 @@ class Machine:
     def __init__(self, schema: Schema) -> None:
         self.schema = schema
         self.versions = schema.versions
+        self.format_levels = LEVELS
+        self.allows_loss = False
+        self.on_programs: Callable[[], None] = lambda: None
         self.on_apply: Callable[[], None] = lambda: None
         """Called after requests were applied."""
         self._codecs = {
@@ -124,6 +129,11 @@ class Machine:
     def version(self) -> int:
         """The version in force."""
         return self._contents.version
+
+    @property
+    def format_level(self) -> int:
+        """The level in force."""
+        return self._contents.level
 
     @property
     def cluster(self) -> str:
@@ -160,6 +170,9 @@ class Machine:
             self._begin(*decode(data[1:], type=tuple[str, int, int]))
         elif (version := self.versions.requested(data)) is not None:
             self._upgrade(version)
+        elif (level := LEVELS.requested(data)) is not None:
+            self._contents.level = max(level, self._contents.level)
+            _tell_level(self._contents)
         else:
             self.schema.method_of(data)  # raises
         return b""
@@ -195,7 +208,7 @@ class Machine:
             logger.exception("the query %s has failed", method.title)
             return failure(f"has raised {type(error).__name__}, which it does not declare with raises=: {error}")
 
-    def digest(self) -> bytes:
+    def digest(self, *, is_whole: bool = False) -> bytes:
         """See `HasDigest`."""
         contents = self._contents
         whole = blake2b(encode((contents.cluster, contents.epoch, contents.version)), digest_size=16)
@@ -211,6 +224,8 @@ class Machine:
 
         def encode_all() -> bytes:
             states = {name or users: encoder() for name, encoder in encoders.items()}
+            if kept.level > 1:
+                states["service"] = encode(kept.level)
             return MAGIC + bytes((FORMAT,)) + encode((kept.cluster, kept.epoch, kept.version, states))
 
         return encode_all
@@ -238,10 +253,13 @@ class Machine:
             saved[""] = saved.pop(_OWN)
         elif "" in saved and has_own_snapshot(cls):
             saved[""] = _as_own_snapshot(cls, saved[""])
+        level = decode(saved.pop("service", b"\1"))
         if unknown := sorted(saved.keys() - self._codecs.keys()):
             raise NewerVersionError(f"the snapshot has the parts {unknown}: use a newer pyraft")
         states = {name: self._load(name, saved.get(name)) for name in self._codecs}
-        self._contents = _Contents(cluster, epoch, version, states)
+        contents = _Contents(cluster, epoch, version, states, level)
+        _tell_level(contents)
+        self._contents = contents
 
     def _load(self, name: str, data: bytes | None) -> State:
         """Return a state from its snapshot, or a new one. That is decoded too, so a default of 0 becomes 0.0."""
@@ -292,6 +310,12 @@ def _check_fields(state: State, data: bytes) -> None:
             name,
             ", ".join(dropped),
         )
+
+
+def _tell_level(contents: _Contents) -> None:
+    for name, state in contents.states.items():
+        if name:
+            state.level = contents.level  # type: ignore[attr-defined]
 
 
 def _hook(state: State, name: str) -> Callable[..., Any] | None:

@@ -61,6 +61,7 @@ class Method:
         self.name = f"{part}.{name}" if part else name
         self.title = title = f"{owner.__name__}.{name}"
         self.since = mark.since
+        self.level = mark.level
         self.is_query = mark.kind == "query"
         self.is_internal = mark.internal
         if len(encoded := self.name.encode()) > _MOST_NAME_BYTES:

@@ -12,11 +12,24 @@ from contextvars import ContextVar, copy_context
 from threading import get_ident
 from typing import Any, Concatenate, Final
 
-from pyraft.host import ClientLimits, Group, Host, HostError, Listener, NotServedError, cluster_id, serve_clients
+from pyraft.host import (
+    ClientLimits,
+    Group,
+    Host,
+    HostError,
+    Listener,
+    Members,
+    NotServedError,
+    RemovedError,
+    VersionError,
+    cluster_id,
+    serve_clients,
+)
 from pyraft.service.callers import P, R, S, Tasks
 from pyraft.service.errors import SettingsError
 from pyraft.service.gate import Gate
 from pyraft.service.joining import add_joiners, become_voter
+from pyraft.service.levels import raise_at_founding
 from pyraft.service.machine import Machine, begin
 from pyraft.service.method import Method
 from pyraft.service.parts import AsyncParts
@@ -28,6 +41,9 @@ logger = logging.getLogger(__name__)
 
 CURRENT: Final[ContextVar[Node | None]] = ContextVar("pyraft.service.node", default=None)
 """The node whose task is running. A test runs several nodes of one `Service` in one process."""
+
+WALL_CLOCK: Final[ContextVar[Callable[[], float]]] = ContextVar("pyraft.service.clock", default=lambda: time.time())  # noqa: PLW0108
+"""The clock that epochs are read from. A virtual cluster has its own."""
 
 ONE_PROCESS: Final = (
     "A node is one process. With several workers (uvicorn --workers, gunicorn, Celery), run `pyraft serve module:app` "
@@ -65,6 +81,8 @@ class Node(AsyncParts):
         self._version = 0
         """A version that is known to be in force; 0 until the state is known to have begun in this cluster."""
         self._known_cluster = ""
+        self._is_founding = host.node in host.options.founders and not host.founding_of(GROUP)
+        """True on a founder with an empty directory, until it has seen to the level."""
         self._term = 0
         """The term that this node leads; 0 if it does not."""
         self._running: dict[asyncio.Task[None], None] = {}
@@ -112,9 +130,16 @@ class Node(AsyncParts):
         await self._look_up_version()
         return self._version
 
+    @property
+    def level(self) -> int:
+        """The level of the service's own formats, as far as the log is applied here."""
+        return self.machine.format_level
+
     async def upgrade(self, to: int | None = None) -> int:
         """Put version `to` into force, by default the newest of this program, as `pyraft upgrade` does. Return the
-        version in force. Raises ChangeRefusedError unless all members run a program that has it; NotServedError.
+        version in force. Without `to`, the `level` rises as well, as far as all members have it.
+
+        Raises ChangeRefusedError unless all members run a program that has the version; NotServedError.
         """
         await self._look_up_version()
         return await self.group.upgrade(to)
@@ -124,16 +149,22 @@ class Node(AsyncParts):
         self._check_loop()
         if method.since > self._version:
             await self._look_up_version()
-        self._gate.check(method, request, self._version)
+        try:
+            self._gate.check(method, request)
+        except VersionError:
+            await self._look_up_version()  # this node may only be behind
+            self._gate.check(method, request)
 
     async def _look_up_version(self) -> None:
         self._check_loop()
         await self.group.read()
-        if not self._has_begun():
-            try:
+        try:
+            if self._is_founding and await raise_at_founding(self.group):
+                self._is_founding = False
+            if not self._has_begun():
                 await self.group.propose(self._begin_request())
-            except NotServedError as error:  # the caller's own request was not sent
-                raise NotServedError(error.reason, may_still_happen=False) from error.__cause__
+        except NotServedError as error:  # the caller's own request was not sent
+            raise NotServedError(error.reason, may_still_happen=False) from error.__cause__
         self._version = self.machine.version
 
     def _check_loop(self) -> None:
@@ -161,7 +192,19 @@ class Node(AsyncParts):
         status = self.group.version_status()
         assert status is not None
         version = min(filter(None, status.members.values()), default=status.newest)
-        return begin(self._cluster(), self.settings.epoch or int(time.time()), version)
+        return begin(self._cluster(), max(self.settings.epoch, int(WALL_CLOCK.get()())), version)
+
+    async def _finish_founding(self) -> None:
+        """Have the level raised when the last founder connects, also if nobody calls."""
+        while self._is_founding:
+            await asyncio.sleep(self.settings.tick_seconds)
+            if self.group.leader and self.group.supported(self.machine.versions.name):
+                try:
+                    await self._look_up_version()
+                except NotServedError:
+                    continue
+                except RemovedError:
+                    return
 
     # -- the state on this node
 
@@ -193,9 +236,10 @@ class Node(AsyncParts):
         """Open the group and the ports, and start the tasks. It does not wait for the other nodes."""
         settings = self.settings
         self.machine.on_apply = self._changed.set
+        self.machine.allows_loss = settings.lossy_snapshots
         self.group = await self.host.open_group(GROUP, self.machine, options=settings.group, listener=_Events(self))
         self._check_founders()
-        self._gate = Gate(self.group, self.machine.schema.by_head.values())
+        self._gate = Gate(self.host, self.group, self.machine)
         if settings.client_port:
             port = Port(self.id, self.group, self.machine, self._gate, lambda: bool(self._term) and self._has_begun())
             clients = await serve_clients(
@@ -212,6 +256,8 @@ class Node(AsyncParts):
         if settings.admin_listen:
             await self._serve_admin()
         self._is_serving = True
+        self._spawn(self._finish_founding())
+        self._spawn(self._gate.keep_logged())
         if settings.accept_joiners:
             self._spawn(add_joiners(self.host, self.group))
             if settings.join:
@@ -325,7 +371,11 @@ class _Events(Listener):
     def leader_stopped(self, term: int) -> None:
         self._node._lead(0)
 
+    def members_changed(self, members: Members) -> None:
+        self._node.machine.on_programs()
+
     def snapshot_installed(self, index: int) -> None:
+        self._node.machine.on_programs()
         self._node._changed.set()
 
     def failed(self, error: BaseException) -> None:

@@ -68,7 +68,7 @@ class Port:
         except Exception as error:  # of the `__post_init__` of an argument
             raise ValueError(f"{_ARGUMENT}an argument cannot be made: {error!r}") from None
         try:
-            self._gate.check(method, request, self._machine.version)
+            self._gate.check(method, request)
         except VersionError as error:
             raise ValueError(f"{_VERSION}{error}") from None
         return method

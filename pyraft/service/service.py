@@ -15,6 +15,7 @@ from typing import Concatenate, Final, NoReturn
 
 from pyraft.host import DataDirectoryError, GroupError, Host, NotServedError
 from pyraft.service.callers import P, R, S
+from pyraft.service.foreseen import foreseen_losses
 from pyraft.service.machine import Machine
 from pyraft.service.node import CURRENT, FORKED, ONE_PROCESS, Node
 from pyraft.service.parts import STATES, ServiceParts
@@ -39,6 +40,8 @@ class Service(ServiceParts):
         if settings is not None and not isinstance(settings, Settings):
             raise TypeError(f"settings is a {type(settings).__name__}; expected Settings")
         self.schema = Schema(state, STATES)
+        for warning in foreseen_losses(self.schema.classes[""]):
+            logger.warning("%s", warning)
         self.settings = settings
         self._node: Node | None = None
         self._process = 0

@@ -75,7 +75,9 @@ class Settings:
     tick_seconds: float = 0.1
     """Seconds between heartbeats. An election begins after 10 to 20 ticks without one."""
     epoch: int = 0
-    """The least epoch that a new or restored cluster begins with. 0: the seconds of the wall clock."""
+    """The least epoch that a new or restored cluster begins with. The wall clock counts if it is higher."""
+    lossy_snapshots: bool = False
+    """Make snapshots that do not give back the state as it is, such as one with a subclass in a list."""
     group: GroupOptions = field(default_factory=GroupOptions)
     """Limits and times of the group; it has no variable."""
 
@@ -231,4 +233,5 @@ _READERS: Final[dict[str, Callable[[str], Any]]] = {
     "ADMIN_TOKENS": typed_path,
     "TICK_SECONDS": _seconds,
     "EPOCH": _whole,
+    "LOSSY_SNAPSHOTS": _switch,
 }

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final, Literal, TypeVar, overload
 
 import msgspec
@@ -32,6 +32,7 @@ class Mark:
     since: int = 1
     raises: tuple[type[Exception], ...] = ()
     internal: bool = False
+    level: int = 1
 
 
 def mark_of(function: object) -> Mark | None:
@@ -72,6 +73,16 @@ def migration(version: int) -> Callable[[F], F]:
     if type(version) is not int or version < 2:
         raise TypeError(f"expected @migration(version) with a version from 2 on, got {version!r}")
     decorate: Callable[[F], F] = _decorate(None, Mark("migration", version))
+    return decorate
+
+
+def at_level(level: int) -> Callable[[F], F]:
+    """Above `command` or `query`, in the library's own states: refuse calls until `level` is in force."""
+
+    def decorate(method: F) -> F:
+        setattr(method, _MARK, replace(getattr(method, _MARK), level=level))
+        return method
+
     return decorate
 
 

@@ -15,7 +15,8 @@ from pyraft.host.base.system import System
 from pyraft.host.snapshots.files import Files
 from pyraft.service import AsyncClient, Node, Service, Settings
 from pyraft.service.callers import P, R, S
-from pyraft.service.node import CURRENT
+from pyraft.service.levels import LEVELS
+from pyraft.service.node import CURRENT, WALL_CLOCK
 from pyraft.service.parts import AsyncParts
 from rafttest.host_sim.system.disk import VirtualDisk
 from rafttest.host_sim.system.files import FilesOfProcess
@@ -93,6 +94,7 @@ async def start_cluster(
     for node in cluster:
         await node.restart()
     await cluster.leader()
+    await cluster.until(lambda: all(node.node.level == LEVELS.newest for node in cluster), what="the newest level")
     for node in cluster:
         await node.version()
     return cluster
@@ -218,6 +220,7 @@ class ClusterNode(AsyncParts):
         self.kill()
         self.service = service or self.service
         self._process = Process(self._machine, self.clock_rate)
+        self._process.context.run(WALL_CLOCK.set, lambda: self._loop.now)
         self._loop.net.light(self._machine)
         try:
             self._node = await self._in_process(self._start())
@@ -374,7 +377,7 @@ class Cluster:
         first: dict[int, Node] = {}
         for node in (node for node in self._serving() if node.group.driver.is_readable):
             other = first.setdefault(node.group.status().applied, node)
-            if other is not node and other.machine.digest() != node.machine.digest():
+            if other is not node and other.machine.digest(is_whole=True) != node.machine.digest(is_whole=True):
                 raise AssertionError(
                     f"the nodes {other.id} and {node.id} have different states after the same commands: a query or a "
                     "task changes the state, or a command uses something outside it, such as a global variable"

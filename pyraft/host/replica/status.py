@@ -38,3 +38,5 @@ class GroupStatus:
     core: Status
     events: Counter[str] = field(default_factory=Counter)
     """How often each event has happened since the group was opened here, by the name of its method in `Listener`."""
+    snapshot_problem: str = ""
+    """Why the last snapshot was not made here, or how it differs from the state, for people; otherwise empty."""

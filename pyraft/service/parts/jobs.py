@@ -19,7 +19,8 @@ from pyraft.host import HostError
 from pyraft.service.callers import Caller, LocalNode
 from pyraft.service.parts.locks import LEAST_TTL, Locks
 from pyraft.service.parts.state import PartsState
-from pyraft.service.parts.timing import milliseconds, wait_for
+from pyraft.service.parts.timing import milliseconds
+from pyraft.service.parts.waiting import wait_for
 
 logger = logging.getLogger(__name__)
 

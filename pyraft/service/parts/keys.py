@@ -12,7 +12,8 @@ import msgspec
 from pyraft.blocks import Event, HistoryLostError
 from pyraft.service.callers import Caller
 from pyraft.service.parts.state import PartsState
-from pyraft.service.parts.timing import milliseconds, wait_for
+from pyraft.service.parts.timing import milliseconds
+from pyraft.service.parts.waiting import wait_for
 from pyraft.service.value_types import check_depth
 
 

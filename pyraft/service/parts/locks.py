@@ -18,7 +18,8 @@ from pyraft.host import HostError
 from pyraft.service.callers import Caller
 from pyraft.service.parts.errors import LockTimeoutError
 from pyraft.service.parts.state import PartsState, Place
-from pyraft.service.parts.timing import milliseconds, wait_for
+from pyraft.service.parts.timing import milliseconds
+from pyraft.service.parts.waiting import wait_for
 
 T = TypeVar("T")
 

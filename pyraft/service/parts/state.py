@@ -15,19 +15,18 @@ from typing import Annotated, Final, Self
 
 import msgspec
 
-from pyraft.blocks import Event, History, HistoryLostError, Keyspace, Leases, now
+from pyraft.blocks import Event, History, Keyspace, Leases, now
 from pyraft.service.parts.errors import ConflictError, KeysFullError
-from pyraft.service.state import State, command, query
+from pyraft.service.parts.key_queries import KeyQueries, Revision
+from pyraft.service.state import command, query
 
 MAX_BYTES: Final = 256 << 20
 """The most that keys and values may take, as `Keyspace.size` counts."""
 MAX_SECONDS: Final = 100 * 365 * 86_400
 PER_EPOCH: Final = 1_000_000
 """Tokens and revisions begin at this multiple of an epoch. An epoch is a second, and no group uses so many in one."""
-_CHANGES_AT_ONCE: Final = 1000
 
 Length = Annotated[int, msgspec.Meta(ge=0, le=1000 * MAX_SECONDS)]
-Revision = Annotated[int, msgspec.Meta(ge=0)]
 
 _KEY: Final = 0
 _LOCK: Final = 1
@@ -56,11 +55,16 @@ class _Snapshot(msgspec.Struct):
     turns: dict[str, int]
 
 
-class PartsState(State, dict=True):
+class PartsState(KeyQueries):
     """See the module."""
 
     def __post_init__(self) -> None:
-        self.keys = Keyspace()
+        super().__post_init__()
+        self.level = 1
+        """The level in force. The machine keeps it, and sets it here after each change and each `from_snapshot`."""
+        self.on_change: Callable[[Event | str], None] = lambda _: None
+        """Not replicated. Called with each change of a key; and with the name of a lock or a job whose queue has lost a
+        token, or whose pause has ended."""
         self.leases: Leases[tuple[int, str, int]] = Leases()
         self.queues: dict[str, list[int]] = {}
         self.turns: dict[str, int] = {}
@@ -83,6 +87,8 @@ class PartsState(State, dict=True):
                 self._delete(name)
             elif kind == _LOCK:
                 self._dequeue(name, token)
+            else:
+                self.on_change(name)
 
     def begin_epoch(self, epoch: int) -> None:
         """Skip the tokens and revisions that another cluster may have handed out after this state was saved."""
@@ -102,7 +108,7 @@ class PartsState(State, dict=True):
         if growth > 0 and keys.size + growth > MAX_BYTES:
             raise KeysFullError(f"the keys would take more than {MAX_BYTES >> 20} MiB; delete some")
         keys.put(name, value, keys.revision + 1)
-        keys.note([(keys.revision + 1, name, value)])
+        self._note((keys.revision + 1, name, value))
         if ttl:
             self.leases.grant((_KEY, key, 0), ttl)
         else:
@@ -116,32 +122,6 @@ class PartsState(State, dict=True):
         self.leases.revoke((_KEY, key, 0))
         return self._delete(key)
 
-    @query
-    def find(self, key: str) -> tuple[bytes, int] | None:
-        """Return the value and the revision of a key."""
-        pair = self.keys.pairs.get(key.encode())
-        return pair[:2] if pair is not None else None
-
-    @query
-    def scan(self, prefix: str) -> tuple[int, list[tuple[bytes, bytes]]]:
-        """Return the revision, and the keys that begin with `prefix` with their values."""
-        keys, first = self.keys, prefix.encode()
-        return keys.revision, [(key, keys.pairs[key][0]) for key in keys.keys.irange(first, first + b"\xff")]
-
-    @query
-    def revision(self) -> int:
-        """Return the revision of the last change."""
-        return self.keys.revision
-
-    @query(raises=HistoryLostError)
-    def changes(self, prefix: str, after: Revision) -> tuple[int, list[Event]]:
-        """Return a revision, and all changes below `prefix` that came after revision `after` and up to that one."""
-        keys, first = self.keys, prefix.encode()
-        if after > keys.revision:  # of another cluster
-            raise HistoryLostError(keys.history.oldest)
-        events = keys.history.since(after + 1, _CHANGES_AT_ONCE)
-        return events[-1][0] if events else after, [event for event in events if event[1].startswith(first)]
-
     def _check_revision(self, key: str, expected: int | None) -> None:
         if expected is not None and (revision := self.keys.revision_of(key.encode())) != expected:
             raise ConflictError(key, expected, revision)
@@ -149,8 +129,12 @@ class PartsState(State, dict=True):
     def _delete(self, key: str) -> bool:
         was_there = self.keys.delete(key.encode())
         if was_there:
-            self.keys.note([(self.keys.revision + 1, key.encode(), None)])
+            self._note((self.keys.revision + 1, key.encode(), None))
         return was_there
+
+    def _note(self, event: Event) -> None:
+        self.keys.note([event])
+        self.on_change(event)
 
     # -- locks
 
@@ -193,6 +177,7 @@ class PartsState(State, dict=True):
         self.queues[name].remove(token)
         if not self.queues[name]:
             del self.queues[name]
+        self.on_change(name)
 
     # -- jobs
 

@@ -1,28 +1,21 @@
-"""Timing: the leader's steps of time, durations as the log has them, and waiting for the state to change."""
+"""Timing: the leader's steps of time, and durations as the log has them."""
 
 from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable
 from contextlib import suppress
-from typing import Concatenate, Final, ParamSpec, TypeVar
+from typing import Final
 
 from pyraft.blocks import now
 from pyraft.host import HostError
-from pyraft.service.callers import Caller, LocalNode
+from pyraft.service.callers import LocalNode
 from pyraft.service.parts.state import MAX_SECONDS, PartsState
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _SHORTEST_STEP: Final = 100
 _LONGEST_STEP: Final = 60_000
 """Milliseconds between steps while there is a lease. A restart of all nodes forgets the time since the last step."""
 _FIRST_POLL_SECONDS: Final = 0.02
-_LAST_POLL_SECONDS: Final = 0.25
-_QUIET_SECONDS: Final = 5.0
-"""After so long without a change, a node that waits checks that it has a leader."""
 
 
 def milliseconds(name: str, seconds: float, least: float = 0.001) -> int:
@@ -54,30 +47,3 @@ async def keep_time(node: LocalNode, term: int) -> None:
             async with asyncio.timeout(None if left is None else (left + 1) / 1000):
                 await node.changed()
                 await asyncio.sleep(_FIRST_POLL_SECONDS)  # a busy group does not wake this task for each request
-
-
-async def wait_for(
-    caller: Caller,
-    is_wanted: Callable[[T], bool],
-    method: Callable[Concatenate[PartsState, P], T],
-    *args: P.args,
-    **kwargs: P.kwargs,
-) -> T:
-    """Return the first answer to a query that `is_wanted`. Raises as `call`.
-
-    A client asks again and again. A node looks at its own state after each change, which may be behind the leader's.
-    """
-    node, pause = caller.local, _FIRST_POLL_SECONDS
-    while node is None:
-        await asyncio.sleep(pause)
-        if is_wanted(answer := await caller.call(method, *args, **kwargs)):
-            return answer
-        pause = min(2 * pause, _LAST_POLL_SECONDS)
-    while not is_wanted(answer := method(node.state(PartsState), *args, **kwargs)):
-        try:
-            async with asyncio.timeout(_QUIET_SECONDS):
-                await node.changed()
-        except TimeoutError:
-            if not node.group.leader or node.group.is_removed:
-                await node.group.read()
-    return answer
