@@ -61,7 +61,7 @@ from pyraft.types import (
 
 _deprecated.install()
 
-__version__ = "0.1.0"
+__version__ = "0.4.0"
 
 COMPILED = not (_rawnode.__file__ or "").endswith(".py")
 """True if the core runs as machine code, False if it is interpreted."""

@@ -288,6 +288,12 @@ class Host:
         """Return the state of the connections to the other nodes, by id."""
         return self._transport.peers()
 
+    def release_of(self, id: int) -> str:
+        """Return the release of pyraft that node `id` runs, or ran when it was last connected, such as "0.4.0". It is
+        empty if that node has not connected since this one started, or runs 0.2, which announces nothing.
+        """
+        return self._levels.release_of(id)
+
     def figures(self) -> dict[str, int]:
         """Return counts of syncs, frames and other events since the start, by name (`pyraft.host.base.figures`)."""
         return self._figures.as_dict()

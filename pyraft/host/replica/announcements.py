@@ -30,6 +30,8 @@ ENTRY_REQUESTS: Final = "pyraft.entry_requests"
 
 HOST: Final = 0
 """No group has this number. The levels below are announced for it, and hold for the whole process."""
+RELEASE: Final = "pyraft.release"
+"""The node's release of pyraft, with three digits for each part: 1.2.3 is 1002003. For people: nothing waits for it."""
 PRIORITIES: Final = "pyraft.priorities"
 """The node applies changes of `Members.priorities`."""
 DRAINING: Final = "pyraft.draining"

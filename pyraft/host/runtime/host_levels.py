@@ -6,7 +6,13 @@ one note, however many groups there are.
 
 from __future__ import annotations
 
-from pyraft.host.replica.announcements import DRAINING, HOST, PRIORITIES, SLOW_DISK, Announcements
+import re
+from typing import Final
+
+from pyraft import __version__
+from pyraft.host.replica.announcements import DRAINING, HOST, PRIORITIES, RELEASE, SLOW_DISK, Announcements
+
+_OWN_RELEASE: Final = int("".join(part.zfill(3) for part in re.findall(r"\d+", __version__)[:3]))
 
 
 class HostLevels:
@@ -16,15 +22,22 @@ class HostLevels:
         self.with_priorities: frozenset[int] = frozenset()
         self.draining: frozenset[int] = frozenset()
         self.with_slow_disk: frozenset[int] = frozenset()
-        self._own: dict[str, int] = {}
+        self._own: dict[str, int] = {RELEASE: _OWN_RELEASE}
         self._node = node
         self._announcements = announcements
 
     def announce(self, name: str, holds: bool) -> None:
         """Announce a level of this node, or withdraw it."""
-        self._own = {key: 1 for key, level in {**self._own, name: holds}.items() if level}
+        self._own = {key: level for key, level in {**self._own, name: int(holds)}.items() if level}
         if self._own != self._announcements.of(HOST, self._node):
             self._announcements.announce(HOST, self._own)
+
+    def release_of(self, id: int) -> str:
+        """As `Host.release_of`."""
+        levels = self._announcements.of(HOST, id)
+        if number := levels.get(RELEASE):
+            return f"{number // 1_000_000}.{number // 1000 % 1000}.{number % 1000}"
+        return "0.3" if levels else ""  # the only release that announces other levels and not this one
 
     def note_change(self) -> None:
         """Take note that some node announces something else."""
