@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from pyraft.admin.overview import Overview, describe_members
     from pyraft.admin.secret_files import check_secret, read_secret, write_secret
     from pyraft.admin.server import AdminServer, serve_admin
-    from pyraft.admin.state import Changed
+    from pyraft.admin.state import Changed, Upgraded
     from pyraft.admin.status import ClusterStatus, GroupSummary, NodeSummary, Replica
     from pyraft.admin.tokens import Caller, Role, Tokens
 
@@ -59,6 +59,7 @@ __all__ = [
     "Tokens",
     "UnavailableError",
     "UnknownOutcomeError",
+    "Upgraded",
     "check_secret",
     "describe_members",
     "metric_families",
@@ -77,7 +78,7 @@ _MODULES: Final = {
     "overview": ("Overview", "describe_members"),
     "secret_files": ("check_secret", "read_secret", "write_secret"),
     "server": ("AdminServer", "serve_admin"),
-    "state": ("Changed",),
+    "state": ("Changed", "Upgraded"),
     "status": ("ClusterStatus", "GroupSummary", "NodeSummary", "Replica"),
     "tokens": ("Caller", "Role", "Tokens"),
 }

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from pyraft.admin.addresses import is_loopback, is_wildcard, join, split
 from pyraft.admin.channel import Channel, make_context, no_context
 from pyraft.admin.errors import AdminError, RefusedError, UnavailableError
-from pyraft.admin.state import Change, Changed, NodeState
+from pyraft.admin.state import Change, Changed, NodeState, Upgraded
 from pyraft.admin.status import ClusterStatus, GroupSummary, NodeSummary, name_groups, summarize
 from pyraft.host.backup import ArchiveError, Backup, save_archive
 from pyraft.user_input import StrPath, as_path, quoted, typed_list, typed_text
@@ -259,11 +259,18 @@ class AdminClient:
     async def upgrade(self, to: int | None = None, *, group: str | GroupSummary | None = None) -> int:
         """Put version `to` of the state machine into force, by default the newest that a member knows; return the
         version in force. It is refused until all members support it. Afterwards none can run an older program.
+
+        Without `to`, the level of a service also rises to the highest that all members have announced. If some lack
+        the newest and nothing is raised, that is a refusal too.
         """
+        return (await self.upgrade_with_report(to, group=group)).version
+
+    async def upgrade_with_report(self, to: int | None = None, *, group: str | GroupSummary | None = None) -> Upgraded:
+        """As `upgrade`, but return the level too, what was raised, and which members lack a higher level."""
         found = await self._find(group)
         query = {"group": found.name, "seconds": self._seconds, "to": to or 0}
-        answer = await _at_any(found, lambda url: self._ask(url, "POST /-/upgrade", dict[str, Any], query))
-        return int(answer["version"])
+        without_levels = [id for id, level in found.level.members.items() if not level] if found.level else []
+        return await _at_any(found, lambda url: self._ask(url, "POST /-/upgrade", Upgraded, query), without_levels)
 
     async def _ask(
         self, url: str, request: str, answer: type[T], query: Mapping[str, object], body: object = None

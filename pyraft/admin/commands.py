@@ -56,8 +56,9 @@ def add_commands(commands: Any) -> None:
     add = command("backup", "write a backup of a running group to a file here")
     add("file", type=path, help="with --all or several groups: a directory, which gets a file for each")
     add("--stale", action="store_true", help="take what one node has: needs no quorum, may lack acknowledged writes")
-    add = command("upgrade", "put a new version of the state machine into force, once all members run it")
-    add("to", nargs="?", type=argument(_number, "a version", 1), metavar="VERSION", help="default: the newest")
+    add = command("upgrade", "put a new version, and a service's new level, into force once all members have it")
+    version = argument(_number, "a version", 1)
+    add("to", nargs="?", type=version, metavar="VERSION", help="only this; default: the newest version and level")
 
 
 def _add_connection(add: Callable[..., argparse.Action]) -> None:

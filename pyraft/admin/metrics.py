@@ -78,6 +78,12 @@ _GROUP_GAUGES: Final[tuple[Row[GroupStatus], ...]] = (
         lambda of: [((str(id),), lag) for id, lag in lags_of(of).items()],
     ),
     ("diverged_members", "Members whose state differs from this one's: a bug.", (), lambda of: len(of.differing)),
+    (
+        "snapshot_problem",
+        "1 if the last snapshot here has failed, or changes the state.",
+        (),
+        lambda of: bool(of.snapshot_problem),
+    ),
     ("waiting_requests", "Writes that wait here to be committed.", (), lambda of: of.waiting_requests),
     ("waiting_reads", "Reads that wait here to be confirmed.", (), lambda of: of.waiting_reads),
 )
@@ -108,6 +114,12 @@ _SUMS: Final[tuple[Row[_Moment], ...]] = (
     ("groups_without_leader", "Groups with no known leader.", (), lambda at: at.count(lambda of: not of.leader)),
     ("groups_resting", "Groups that send no heartbeats now.", (), lambda at: at.count(lambda of: of.is_resting)),
     ("groups_diverged", "Groups whose members differ: a bug.", (), lambda at: at.count(lambda of: of.differing)),
+    (
+        "groups_with_snapshot_problem",
+        "Groups whose last snapshot here has failed, or changes the state.",
+        (),
+        lambda at: at.count(lambda of: of.snapshot_problem),
+    ),
     (
         "applied_entries",
         "The applied indexes of all groups, added up.",

@@ -13,8 +13,8 @@ import msgspec
 from aiohttp import web
 
 from pyraft.admin.answers import HEADERS, ProblemError, answer_json
-from pyraft.admin.state import Change, Changed, describe
-from pyraft.host import ChangeRefusedError, Group, Host, Members, NotServedError, normalize_address
+from pyraft.admin.state import Change, Changed, Upgraded, describe
+from pyraft.host import ChangeRefusedError, Group, Host, Members, NotServedError, VersionStatus, normalize_address
 from pyraft.user_input import quoted
 
 _TRANSFER_SECONDS: Final = 10.0
@@ -132,17 +132,39 @@ class Operations:
 
     async def snapshot(self, _: web.Request, query: Query) -> web.Response:
         """Write a snapshot on this node."""
-        return answer_json({"index": await self.group(query).snapshot(seconds=query.seconds)})
+        group = self.group(query)
+        try:
+            return answer_json({"index": await group.snapshot(seconds=query.seconds)})
+        except NotServedError:
+            if group.closed or not (problem := group.status().snapshot_problem):
+                raise
+            reason = f"node {self._host.node} has made no snapshot; the last attempt: {problem}"
+            raise ProblemError(HTTPStatus.CONFLICT, "snapshot_failed", reason) from None
 
     async def upgrade(self, _: web.Request, query: Query) -> web.Response:
-        """Put version `to` into force, or else the newest that any member knows: this node may be the one that lags."""
+        """Put version `to` into force, or else the newest that any member knows, and the level that all know."""
         group = self.group(query)
         await _read(group, query)
-        versions = group.version_status()
-        newest = max(versions.newest, *versions.members.values(), 0) if versions else None
-        if versions and 0 < query.to < versions.current:
+        versions, before = group.version_status(), group.level_status()
+        to = query.to or None
+        if versions and to and to < versions.current:
             raise ChangeRefusedError(f"version {versions.current} is in force, and a group cannot go back")
-        return answer_json({"version": await group.upgrade(query.to or newest)})
+        if versions and not to and _newest(versions) > versions.newest:  # this node is the one that lags
+            to = _newest(versions)
+        version = await group.upgrade(to)
+        raised = ["version"] if versions and version > versions.current else []
+        levels = group.level_status()
+        if before is None or levels is None:
+            return answer_json(Upgraded(version, None, raised))
+        raised += ["level"] if levels.current > before.current else []
+        newest = _newest(levels)
+        lacking = levels.lacking(newest) if not to and newest > levels.current else []
+        if lacking and not raised:
+            raise ChangeRefusedError(
+                f"members {lacking} have not announced level {newest}, so level {levels.current} stays in force: start "
+                "them with the new release of pyraft, or remove them, and run `pyraft upgrade` again"
+            )
+        return answer_json(Upgraded(version, levels.current, raised, lacking))
 
     async def backup(self, request: web.Request, query: Query) -> web.StreamResponse:
         """Answer with an archive. If it cannot be finished, the connection is cut."""
@@ -150,7 +172,11 @@ class Operations:
         if not query.stale:
             await _read(group, query)
         async with aclosing(group.backup(max_age=math.inf)) as pieces:
-            first = await anext(pieces)
+            try:
+                first = await anext(pieces)
+            except OSError as error:  # a 500, after which the client tries the next node
+                reason = f"node {self._host.node} could not make a backup: {error}"
+                raise ProblemError(HTTPStatus.INTERNAL_SERVER_ERROR, "failed", reason) from None
             response = web.StreamResponse(headers={**HEADERS, "Content-Type": "application/octet-stream"})
             await response.prepare(request)
             await response.write(first)
@@ -170,6 +196,10 @@ async def _read(group: Group, query: Query) -> None:
     except (TimeoutError, NotServedError) as error:
         reason = str(error) or ("no quorum answers" if group.leader else "no leader is known")
         raise NotServedError(reason, may_still_happen=False) from None
+
+
+def _newest(status: VersionStatus) -> int:
+    return max([status.newest, *status.members.values()])
 
 
 def _holds(change: Change, voters: frozenset[int], learners: frozenset[int]) -> bool:

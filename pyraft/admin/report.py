@@ -104,7 +104,7 @@ def print_status(status: ClusterStatus, *, is_json: bool, lists_all: bool) -> No
         if len(groups) < len(status.groups):
             lines += ["", f"{len(status.groups)} groups; --all lists them, and --group NAME shows one"]
     problems = [f"problem: {problem}" for problem in status.problems]
-    _say([*lines, "", *(problems or ["no problems"])])
+    _say([*lines, "", *(problems or ["no problems"]), *(f"hint: {hint}" for hint in status.hints)])
 
 
 def _one_group(nodes: list[NodeSummary], group: GroupSummary) -> list[str]:
@@ -121,6 +121,8 @@ def _one_group(nodes: list[NodeSummary], group: GroupSummary) -> list[str]:
     about = f"group {group.name}: {leader}, term {group.term}, commit {group.commit}, members' version {group.version}"
     if group.code:
         about += f", version {group.code.current} in force"
+    if group.level:
+        about += f", level {group.level.current} in force"
     if group.priorities:
         about += ", priorities " + " ".join(f"{id}={one}" for id, one in sorted(group.priorities.items()))
     return [*_table(head, rows), "", about]

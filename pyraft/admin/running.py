@@ -233,10 +233,20 @@ def _file_name(group: str) -> str:
 
 
 async def _upgrade(client: AdminClient, group: GroupSummary, options: Namespace) -> Result:
-    version = await client.upgrade(options.to, group=group)
-    is_new = group.code is None or group.code.current != version
-    text = f"version {version} is in force" + ("" if is_new else " already")
-    return Result(group.name, "done" if is_new else "unchanged", text, {"version": version})
+    done = await client.upgrade_with_report(options.to, group=group)
+    raised = done.raised
+    if raised is None:
+        raised = ["version"] if group.code is None or group.code.current != done.version else []
+    text = f"version {done.version} is in force" + ("" if "version" in raised else " already")
+    if done.level is not None and not options.to:
+        how = "is in force" if "level" in raised else "stays in force" if done.lacking else "is in force already"
+        text += f"; level {done.level} {how}"
+    if done.lacking:
+        text += (
+            f"; members {done.lacking} lack a higher one: start them with the new release of pyraft, and repeat this"
+        )
+    fields = msgspec.structs.asdict(done) | {"raised": raised}
+    return Result(group.name, "done" if raised else "unchanged", text, fields)
 
 
 def _list(ids: list[int]) -> str:

@@ -31,8 +31,21 @@ class Changed(msgspec.Struct, frozen=True):
     version: int
 
 
+class Upgraded(msgspec.Struct, frozen=True):
+    """A group after an upgrade."""
+
+    version: int
+    """The version of the state machine that is in force."""
+    level: int | None = None
+    """The level of a service that is in force; None if the group has none, or a node of release 0.3 has answered."""
+    raised: list[str] | None = None
+    """What this request has raised, of "version" and "level"; None if a node of release 0.3 has answered."""
+    lacking: list[int] = []
+    """The members that have not announced a higher level which others know."""
+
+
 class CodeVersions(msgspec.Struct, frozen=True):
-    """The version of a state machine that is in force, and the newest that each member supports (0: not known)."""
+    """The version or level that is in force, and the newest that each member supports (0: not known)."""
 
     current: int
     members: dict[int, int]
@@ -61,6 +74,8 @@ class GroupState(msgspec.Struct, frozen=True):
     """On the leader: the entries that each follower which has answered has not confirmed."""
     code: CodeVersions | None = None
     priorities: dict[int, int] = {}
+    level: CodeVersions | None = None
+    snapshot_problem: str = ""
 
 
 class PeerState(msgspec.Struct, frozen=True):
@@ -70,6 +85,7 @@ class PeerState(msgspec.Struct, frozen=True):
     admin: str
     connected: bool
     problem: str
+    release: str = ""
 
 
 class NodeState(msgspec.Struct, frozen=True):
@@ -97,7 +113,13 @@ async def describe(host: Host, names: Collection[str], problem: str = "") -> Nod
         if not names or group.name in names:
             groups.append(_describe_group(group))
     peers = {
-        id: PeerState(peer.address, urls.get(id, ""), peer.connected, "" if peer.connected else peer.problem or "")
+        id: PeerState(
+            address=peer.address,
+            admin=urls.get(id, ""),
+            connected=peer.connected,
+            problem="" if peer.connected else peer.problem or "",
+            release=host.release_of(id),
+        )
         for id, peer in host.peers().items()
     }
     failure = repr(host.failure.result()) if host.failure.done() else ""
@@ -117,7 +139,7 @@ async def describe(host: Host, names: Collection[str], problem: str = "") -> Nod
 
 def _describe_group(group: Group) -> GroupState:
     status = group.status()
-    members, versions = status.members, group.version_status()
+    members, versions, levels = status.members, group.version_status(), group.level_status()
     return GroupState(
         name=status.name,
         role=role_of(status).lower().removeprefix("pre"),
@@ -138,6 +160,8 @@ def _describe_group(group: Group) -> GroupState:
         lags=lags_of(status),
         priorities=dict(members.priorities),
         code=CodeVersions(versions.current, versions.members) if versions else None,
+        level=CodeVersions(levels.current, levels.members) if levels else None,
+        snapshot_problem=status.snapshot_problem,
     )
 
 

@@ -28,6 +28,7 @@ class NodeSummary(msgspec.Struct, frozen=True):
     problem: str
     """The reason why it has not answered."""
     release: str
+    """Of pyraft, as it says itself or has announced to the others; empty if that is not known."""
     is_draining: bool
     groups: int
     leads: int
@@ -61,6 +62,8 @@ class GroupSummary(msgspec.Struct, frozen=True):
     code: CodeVersions | None
     replicas: list[Replica]
     """Its members, and other nodes that have it open. Those that have answered come first, the one asked in front."""
+    level: CodeVersions | None = None
+    """That of a service's own formats; None if no node that has answered knows of one."""
 
 
 class ClusterStatus(msgspec.Struct, frozen=True):
@@ -71,6 +74,8 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     nodes: list[NodeSummary]
     groups: list[GroupSummary]
     problems: list[str]
+    hints: list[str] = []
+    """For people: what could be done, though nothing is wrong."""
 
 
 def summarize(states: Mapping[str, NodeState], asked: list[int], failures: Mapping[int, AdminError]) -> ClusterStatus:
@@ -86,7 +91,7 @@ def summarize(states: Mapping[str, NodeState], asked: list[int], failures: Mappi
     nodes = list(_nodes(states, groups, up, failures))
     draining = {node.id for node in nodes if node.is_draining}
     problems = [*_node_problems(states.values(), nodes), *_group_problems(groups, views, draining)]
-    return ClusterStatus(next(iter(states.values())).cluster, asked, nodes, groups, problems)
+    return ClusterStatus(next(iter(states.values())).cluster, asked, nodes, groups, problems, list(_hints(groups)))
 
 
 def _group(views: Mapping[int, GroupState], urls: Mapping[int, str], up: set[int]) -> GroupSummary:
@@ -96,6 +101,7 @@ def _group(views: Mapping[int, GroupState], urls: Mapping[int, str], up: set[int
     has_quorum = 2 * len(up.intersection(newest.voters)) > len(newest.voters)
     leader = latest.leader if latest.leader in up and has_quorum else 0
     commit = max(view.commit for view in views.values())
+    levels = [view.level for view in views.values() if view.level]
     replicas = []
     for id in dict.fromkeys([*views, *members]):
         view = views.get(id)
@@ -119,6 +125,7 @@ def _group(views: Mapping[int, GroupState], urls: Mapping[int, str], up: set[int
         has_quorum=has_quorum,
         code=newest.code,
         replicas=replicas,
+        level=max(levels, key=lambda level: (level.current, sum(level.members.values())), default=None),
     )
 
 
@@ -131,10 +138,12 @@ def _nodes(
     for id in sorted(answered.keys() | counts.keys()):
         if id in answered:
             url, own = answered[id]
-            yield NodeSummary(id, own.address, "up", url, "", own.release, own.is_draining, counts[id], leads[id])
+            release = "0.3" if own.release == "0.1.0" else own.release  # the first with an admin port calls itself so
+            yield NodeSummary(id, own.address, "up", url, "", release, own.is_draining, counts[id], leads[id])
             continue
         peers = [state.peers[id] for state in states.values() if id in state.peers]
         address = next((peer.address for peer in peers if peer.address), "")
+        release = next((peer.release for peer in sorted(peers, key=lambda one: not one.connected) if peer.release), "")
         if id in failures:
             problem = str(failures[id])
         elif id in up:
@@ -142,7 +151,7 @@ def _nodes(
         else:
             problem = next((peer.problem for peer in peers if peer.problem), "not connected")
         state: Literal["up", "silent", "down"] = "up" if id in up else "silent" if id in failures else "down"
-        yield NodeSummary(id, address, state, "", problem, "", False, counts[id], leads[id])
+        yield NodeSummary(id, address, state, "", problem, release, False, counts[id], leads[id])
 
 
 def _node_problems(states: Iterable[NodeState], nodes: list[NodeSummary]) -> Iterator[str]:
@@ -194,6 +203,20 @@ def _problems_of(group: GroupSummary, views: Mapping[int, GroupState]) -> Iterat
             yield f"node {one.node} knows no leader"
         if view is not None and view.differing:
             yield f"the state on node {one.node} differs from that on {', '.join(map(str, view.differing))}"
+        if view is not None and view.snapshot_problem:
+            yield f"the last snapshot on node {one.node}: {view.snapshot_problem}"
+
+
+def _hints(groups: list[GroupSummary]) -> Iterator[str]:
+    found: defaultdict[int, list[str]] = defaultdict(list)
+    for group in groups:
+        if group.level and (possible := min(group.level.members.values(), default=0)) > group.level.current:
+            found[possible].append(group.name)
+    for level, names in found.items():
+        yield (
+            f"{name_groups(names)}: all members support level {level}; `pyraft upgrade` puts it into force, and then "
+            "no node can go back to an older release"
+        )
 
 
 def name_groups(names: list[str]) -> str:
