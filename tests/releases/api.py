@@ -1,9 +1,9 @@
 """Check that programs written against a release still find their API: `python tests/releases/api.py`.
 
-Each release is taken from git history. Its API is what its packages export, what its manual imports or names by an
-import path, and its commands with their flags. griffe compares the signatures. A deprecated alias counts if it is there
-when the code runs. The only breaks allowed are those in the first column of a table in docs/upgrading.md, below the
-heading `EXCUSING`.
+Each release is taken from git history. Its API is what its packages export, what its manual imports, the modules that
+its page `INDEX` lists, and its commands with their flags. If it has no such page, every import path that its manual
+names counts. griffe compares the signatures. A deprecated alias counts if it is there when the code runs. The only
+breaks allowed are those in the first column of a table in docs/upgrading.md, below the heading `EXCUSING`.
 """
 
 from __future__ import annotations
@@ -22,14 +22,16 @@ from pathlib import Path
 import griffe
 
 ROOT = Path(__file__).parents[2]
-RELEASES = ("ae89cbd", "1069777")
+RELEASES = ("ae89cbd", "1069777", "bcd9ed3")
 LIBRARY = ("raftpb", "pyraft", "rafttest")
 PACKAGES = (*LIBRARY, "examples")
 EXCUSING = "Calls that changed"
+INDEX = "docs/api/index.md"
 
 _PATH = rf"(?:{'|'.join(PACKAGES)})(?:\.[A-Za-z_]\w*)*"
 _IMPORT = re.compile(rf"from ({_PATH}) import (\([^)]*\)|[\w, ]+)")
 _NAMED = re.compile(rf"(?:`|^::: |^import )({_PATH})(?=[`(\s])", re.MULTILINE)
+_WHOLE = re.compile(rf"^\s*import ({_PATH})", re.MULTILINE)
 _COMMAND = re.compile(rf"-m ({_PATH})((?: \[?[a-z][a-z-]*\b(?![/.]))?)")
 
 
@@ -72,10 +74,20 @@ def _modules_in(module: griffe.Module) -> Iterator[griffe.Module]:
             yield from _modules_in(member)
 
 
-def public_modules(modules: griffe.ModulesCollection, text: str) -> set[str]:
-    """The packages that export something, and the modules that the manual names or imports whole."""
+def promised(tree: Path) -> set[str]:
+    """The import paths that the manual of a release makes public."""
+    text = manual(tree)
+    index = (tree / INDEX).read_text() if (tree / INDEX).exists() else ""
+    if listed := re.findall(r"^\| (\[?`.*?) \|", index, re.MULTILINE):
+        named = [*_NAMED.findall(" ".join(listed)), *_WHOLE.findall(text)]
+    else:
+        named = _NAMED.findall(text)
+    return {re.sub(r"^pyraft\.(?=examples\b)", "", path) for path in (*named, *imported(text))}
+
+
+def public_modules(modules: griffe.ModulesCollection, named: set[str]) -> set[str]:
+    """The packages that export something, and the modules among `named`."""
     every = [module for package in PACKAGES for module in _modules_in(modules[package])]
-    named = {*_NAMED.findall(text), *imported(text)}
     return {one.path for one in every if (one.is_init_module and one.exports) or one.path in named}
 
 
@@ -87,10 +99,10 @@ def imported(text: str) -> set[str]:
     return found
 
 
-def public_paths(modules: griffe.ModulesCollection, text: str) -> list[str]:
+def public_paths(modules: griffe.ModulesCollection, named: set[str]) -> list[str]:
     """The import path of every class, function and value that a release has promised."""
-    paths = {*_NAMED.findall(text), *imported(text)}
-    for path in public_modules(modules, text):
+    paths = set(named)
+    for path in public_modules(modules, named):
         module = modules[path]
         own = [name for name, member in module.members.items() if not member.is_alias and not name.startswith("_")]
         paths |= {f"{path}.{name}" for name in module.exports or own}
@@ -133,9 +145,11 @@ def _is_exported(modules: griffe.ModulesCollection, path: str) -> bool:
     return name in (getattr(find(modules, module), "exports", None) or ())
 
 
-def api_breaks(old: griffe.ModulesCollection, new: griffe.ModulesCollection, text: str) -> Iterator[tuple[str, str]]:
+def api_breaks(
+    old: griffe.ModulesCollection, new: griffe.ModulesCollection, named: set[str]
+) -> Iterator[tuple[str, str]]:
     """What is broken, as its import path and the kind of break."""
-    for path in public_paths(old, text):
+    for path in public_paths(old, named):
         before, now = find(old, path), find(new, path)
         if _is_exported(old, path) and not _is_exported(new, path):
             yield path, "not in __all__ any more"
@@ -211,8 +225,8 @@ def main() -> int:
                 old = export(release, Path(folder))
             except LookupError as error:
                 sys.exit(str(error))
-            found = {*api_breaks(load(old), new, manual(old)), *command_breaks(old, tree)}
-        # Where the two releases differ the later one holds, so nothing excuses a break of that one.
+            found = {*api_breaks(load(old), new, promised(old)), *command_breaks(old, tree)}
+        # Where the first two releases differ the second holds, so nothing excuses a break of a later one.
         breaks = sorted(one for one in found if release != RELEASES[0] or one[0] not in entries)
         for place, kind in breaks:
             print(f"{release}: {place}: {kind}")

@@ -13,6 +13,7 @@ import pytest
 
 FIRST = "ae89cbd"
 SECOND = "1069777"
+THIRD = "bcd9ed3"
 TODAY = "today"
 
 ROOT = Path(__file__).parents[2]

@@ -58,6 +58,7 @@ async def beside_the_old_node(founders, old):
         assert leased.supported("orders") == 0
         assert leased.announcements()[1]["orders"] == 2
         assert leased.announcements()[2] == {}
+        assert host.release_of(2) == ""
         await until(lambda: quiet.status().is_resting)
         assert await quiet.propose(b"y") == b"y"
         await leased.read()

@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from released_code import FIRST, REPOSITORY, ROOT, SECOND, source_of
+from released_code import FIRST, REPOSITORY, ROOT, SECOND, THIRD, source_of
 
 PAGE = (ROOT / "docs/api/index.md").read_text()
 ROWS = [
@@ -78,6 +78,14 @@ PLANTED = [
     ("pyraft/host/__init__.py", '"ClientServer",', "", f"{SECOND}: pyraft.host.ClientServer: not in __all__"),
     ("rafttest/sim/script.py", '"Script":', '"Play":', f"{FIRST}: rafttest.sim.script.Script: removed"),
     ("rafttest/cli/replay.py", '"--until"', '"--stop"', f"{SECOND}: rafttest replay --until: flag removed"),
+    (
+        "pyraft/admin/client.py",
+        "def end_drain(",
+        "def undrain(",
+        f"{THIRD}: pyraft.admin.AdminClient.end_drain: public",
+    ),
+    ("pyraft/processes.py", "def resume(", "def go_on(", f"{THIRD}: pyraft.processes.Supervisor.resume: public"),
+    ("pyraft/admin/commands.py", '"--stale"', '"--old"', f"{THIRD}: pyraft backup --stale: flag removed"),
     ("docs/upgrading.md", "`pyraft.Config(max_inflight_bytes)`", "", f"{FIRST}: pyraft.Config(max_inflight_bytes)"),
 ]
 

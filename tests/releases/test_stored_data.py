@@ -1,6 +1,6 @@
-"""What real processes of 1069777 have stored opens today, whole, whether they were stopped or killed.
+"""What real processes of 1069777 and bcd9ed3 have stored opens today, whole, whether they were stopped or killed.
 
-The data of ae89cbd is in test_convert.py.
+The data of ae89cbd is in test_convert.py; services and priorities are in test_service_of_a_release.py.
 """
 
 import asyncio
@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 from mixed_cluster import SECONDS, Nodes, ShardNodes
-from released_code import SECOND, TODAY, run, start
+from released_code import SECOND, THIRD, TODAY, run, start
 
 from examples.raftexample.client import Client, Once, write_all
 from examples.shardkv.client import ShardClient
@@ -29,6 +29,7 @@ PROGRAMS = Path(__file__).parent / "programs"
 HAS_ROCKSDB = importlib.util.find_spec("rocksdict") is not None
 ROCKSDB = pytest.param("rocksdb", marks=pytest.mark.skipif(not HAS_ROCKSDB, reason="needs rocksdict"))
 GROUPS = ["memory", "sqlite", *(["rocksdb"] if HAS_ROCKSDB else [])]
+each_release = pytest.mark.parametrize("release", [SECOND, THIRD])
 
 
 # -- the host: logs, snapshots, durable state machines, backups of groups
@@ -45,9 +46,9 @@ def state_after(count, *more):
     return {name: dict(accounts if name == "sqlite" else words) for name in GROUPS}
 
 
-def write_host_data(folder, log, how):
+def write_host_data(release, folder, log, how):
     command = [PROGRAMS / "host_data.py", "write", folder, log]
-    with start(SECOND, command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+    with start(release, command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         try:
             assert json.loads(process.stdout.readline()) == state_after(30)
             if how == "stop":
@@ -65,8 +66,9 @@ def read_host_data(folder, log, *groups):
 
 @pytest.mark.parametrize("how", ["stop", "kill"])
 @pytest.mark.parametrize("log", ["sqlite", "segments", ROCKSDB])
-def test_a_host(tmp_path, log, how):
-    write_host_data(tmp_path, log, how)
+@each_release
+def test_a_host(tmp_path, release, log, how):
+    write_host_data(release, tmp_path, log, how)
     groups = {group.record.name: group for group in describe(tmp_path / "data").groups}
     assert groups.keys() == {*GROUPS, "destroyed"}
     assert 0 < groups["memory"].snapshot < groups["memory"].last, "a snapshot, and entries after it"
@@ -75,8 +77,9 @@ def test_a_host(tmp_path, log, how):
         assert read_host_data(tmp_path, log) == state_after(30, "bank reader 1", "bank reader 1")
 
 
-def test_backups_of_groups(tmp_path):
-    write_host_data(tmp_path, "sqlite", "kill")
+@each_release
+def test_backups_of_groups(tmp_path, release):
+    write_host_data(release, tmp_path, "sqlite", "kill")
     for group in GROUPS:
         backup, folder = str(tmp_path / f"{group}.tar"), tmp_path / f"restored-{group}"
         assert pyraft(["verify", backup]) == 0
@@ -132,17 +135,26 @@ async def look(nodes, id):
         return page, history, (await client.describe(id))["format"]
 
 
+async def wait_for_leader(nodes):
+    async with Client(nodes.urls) as client:
+        await nodes.wait_for_leader(client, SECONDS)
+
+
 async def retry(nodes, retries):
     async with Client(nodes.urls) as client:
         for again, revision in retries:
             assert await nodes.until("a retry", partial(again, client)) == revision
 
 
-@pytest.mark.parametrize(("level", "how"), [(3, "stop"), (3, "kill"), (4, "stop"), (4, "kill")])
-def test_raftexample(tmp_path, level, how):
+@pytest.mark.parametrize("how", ["stop", "kill"])
+@pytest.mark.parametrize(("release", "level"), [(SECOND, 3), (SECOND, 4), (THIRD, 4), (THIRD, 5)])
+def test_raftexample(tmp_path, release, level, how):
     """Node 1 has a snapshot and later entries; node 2 applies its whole log again."""
     with (NodesAtLevel3 if level == 3 else Nodes)(tmp_path, 2, ["--tick-ms", "50"]) as nodes:
-        nodes.run(SECOND, 1, 2)
+        nodes.run(release, 1, 2)
+        if level == 5:
+            asyncio.run(wait_for_leader(nodes))
+            ctl(release, nodes, "upgrade")
         retries = asyncio.run(fill_store(nodes))
         before = asyncio.run(look(nodes, 1))
         assert (len(before[0].found), len(before[1]), before[2]) == (8, 12, level)
@@ -159,13 +171,14 @@ async def read_pairs(nodes):
         return (await nodes.until("the keys", partial(client.read_all, 1)))[1]
 
 
-def test_a_file_of_ctl_backup(tmp_path):
+@each_release
+def test_a_file_of_ctl_backup(tmp_path, release):
     pairs = []
-    for version, command in ((SECOND, "backup"), (TODAY, "restore")):
+    for version, command in ((release, "backup"), (TODAY, "restore")):
         (tmp_path / version).mkdir()
         with Nodes(tmp_path / version, 1, ["--tick-ms", "20"]) as nodes:
             nodes.run(version, 1)
-            if version == SECOND:
+            if version == release:
                 asyncio.run(fill_store(nodes))
             ctl(version, nodes, command, tmp_path / "backup")
             pairs.append(asyncio.run(read_pairs(nodes)))
@@ -187,12 +200,22 @@ class ShardNodesWithSnapshots(ShardNodes):
 @pytest.mark.parametrize("how", ["stop", "kill"])
 def test_shardkv(tmp_path, how):
     with ShardNodesWithSnapshots(tmp_path, 2) as nodes:
+        nodes.run(SECOND, 1, 2)
         asyncio.run(restart_shardkv(nodes, how))
         assert nodes.errors() == []
 
 
+@pytest.mark.parametrize("how", ["stop", "kill"])
+@pytest.mark.parametrize("state", ["memory", "sqlite", ROCKSDB])
+def test_shardkv_with_each_kind_of_state(tmp_path, state, how):
+    with ShardNodes(tmp_path, 2) as nodes:
+        nodes.run(THIRD, 1, 2, more=["--state", state, "--snapshot-entries", 40, "--catch-up-entries", 3])
+        asyncio.run(restart_shardkv(nodes, how))
+        assert state == "memory" or len(list(nodes.nodes[1].data.glob(f"shards/*.{state}"))) == 2
+        assert nodes.errors() == []
+
+
 async def restart_shardkv(nodes, how):
-    nodes.run(SECOND, 1, 2)
     async with Routes(nodes.servers, SECONDS) as routes:
         await asyncio.wait_for(found_groups(routes, 2, 2), SECONDS)
         client = ShardClient(routes, SECONDS)

@@ -1,4 +1,4 @@
-"""Runs on 1069777 to write a node's data, and on today's code to read it.
+"""Runs on 1069777 or bcd9ed3 to write a node's data, and on today's code to read it.
 
     host_data.py write|read FOLDER LOG
 

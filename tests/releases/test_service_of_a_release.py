@@ -1,0 +1,192 @@
+"""A service of bcd9ed3, as real processes: what it has stored opens today, and it is upgraded node by node."""
+
+import asyncio
+import json
+import re
+import subprocess
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import pytest
+from mixed_cluster import SECONDS, Nodes
+from released_code import THIRD, TODAY, run, start
+
+from pyraft import __version__
+from pyraft.admin import AdminClient, AdminError, UnavailableError
+
+pytestmark = pytest.mark.long
+
+SHOP = Path(__file__).parent / "programs" / "shop.py"
+
+
+class ShopNodes(Nodes):
+    def __init__(self, directory, size, snapshot_entries=100_000):
+        super().__init__(directory, size)
+        self.admin = {id: f"127.0.0.1:{node.reserve_port()}" for id, node in self.nodes.items()}
+        self.peers = ",".join(f"{id}=127.0.0.1:{node.peer_port}" for id, node in self.nodes.items())
+        self.addresses = ",".join(f"127.0.0.1:{node.port}" for node in self.nodes.values())
+        self.snapshot_entries = snapshot_entries
+
+    def arguments(self, id):
+        node = self.nodes[id]
+        ports = [f"FOUNDERS={self.peers}", f"CLIENT_LISTEN=127.0.0.1:{node.port}", f"ADMIN_LISTEN={self.admin[id]}"]
+        return [SHOP, "node", f"NODE={id}", f"DATA_DIR={node.data}", f"SNAPSHOT={self.snapshot_entries}", *ports]
+
+    def pyraft(self, version, id, *arguments, code=0):
+        return run(version, "-m", "pyraft", *arguments, "--admin", self.admin[id], code=code)
+
+    def show(self, version):
+        return json.loads(run(version, SHOP, "show", self.addresses).splitlines()[-1])
+
+    async def status(self, id=1):
+        """Return the status once all running nodes answer and follow a leader. No problem may be an alarm."""
+
+        async def settled():
+            try:
+                status = await client.status()
+            except UnavailableError:
+                return None
+            assert not [one for one in status.problems if re.search("differs|snapshot|failed|stopped", one)]
+            answer = [node.id for node in status.nodes if node.admin] == self.running()
+            return answer and all(" is down" in one for one in status.problems) and status
+
+        async with AdminClient(self.admin[id]) as client:
+            return await self.until("a cluster without problems", settled)
+
+    def alarms(self):
+        logs = "\n".join(node.log.read_text() for node in self.nodes.values())
+        return self.errors() + re.findall(r".*(?:no snapshot was made|WARNING pyraft\.service).*", logs)
+
+
+@pytest.mark.parametrize("how", ["stop", "kill"])
+def test_its_directories_and_its_backup_open(tmp_path, how):
+    """Node 1 has a snapshot and later entries; node 2 applies its whole log again."""
+    with ShopNodes(tmp_path, 2) as nodes:
+        nodes.run(THIRD, 1, 2)
+        asyncio.run(nodes.status())
+        for id, name in enumerate(("early", "late"), 1):
+            nodes.pyraft(THIRD, 1, "add", id, f"--priority={id}")
+            run(THIRD, SHOP, "fill", nodes.addresses, name)
+            if name == "early":
+                nodes.pyraft(THIRD, 1, "snapshot")
+        nodes.pyraft(THIRD, 1, "backup", tmp_path / "backup")  # a key is about to expire
+        before = nodes.show(THIRD)
+        assert (before["hourly"], before["held"], len(before["keys"])) == (1, ["early", "late"], 6)
+        asyncio.run(nodes.end(how, 1, 2))
+
+        nodes.run(TODAY, 1, 2)
+        assert nodes.show(TODAY) == before
+        (group,) = asyncio.run(nodes.status()).groups
+        assert (group.priorities, group.level.current) == ({1: 1, 2: 2}, 1)
+        assert "level 2 is in force" in nodes.pyraft(TODAY, 1, "upgrade")
+        nodes.pyraft(TODAY, 1, "snapshot")
+        asyncio.run(nodes.end(how, 1, 2))
+        nodes.run(TODAY, 1, 2)
+        assert nodes.show(TODAY) == before
+        assert nodes.alarms() == []
+
+    (tmp_path / "restored").mkdir()
+    with ShopNodes(tmp_path / "restored", 1) as nodes:
+        place = (nodes.nodes[1].data, "--name", "pyraft", "--node", 1, nodes.peers)
+        run(TODAY, "-m", "pyraft", "restore", tmp_path / "backup", *place)
+        nodes.run(TODAY, 1)
+        restored = nodes.show(TODAY)
+        assert [restored[name] for name in ("early", "late", "keys")] == [before[n] for n in ("early", "late", "keys")]
+        assert nodes.alarms() == []
+
+
+class Load:
+    """A client of each version. Each checks its own writes, its watch, the lock's tokens, expiry and the job."""
+
+    def __init__(self, nodes, stack):
+        self.nodes, self.clients = nodes, {}
+        for version in (THIRD, TODAY):
+            path = nodes.directory / f"client-{version}.log"
+            with path.open("wb") as log:
+                client = start(
+                    version, [SHOP, "load", nodes.addresses, version], stdin=subprocess.PIPE, stdout=log, stderr=log
+                )
+            self.clients[path] = stack.enter_context(client)
+            stack.callback(client.kill)
+
+    def rounds(self):
+        for path, client in self.clients.items():
+            assert client.poll() is None, path.read_text()[-3000:]
+        return [path.read_text().count("round ") for path in self.clients]
+
+    async def goes_on(self, rounds=8):
+        """Wait for more entries than lie between two snapshots, or two comparisons of the states."""
+        before = self.rounds()
+        await self.nodes.until(
+            "the load", lambda: all(now >= old + rounds for now, old in zip(self.rounds(), before, strict=True))
+        )
+
+    def end(self):
+        for client in self.clients.values():
+            client.stdin.close()
+        for path, client in self.clients.items():
+            assert client.wait(SECONDS) == 0, path.read_text()[-3000:]
+
+
+def test_it_is_upgraded_node_by_node_under_load(tmp_path):
+    with ShopNodes(tmp_path, 3, snapshot_entries=60) as nodes, ExitStack() as stack:
+        nodes.run(THIRD, 1, 2, 3)
+        asyncio.run(nodes.status())
+        asyncio.run(upgrade(nodes, Load(nodes, stack)))
+
+
+async def upgrade(nodes, load):
+    async def restart(id, how, version):
+        """The others go on meanwhile, so that it needs the leader's snapshot."""
+        await nodes.end(how, id)
+        await load.goes_on()
+        nodes.run(version, id)
+        await nodes.status(id)
+        await load.goes_on()
+
+    async def lead(id):
+        async def leads():
+            async with AdminClient(nodes.admin[id]) as client:
+                with suppress(AdminError):
+                    return await client.transfer(id) == id
+
+        await nodes.until(f"node {id} to lead", leads)
+        await load.goes_on()
+
+    await load.goes_on()
+    assert "version 1 is in force already\n" in nodes.pyraft(TODAY, 1, "upgrade")
+    await restart(1, "stop", TODAY)  # a snapshot from old to new
+    assert [node.release for node in (await nodes.status(2)).nodes] == [__version__, "0.3", "0.3"]
+    await lead(1)
+    await restart(2, "kill", TODAY)
+    for version, id in ((TODAY, 1), (TODAY, 3), (THIRD, 2)):
+        assert "members [3] have not announced level 2" in nodes.pyraft(version, id, "upgrade", code=1)
+    assert __version__ in nodes.pyraft(THIRD, 1, "status")
+
+    await lead(2)
+    nodes.pyraft(TODAY, 1, "snapshot")
+    await restart(1, "stop", THIRD)  # it goes back with its own snapshot, and gets one from new to old
+    await lead(1)
+    await restart(1, "kill", TODAY)
+    await nodes.end("stop", 3)
+    assert [node.release for node in (await nodes.status(2)).nodes] == [__version__, __version__, "0.3"]
+    nodes.run(TODAY, 3)
+    status = await nodes.status(3)
+    assert (status.groups[0].level.current, len(status.hints)) == (1, 1)
+    await load.goes_on()
+
+    assert "level 2 is in force\n" in nodes.pyraft(TODAY, 3, "upgrade")
+    await load.goes_on()
+    assert "level 2 is in force already\n" in nodes.pyraft(TODAY, 1, "upgrade")
+    assert nodes.alarms() == []
+
+    await nodes.end("stop", 3)
+    said = run(THIRD, *nodes.arguments(3), code=1)
+    assert re.search("use a newer (version|pyraft)", said), said
+    assert "Traceback" not in said
+    nodes.run(TODAY, 3)
+    await nodes.status(3)
+    await lead(3)
+    load.end()
+    assert (await nodes.status()).hints == []
+    assert nodes.alarms() == []
