@@ -7,7 +7,7 @@ the revision of the command that last wrote it, so equal revisions mean equal va
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from hashlib import blake2b
 from typing import Final
 
@@ -31,7 +31,7 @@ _HASHED: Final = struct.Struct(">IQ")
 class Keyspace:
     """Keys with values and revisions, and the history of their changes. `size`: in bytes, with PAIR_BYTES each."""
 
-    __slots__ = ("hashes_sum", "history", "keys", "pairs", "revision", "size")
+    __slots__ = ("hashes_sum", "history", "keys", "on_forget", "pairs", "revision", "size")
 
     def __init__(self, revision: int = FIRST_REVISION, history: History | None = None) -> None:
         self.revision = revision
@@ -40,6 +40,8 @@ class Keyspace:
         self.keys: SortedList[bytes] = SortedList()
         self.size = 0
         self.hashes_sum = 0
+        self.on_forget: Callable[[list[Event]], None] | None = None
+        """Not replicated. Called with the events that the history forgets."""
 
     def revision_of(self, key: bytes) -> int:
         """Return the revision at which `key` was last written; 0 if it is absent."""
@@ -80,7 +82,10 @@ class Keyspace:
     def note(self, events: list[Event]) -> list[Event] | None:
         """Take the next revision, which consists of `events`. Return what the history forgets for it, if anything."""
         self.revision += 1
-        return self.history.add(events)
+        forgotten = self.history.add(events)
+        if forgotten and self.on_forget is not None:
+            self.on_forget(forgotten)
+        return forgotten
 
     def advance(self, to: int) -> None:
         """Skip the revisions up to `to`. The history begins after them: another store may have used them."""

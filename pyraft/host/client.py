@@ -32,6 +32,7 @@ from pyraft.host.net.client_frames import (
     FRAME_REQUESTS,
     LONGEST_ANSWERS,
     MAX_GROUP_BYTES,
+    REQUEST_OVERHEAD,
     Ask,
     ClientKind,
     Code,
@@ -69,6 +70,8 @@ _LAST_DELAY_SECONDS: Final = 0.3
 """The longest pause after all nodes were asked in vain. It grows with the time that the group is away."""
 _REGISTRATION: Final = 0
 """The number under which the client asks for its session; requests begin with 1."""
+_FIRST_WAIT: Final = 1 << 63
+"""Waits have numbers of their own: the group keeps replies only for a range of numbers."""
 
 
 class _Request:
@@ -153,6 +156,10 @@ class Client:
         self._unsent: deque[_Request] = deque()
         self._under_way: dict[int, _Request] = {}
         """Those that the node has, in the order in which they were sent."""
+        self._waits: dict[int, asyncio.Future[bytes | None]] = {}
+        """Those of `wait`, by number. They belong to the connection, and end with it."""
+        self._unsent_waits: deque[Numbered] = deque()
+        self._next_wait = _FIRST_WAIT
         self._bytes = 0
         self._is_due = False
         self._delay = 0.0
@@ -181,7 +188,34 @@ class Client:
         """
         return self._ask(Ask.READ, query)
 
-    def _ask(self, kind: Ask, data: bytes) -> asyncio.Future[bytes]:
+    def wait(self, query: bytes) -> asyncio.Future[bytes | None]:
+        """As `read`, but the node may hold the query until it has news. Any number of these delay no other request.
+
+        It is tried once, at the node that the client is connected to. The result is None if there is no such node, or
+        it gives no answer; a `read` then finds the leader, or the reason.
+        """
+        loop = self._check_request(query)
+        done: asyncio.Future[bytes | None] = loop.create_future()
+        if self._connection is None or len(query) > self._window.request_bytes:
+            done.set_result(None)
+            return done
+        self._waits[self._next_wait] = done
+        self._unsent_waits.append(Numbered(self._next_wait, Ask.WAIT, query))
+        self._next_wait += 1
+        if self._sweeper is None:
+            self._sweeper = loop.call_later(_SWEEP_SECONDS, self._sweep)
+        self._ask_to_flush()
+        return done
+
+    def _end_waits(self) -> None:
+        for done in self._waits.values():
+            if not done.done() and not done.get_loop().is_closed():
+                done.set_result(None)
+        self._waits.clear()
+        self._unsent_waits.clear()
+
+    def _check_request(self, data: bytes) -> asyncio.AbstractEventLoop:
+        """Raise unless a request can be made; return the running loop."""
         if self._is_closed:
             raise NotServedError("the client is closed", may_still_happen=False)
         if not isinstance(data, bytes):
@@ -190,6 +224,10 @@ class Client:
         loop = asyncio.get_running_loop()
         if loop is not self._loop:
             self._move_to(loop)
+        return loop
+
+    def _ask(self, kind: Ask, data: bytes) -> asyncio.Future[bytes]:
+        loop = self._check_request(data)
         request = _Request(self._next, kind, data, loop.time() + self._seconds, loop.create_future())
         self._next += 1
         self._waiting[request.number] = request
@@ -216,6 +254,7 @@ class Client:
         self._task = self._sweeper = self._again = self._connection = None
         self._is_due = False
         self._bytes = 0
+        self._end_waits()
         for requests in (self._waiting, self._unsent, self._under_way, self._open_ones, self._tried):
             requests.clear()
 
@@ -265,9 +304,9 @@ class Client:
             late.append(request)
         for request in late:
             self._give_up(request, f"no answer within {self._seconds} s: {self.problem}")
-        if self._connection is not None and self._under_way:
+        if self._connection is not None and (self._under_way or self._waits):
             self._watch_node(self._connection, now)
-        self._sweeper = loop.call_later(_SWEEP_SECONDS, self._sweep) if self._waiting else None
+        self._sweeper = loop.call_later(_SWEEP_SECONDS, self._sweep) if self._waiting or self._waits else None
 
     def _watch_node(self, connection: Connection, now: float) -> None:
         """Ask a node that has requests for a sign of life. Leave one that gives none, or serves nothing for long."""
@@ -276,7 +315,8 @@ class Client:
         if self._silent_sweeps == _PING_SWEEPS:
             connection.write(encode_frame(Kind.PING))
         sending = self._bytes / self._limits.least_snapshot_bytes_per_second
-        waited = now - max(next(iter(self._under_way.values())).sent_at, self._served_at)
+        oldest = next(iter(self._under_way.values()), None)
+        waited = 0.0 if oldest is None else now - max(oldest.sent_at, self._served_at)
         is_answering = connection.is_receiving and now - connection.heard < _QUICK_SECONDS
         if (silence := self._silent_sweeps * _SWEEP_SECONDS) >= _SILENT_SHARE * self._attempt_seconds + sending:
             self._back_off()
@@ -303,8 +343,19 @@ class Client:
             low = self._low()
             batch = self._next_batch(low, asyncio.get_running_loop().time())
             if not batch:
-                return
+                break
             self._connection.write(encode_requests(self._session, low, batch))
+        while self._unsent_waits and self._connection is not None and self._connection.is_writable:
+            self._connection.write(encode_requests(0, 0, self._next_waits()))
+
+    def _next_waits(self) -> list[Numbered]:
+        """Take as many waits as go into one frame."""
+        batch: list[Numbered] = []
+        size = 0
+        while self._unsent_waits and len(batch) < FRAME_REQUESTS and size < BATCH_BYTES:
+            batch.append(self._unsent_waits.popleft())
+            size += len(batch[-1].data) + REQUEST_OVERHEAD
+        return batch
 
     def _low(self) -> int:
         """Return the least number that somebody waits for. The group forgets what is below."""
@@ -397,6 +448,10 @@ class Client:
 
     def _settle(self, number: int, code: int, data: bytes) -> None:
         """Take the answer to one request. Raises FrameError."""
+        if (wait := self._waits.pop(number, None)) is not None:
+            if not wait.done():
+                wait.set_result(data if code == Code.DONE else None)
+            return
         request = self._under_way.pop(number, None)
         if request is None:
             raise FrameError(f"expected an answer to a request under way, got one to {number}")
@@ -571,4 +626,5 @@ class Client:
             return error
         finally:
             self._connection = None
+            self._end_waits()
             connection.end(ConnectionResetError("hung up"))

@@ -15,7 +15,7 @@ from typing import Final
 from pyraft.host.base import forks
 from pyraft.host.base.system import System
 from pyraft.host.base.workers import outlive
-from pyraft.host.connected_client import Check, ClientPort, ConnectedClient, Query, Served
+from pyraft.host.connected_client import Check, ClientPort, ConnectedClient, Hold, Query, Served
 from pyraft.host.group import Group
 from pyraft.host.machine_checks import check_plain
 from pyraft.host.net.acceptor import Acceptor
@@ -81,15 +81,20 @@ class ClientServer(ClientPort):
         self._system = system
         self._acceptor = Acceptor(self._serve, limits=limits.network, log=self.log, open_ones=self._connections)
 
-    def add(self, group: Group, query: Query | None = None, check: Check | None = None) -> None:
-        """Also serve `group`, as `serve_clients` does. After you close and open a group again, add it again."""
+    def add(
+        self, group: Group, query: Query | None = None, check: Check | None = None, *, hold: Hold | None = None
+    ) -> None:
+        """Also serve `group`, as `serve_clients` does. After you close and open a group again, add it again.
+
+        `hold` decides how long the reads of `Client.wait` are held; without it they are refused.
+        """
         forks.check(self)
         forks.check(group)
         check_plain(query, "query")
         check_plain(check, "check")
         if group.versions is not None:
             check = partial(_check_no_upgrade, group.versions.prefix, check)
-        self.groups[group.name] = Served(group, query, check)
+        self.groups[group.name] = Served(group, query, check, hold)
 
     def add_local(self, name: str, query: Query) -> None:
         """Answer the reads of clients of `name` on this node, without a group and so without a quorum: for what the

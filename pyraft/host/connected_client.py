@@ -2,7 +2,7 @@
 
     REQUESTS ─> outbox, or a read that all of a frame share ─> ANSWERS, by number, in the order in which they are ready
 
-No request has a task or a timer of its own, and answers that are ready together leave in one write. A client that asks
+No request has a task or a timer here, and answers that are ready together leave in one write. A client that asks
 for more than its window is not read until it has answers; one that reads nothing is given up.
 """
 
@@ -10,10 +10,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from mypy_extensions import mypyc_attr
 
@@ -24,6 +25,7 @@ from pyraft.host.net.client_frames import (
     APPLIED_BUT,
     FRAME_REQUESTS,
     MAX_ANSWER_BYTES,
+    MAX_WAITS,
     REQUEST_OVERHEAD,
     Ask,
     ClientKind,
@@ -57,6 +59,14 @@ Query = Callable[[bytes], bytes]
 Check = Callable[[bytes], object]
 """Raises ValueError for a request that clients may not make."""
 
+Hold = Callable[[bytes, Callable[[], None]], Callable[[], None] | None]
+"""Takes the query of a read that may wait, and a function to call once when it is to be answered, within some seconds.
+Returns a function that ends the waiting; None if the read is to be answered now. Raises as `Query`."""
+
+_READING_SECONDS: Final = 0.05
+_REST_SECONDS: Final = 0.005
+"""When queries have taken `_READING_SECONDS` in one turn of the loop, the groups get this time for their own work."""
+
 
 class Served(NamedTuple):
     """A group at a port for clients. Without `query` it answers no reads, without `check` it takes every request."""
@@ -64,6 +74,7 @@ class Served(NamedTuple):
     group: Group
     query: Query | None
     check: Check | None
+    hold: Hold | None = None
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -77,6 +88,30 @@ class ClientPort:
         self.clients: dict[ConnectedClient, None] = {}
         """Those that are connected, and have said which group they want."""
         self.log = QuietLog(logger)
+        self._readers: dict[ConnectedClient, None] = {}
+        """Those with reads to answer, in the order in which they are served."""
+        self._is_reading_due = False
+
+    def serve_reads(self, client: ConnectedClient) -> None:
+        """Have the reads of `client` answered, in turn with those of the others."""
+        self._readers[client] = None
+        if not self._is_reading_due:
+            self._is_reading_due = True
+            asyncio.get_running_loop().call_soon(self._read)
+
+    def _read(self) -> None:
+        loop = asyncio.get_running_loop()
+        clock = time.monotonic if type(loop).__module__.startswith("uvloop") else loop.time  # uvloop's stands still
+        end = clock() + _READING_SECONDS
+        try:
+            while self._readers and clock() < end:
+                client = next(iter(self._readers))
+                del self._readers[client]
+                client.answer_reads(clock, end)
+        finally:
+            self._is_reading_due = bool(self._readers)
+            if self._readers:
+                loop.call_at(clock() + _REST_SECONDS, self._read)
 
     @property
     def served(self) -> int:
@@ -92,7 +127,7 @@ class ClientPort:
 class _Request:
     """One request of a client; it waits for its own outcome (`pyraft.host.machine.Waiter`)."""
 
-    __slots__ = ("_client", "code", "data", "number", "pending", "size")
+    __slots__ = ("_client", "code", "data", "is_held", "number", "pending", "release", "size")
 
     def __init__(self, client: ConnectedClient, number: int, data: bytes) -> None:
         self.number = number
@@ -102,6 +137,9 @@ class _Request:
         self.data = data
         """The query of a read; later the data of the answer."""
         self.pending: Pending[_Request] | None = None
+        self.is_held = False
+        """True for a WAIT that is outside the window."""
+        self.release: Callable[[], None] | None = None
         self._client = client
 
     def done(self) -> bool:
@@ -127,12 +165,15 @@ class ConnectedClient:
         """Serve a group to whoever is at the other end, and say so there."""
         self._port = port
         self._connection = connection
-        self.group, self._query, self._check = served
+        self.group, self._query, self._check, self._hold = served
         self._loop = asyncio.get_running_loop()
         self._requests: set[_Request] = set()
         self._bytes = 0
         self._answers: deque[_Request] = deque()
-        """Those that are answered; reads without a code are, too, once somebody asks `query`."""
+        self._reads: deque[_Request] = deque()
+        """Those that are answered once somebody asks `query`."""
+        self._held = 0
+        self._held_bytes = 0
         self._is_due = False
         port.clients[self] = None
         limits, longest = port.limits, self.group.options.max_request_bytes
@@ -173,7 +214,7 @@ class ConnectedClient:
             self._requests.add(request)
             self._bytes += request.size
             self._port.bytes += request.size
-            if kind == Ask.READ:
+            if kind == Ask.READ or (kind == Ask.WAIT and self._admit_wait(request)):
                 reads.append(request)
                 continue
             try:
@@ -186,6 +227,15 @@ class ConnectedClient:
             self._connection.hold()
         return len(asked)
 
+    def _admit_wait(self, request: _Request) -> bool:
+        """Take a WAIT out of the window; return False if it is not held."""
+        if self._hold is None or self._held >= MAX_WAITS or self._held_bytes + request.size > self._port.limits.bytes:
+            return False
+        request.is_held = True
+        self._held += 1
+        self._held_bytes += request.size
+        return True
+
     def _begin(self, request: _Request, kind: int, client: ClientNumber | None) -> None:
         """Give a request to the group. Raises HostError, ValueError."""
         self._check_bytes(request.size)
@@ -197,6 +247,8 @@ class ConnectedClient:
             request.pending = group.begin_request(request, data, client)
         elif kind == Ask.REGISTER:
             request.pending = group.begin_registration(request)
+        elif kind == Ask.WAIT:
+            raise ValueError("this node holds no more reads")
         else:
             raise ValueError(f"expected a request that this node knows, got one of kind {kind}")
 
@@ -225,8 +277,29 @@ class ConnectedClient:
         for read in reads:
             if isinstance(error, Exception):
                 read.set_exception(error)
+            elif read.is_held and read.code is None:
+                self._begin_holding(read)
             else:
-                self.answer(read)
+                self._answer_read(read)
+
+    def _begin_holding(self, read: _Request) -> None:
+        try:
+            if self._hold is not None and not self.group.closed:
+                read.release = self._hold(read.data, partial(self._answer_read, read))
+        except ValueError as error:
+            read.set_exception(error)
+        except Exception as error:
+            self._port.log.warn(0, f"a read of a client could not be held: {error!r}")
+            read.set_exception(ValueError("the query has failed; the node's log says why"))
+        else:
+            if read.release is None:
+                self._answer_read(read)
+
+    def _answer_read(self, read: _Request) -> None:
+        read.release = None
+        if read.code is None:  # else the client is gone
+            self._reads.append(read)
+            self._port.serve_reads(self)
 
     def _check_bytes(self, own: int) -> None:
         """Raise NotServedError if the port is full, unless these `own` bytes are all that it has."""
@@ -235,7 +308,8 @@ class ConnectedClient:
 
     def _is_over_window(self) -> bool:
         limits = self._port.limits
-        return len(self._requests) > limits.requests or (self._bytes > limits.bytes and len(self._requests) > 1)
+        count = len(self._requests) - self._held
+        return count > limits.requests or (self._bytes - self._held_bytes > limits.bytes and count > 1)
 
     # -- answers
 
@@ -246,11 +320,25 @@ class ConnectedClient:
             self._is_due = True
             self._loop.call_soon(self._flush)
 
+    def answer_reads(self, clock: Callable[[], float], end: float) -> None:
+        """Ask `query` for the answers of one frame, until the time `end` at most, and send them."""
+        size = 0
+        while self._reads and self._connection.is_writable:
+            read = self._reads.popleft()
+            read.code, read.data = self._look_up(read.data)
+            self._answers.append(read)
+            size += len(read.data)
+            if size >= BATCH_BYTES or clock() >= end:
+                break
+        self._flush()
+
     def _flush(self) -> None:
         """Send answers as long as the client reads them."""
         self._is_due = False
         while self._answers and self._connection.is_writable:
             self._connection.write(encode_answers(self._next_answers()))
+        if self._reads and self._connection.is_writable:
+            self._port.serve_reads(self)
         if not self._is_over_window():
             self._connection.release()
 
@@ -261,8 +349,7 @@ class ConnectedClient:
         while self._answers and len(taken) < FRAME_REQUESTS and size < BATCH_BYTES:
             request = self._answers.popleft()
             code = request.code
-            if code is None:
-                code, request.data = self._look_up(request.data)
+            assert code is not None
             if len(request.data) > MAX_ANSWER_BYTES:
                 code = Code.REFUSED  # another attempt would get the same answer
                 done = APPLIED_BUT if request.pending is not None else b""
@@ -272,6 +359,9 @@ class ConnectedClient:
             self._requests.discard(request)
             size += len(request.data)
             freed += request.size
+            if request.is_held:
+                self._held -= 1
+                self._held_bytes -= request.size
         self._bytes -= freed
         self._port.bytes -= freed
         return taken
@@ -305,7 +395,10 @@ class ConnectedClient:
                 self.group.forget_request(request.pending)
             if request.code is None:
                 request.code = Code.UNKNOWN
+            if request.release is not None:
+                request.release()
         self._requests.clear()
+        self._reads.clear()
         self._answers.clear()
 
 

@@ -42,7 +42,7 @@ from pyraft.service.errors import ArgumentError, ResultError, SettingsError
 from pyraft.service.node import Node
 from pyraft.service.parts.errors import ConflictError, KeysFullError, LockTimeoutError
 from pyraft.service.parts.jobs import Turn
-from pyraft.service.parts.keys import Change, Item, Items, Keys, Watch
+from pyraft.service.parts.keys import Change, Item, Items, Keys, TooManyItemsError, Watch
 from pyraft.service.service import Service
 from pyraft.service.settings import Settings
 from pyraft.service.state import State, command, migration, query
@@ -76,6 +76,7 @@ __all__ = [
     "SettingsError",
     "State",
     "TermChangedError",
+    "TooManyItemsError",
     "Turn",
     "VersionError",
     "Watch",

@@ -5,10 +5,13 @@ from __future__ import annotations
 import inspect
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 from pyraft.host import Group, Host
 from pyraft.service.state import State
+
+if TYPE_CHECKING:
+    from pyraft.service.parts.waiters import Waiters
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -21,6 +24,7 @@ class LocalNode(Protocol):
     id: int
     host: Host
     group: Group
+    waiters: Waiters
 
     @property
     def level(self) -> int:
@@ -57,6 +61,14 @@ class Caller(ABC):
         method declares; ArgumentError, VersionError, ResultError; NotServedError, whose `may_still_happen` tells
         whether a command may have been applied.
         """
+
+    async def call_held(
+        self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> tuple[R] | None:
+        """For the ready-made parts: call a query that the node holds until it has news, or for some seconds. Return
+        None if it was not answered; then `call` finds out why.
+        """
+        return None
 
     @property
     def local(self) -> LocalNode | None:

@@ -7,12 +7,11 @@ session of their own, and leave those of the parent alone.
 from __future__ import annotations
 
 import asyncio
+import atexit
 import os
-import selectors
-import threading
 import weakref
 from collections.abc import Callable, Coroutine, Sequence
-from concurrent.futures import CancelledError, Future
+from contextlib import suppress
 from functools import partial
 from random import random
 from typing import Any, Concatenate, Final
@@ -20,10 +19,12 @@ from typing import Any, Concatenate, Final
 from pyraft.host import Client, NotServedError, TlsFiles
 from pyraft.service.callers import P, R, S
 from pyraft.service.parts import STATES, AsyncParts, BlockingParts
+from pyraft.service.parts.state import PartsState
 from pyraft.service.port import error_of
 from pyraft.service.schema import GROUP, Schema
 from pyraft.service.settings import addresses_from_env, tls_from_env
 from pyraft.service.state import State
+from pyraft.service.threads import Signal, new_selector, real_ident, real_lock, start_thread
 
 _ASK_AGAIN_SECONDS: Final = 0.05
 _CLOSED: Final = "the client is closed"
@@ -62,12 +63,21 @@ class AsyncClient(AsyncParts):
         """
         found = self._find(method)
         request = found.encode(args, kwargs)
+        is_release = method is PartsState.release  # type: ignore[comparison-overlap, unused-ignore]
         try:
-            reply = await (self._read(request) if found.is_query else self._client().propose(request))
+            reply = await (self._read(request) if found.is_query else self._client(is_release).propose(request))
         except ValueError as refusal:
             raise error_of(refusal, found) from None
         result: R = found.result(reply)
         return result
+
+    async def call_held(
+        self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> tuple[R] | None:
+        """See `Caller`."""
+        found = self._find(method)
+        reply = await self._client().wait(found.encode(args, kwargs))
+        return (found.result(reply),) if reply else None
 
     async def _read(self, request: bytes) -> bytes:
         loop = asyncio.get_running_loop()
@@ -78,10 +88,11 @@ class AsyncClient(AsyncParts):
             await asyncio.sleep(_ASK_AGAIN_SECONDS)
         return reply
 
-    def _client(self) -> Client:
-        if self._is_closed:
-            raise NotServedError(_CLOSED, may_still_happen=False)
+    def _client(self, is_release: bool = False) -> Client:
+        """Return the client of this loop. While it is being closed, it only releases locks."""
         key = (os.getpid(), asyncio.get_running_loop())
+        if self._is_closed and not (is_release and key in self._clients):
+            raise NotServedError(_CLOSED, may_still_happen=False)
         client = self._clients.get(key)
         if client is None:
             client = self._clients[key] = self._left_over() or self._make()
@@ -95,15 +106,26 @@ class AsyncClient(AsyncParts):
         return None
 
     async def close(self) -> None:
-        """Close the connections. Calls that wait raise NotServedError, and so do later ones."""
+        """Give up the locks, for two seconds at most, and close the connections. Calls that wait raise NotServedError,
+        and so do later ones.
+        """
         self._is_closed = True
-        for (process, loop), client in list(self._clients.items()):
-            if process != os.getpid() or self._clients.pop((process, loop), None) is None:
+        here = asyncio.get_running_loop()
+        for process, loop in list(self._clients):
+            if process != os.getpid() or loop is here:
                 continue
-            if loop is asyncio.get_running_loop() or loop.is_closed():
+            if loop.is_running():
+                asyncio.run_coroutine_threadsafe(self._close_here(), loop)
+            elif (client := self._clients.pop((process, loop), None)) is not None and loop.is_closed():
                 await client.close()
-            elif loop.is_running():
-                asyncio.run_coroutine_threadsafe(client.close(), loop)
+        await self._close_here()
+
+    async def _close_here(self) -> None:
+        try:
+            await self._locks.close(asyncio.current_task())
+        finally:
+            if (client := self._clients.pop((os.getpid(), asyncio.get_running_loop()), None)) is not None:
+                await client.close()
 
     async def __aenter__(self) -> AsyncClient:
         return self
@@ -118,49 +140,108 @@ class _LoopThread:
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
         self._process = os.getpid()
-        self._lock = threading.Lock()
+        self._lock = real_lock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._is_stopped = False
-        self._thread = threading.Thread(target=self._run, name="pyraft client", daemon=True)
+        self._thread = 0
+        self._joining: list[Signal] | None = []
+        """Those who wait for the end of the thread; None after it."""
 
-    def submit(self, work: Callable[[AsyncClient], Coroutine[Any, Any, R]]) -> Future[R]:
-        """Start `work`, and the thread if it does not run yet."""
-        if threading.current_thread() is self._thread:
+    def run(self, work: Callable[[AsyncClient], Coroutine[Any, Any, R]]) -> R:
+        """Wait for the result of `work`. Start the thread if it does not run yet."""
+        if real_ident() == self._thread and not self._is_stopped:
             raise RuntimeError("a blocking call in the client's own thread would wait for itself")
+        tasks: list[asyncio.Task[R]] = []
 
         async def run() -> R:
             return await work(self._client)
 
+        def begin() -> None:
+            tasks.append(asyncio.create_task(run()))
+            tasks[0].add_done_callback(end)
+
+        def end(task: asyncio.Task[R]) -> None:
+            if not task.cancelled():
+                task.exception()  # asyncio would log it if the caller was interrupted
+            ended.set()
+
         with self._lock:
             if self._is_stopped:
                 raise NotServedError(_CLOSED, may_still_happen=False)
-            if self._loop is None:
-                self._loop = asyncio.SelectorEventLoop(selectors.PollSelector())  # a forked child would share an epoll
-                self._thread.start()
-            return asyncio.run_coroutine_threadsafe(run(), self._loop)
+            loop, ended = self._loop or self._start(), Signal()
+            loop.call_soon_threadsafe(begin)
+        try:
+            ended.wait()
+        except BaseException:  # the caller was interrupted
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(lambda: tasks[0].cancel())  # noqa: PLW0108 - the task may not exist yet
+            raise
+        if tasks[0].cancelled():
+            raise NotServedError(_CLOSED, may_still_happen=True)
+        return tasks.pop().result()
+
+    def _start(self) -> asyncio.AbstractEventLoop:
+        """Start the thread. It makes its loop itself, because gevent's sockets belong to a thread."""
+        failures: list[Exception] = []
+        made = real_lock()
+        made.acquire()
+
+        def run() -> None:
+            try:
+                self._loop = loop = asyncio.SelectorEventLoop(new_selector())
+                self._thread = real_ident()
+            except Exception as error:
+                failures.append(error)
+                return
+            finally:
+                made.release()
+            self._run(loop)
+
+        start_thread(run, "pyraft client")
+        try:
+            made.acquire()
+        except BaseException:  # the next call must not start a second thread
+            made.acquire(timeout=1)
+            raise
+        if self._loop is None:
+            raise failures[0]
+        atexit.register(self._settle)
+        return self._loop
+
+    def _settle(self) -> None:
+        """At the end of the program: let the releases of locks that are under way arrive."""
+        if self._process == os.getpid():
+            with suppress(NotServedError):
+                self.run(lambda client: client._locks.settle())
 
     def stop(self, waits: bool = False) -> None:
         """End the thread, unless it is that of another process."""
         if self._process != os.getpid():
             return
+        ended = None
         with self._lock:
             was_stopped, self._is_stopped = self._is_stopped, True
-            if self._loop is None:
+            if self._loop is None or self._joining is None:
                 return
             if not was_stopped:
                 self._loop.call_soon_threadsafe(self._loop.stop)
-        if waits and threading.current_thread() is not self._thread:
-            self._thread.join()
+            if waits and real_ident() != self._thread:
+                self._joining.append(ended := Signal())
+        if ended is not None:
+            ended.wait()
 
-    def _run(self) -> None:
-        loop = self._loop
-        assert loop is not None
+    def _run(self, loop: asyncio.AbstractEventLoop) -> None:
         try:
             loop.run_forever()
             loop.run_until_complete(self._finish())
             loop.run_until_complete(loop.shutdown_asyncgens())
         finally:
             loop.close()
+            atexit.unregister(self._settle)
+            with self._lock:
+                joining, self._joining, self._is_stopped = self._joining, None, True
+            for ended in joining or ():
+                ended.set()
 
     async def _finish(self) -> None:
         await self._client.close()
@@ -189,16 +270,10 @@ class BlockingClient(BlockingParts):
         thread = self._threads.get(process) or self._threads.setdefault(process, _LoopThread(self._client))
         if self._is_closed:
             raise NotServedError(_CLOSED, may_still_happen=False)
-        future = thread.submit(work)
-        try:
-            return future.result()
-        except CancelledError:
-            raise NotServedError(_CLOSED, may_still_happen=True) from None
-        finally:
-            future.cancel()  # the caller was interrupted
+        return thread.run(work)
 
     def close(self) -> None:
-        """Close this process's connection, and end its thread. Calls that wait raise NotServedError."""
+        """As `AsyncClient.close`, for this process. It also ends the thread."""
         self._is_closed = True
         _stop_thread(self._threads, waits=True)
 

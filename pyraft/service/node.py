@@ -23,8 +23,8 @@ from pyraft.host import (
     RemovedError,
     VersionError,
     cluster_id,
-    serve_clients,
 )
+from pyraft.host.clients import ClientServer
 from pyraft.service.callers import P, R, S, Tasks
 from pyraft.service.errors import SettingsError
 from pyraft.service.gate import Gate
@@ -33,6 +33,8 @@ from pyraft.service.levels import raise_at_founding
 from pyraft.service.machine import Machine, begin
 from pyraft.service.method import Method
 from pyraft.service.parts import AsyncParts
+from pyraft.service.parts.state import PartsState
+from pyraft.service.parts.waiters import Waiters
 from pyraft.service.port import Port
 from pyraft.service.schema import GROUP
 from pyraft.service.settings import Settings
@@ -54,6 +56,10 @@ FORKED: Final = f"the service was started before this process was forked. {ONE_P
 _RESTART_SECONDS: Final = 1.0
 _CANCEL_SECONDS: Final = 10.0
 _DRAIN_SECONDS: Final = 2.0
+_LISTINGS: Final = ("parts.scan", "parts.page")
+_LARGE_BYTES: Final = 64 << 10
+_REST_SECONDS: Final = 0.002
+"""The pause after a large listing of keys, in which the group does its work."""
 
 
 class Node(AsyncParts):
@@ -88,6 +94,9 @@ class Node(AsyncParts):
         self._running: dict[asyncio.Task[None], None] = {}
         self._leading: list[asyncio.Task[None]] = []
         self._changed = asyncio.Event()
+        self.waiters = Waiters(lambda: self.state(PartsState))
+        self._port: Port | None = None
+        self._listing = asyncio.Lock()
         self._is_serving = False
         self._ports = AsyncExitStack()
         self._stopping: asyncio.Task[None] | None = None
@@ -110,8 +119,19 @@ class Node(AsyncParts):
         await self._prepare(method, request)
         if not method.is_query:
             return await self.group.propose(request)
+        if method.name in _LISTINGS:
+            return await self._list(request)
         await self.group.read()
         return self.machine.answer(request)
+
+    async def _list(self, request: bytes) -> bytes:
+        """Answer a query for keys. Many large ones in one turn of the loop would hold up the heartbeats."""
+        await self.group.read()
+        async with self._listing:
+            reply = self.machine.answer(request)
+            if len(reply) > _LARGE_BYTES:
+                await asyncio.sleep(_REST_SECONDS)
+        return reply
 
     async def call_in_term(
         self, term: int, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs
@@ -238,25 +258,28 @@ class Node(AsyncParts):
         self.machine.on_apply = self._changed.set
         self.machine.allows_loss = settings.lossy_snapshots
         self.group = await self.host.open_group(GROUP, self.machine, options=settings.group, listener=_Events(self))
+        self.waiters.follow_snapshot()
         self._check_founders()
         self._gate = Gate(self.host, self.group, self.machine)
         if settings.client_port:
-            port = Port(self.id, self.group, self.machine, self._gate, lambda: bool(self._term) and self._has_begun())
-            clients = await serve_clients(
+            self._port = port = Port(
+                self.id,
                 self.group,
-                settings.client_port,
-                query=port.query,
-                check=port.check,
-                tls=settings.tls,
-                limits=ClientLimits(connections=settings.max_clients),
-                system=self.host.system,
+                self.machine,
+                self._gate,
+                lambda: bool(self._term) and self._has_begun(),
+                self.waiters,
             )
+            clients = ClientServer(ClientLimits(connections=settings.max_clients), self.host.system)
+            clients.add(self.group, port.query, port.check, hold=port.hold)
+            await clients.start(settings.client_port, settings.tls)
             self._ports.push_async_callback(clients.close)
             self.client_address = clients.address
         if settings.admin_listen:
             await self._serve_admin()
         self._is_serving = True
         self._spawn(self._finish_founding())
+        self._spawn(self.waiters.drop_unused_feeds())
         self._spawn(self._gate.keep_logged())
         if settings.accept_joiners:
             self._spawn(add_joiners(self.host, self.group))
@@ -289,18 +312,21 @@ class Node(AsyncParts):
         self.admin_address = admin.address
 
     async def stop(self) -> None:
-        """Cancel the tasks, hand over the leadership, and close the ports and the host. It goes on if the caller is
-        cancelled. Raises as `Host.close`.
+        """Cancel the tasks, give up the locks, hand over the leadership, and close the ports and the host. It goes on
+        if the caller is cancelled. Raises as `Host.close`.
         """
         if self._stopping is None:
-            self._stopping = self._loop.create_task(self._stop())
+            self._stopping = self._loop.create_task(self._stop(asyncio.current_task()))
         await asyncio.shield(self._stopping)
 
-    async def _stop(self) -> None:
+    async def _stop(self, caller: asyncio.Task[Any] | None) -> None:
         async with self.host, self._ports:
             self._cancel_tasks()
             if self._running and (await asyncio.wait(self._running, timeout=_CANCEL_SECONDS))[1]:
                 logger.warning("a task goes on %g s after it was cancelled; the node stops without it", _CANCEL_SECONDS)
+            await self._locks.close(caller)
+            if self._port is not None:
+                self._port.release_all()
             if self._term:
                 with suppress(HostError):  # no other voter answers
                     await self.host.drain(seconds=_DRAIN_SECONDS)
@@ -325,6 +351,8 @@ class Node(AsyncParts):
     def _lead(self, term: int) -> None:
         """Take note that this node leads `term`; 0: that it does not lead."""
         self._term = term
+        if self._port is not None:
+            self._port.release_all()
         for task in self._leading:
             if not task.cancelling():
                 task.cancel()
@@ -375,6 +403,7 @@ class _Events(Listener):
         self._node.machine.on_programs()
 
     def snapshot_installed(self, index: int) -> None:
+        self._node.waiters.follow_snapshot()
         self._node.machine.on_programs()
         self._node._changed.set()
 
@@ -383,4 +412,5 @@ class _Events(Listener):
 
     def closed(self) -> None:
         self._node._cancel_tasks()
+        self._node.waiters.wake_all()
         self._node._changed.set()

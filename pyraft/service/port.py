@@ -5,25 +5,35 @@ Every node would stop at a command that it cannot decode, so the leader decodes 
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
-from typing import Final
+from typing import Final, cast
 
 from pyraft.host import Group, HostError, NewerVersionError, NotServedError, VersionError
+from pyraft.host.net.client_frames import MAX_ANSWER_BYTES
 from pyraft.service.errors import ArgumentError, ResultError
 from pyraft.service.gate import Gate
 from pyraft.service.machine import Machine
 from pyraft.service.method import Method
+from pyraft.service.parts.keys import TooManyItemsError
+from pyraft.service.parts.state import PartsState
+from pyraft.service.parts.waiters import Waiters
 
 _VERSION: Final = "version: "
 _ARGUMENT: Final = "argument: "
 _TOO_LONG: Final = "its answer has "
 """How the host refuses an answer that does not fit into a frame."""
+_SCAN: Final = "parts.scan"
+_TOO_MANY: Final = f"more than {MAX_ANSWER_BYTES >> 20} MiB; read the keys in pages, by items(prefix, after=, limit=)"
+_HOLD_SECONDS: Final = 5.0
 
 
 def error_of(refusal: ValueError, method: Method) -> HostError | ValueError:
     """At the client: return the error that a node's refusal of a call stands for."""
     text = str(refusal)
     if text.startswith(_TOO_LONG):
+        if method.name == _SCAN:
+            return TooManyItemsError(f"the answer would have {_TOO_MANY}")
         return ResultError(f"{method.title} has run, but {text}")
     if text.startswith(_VERSION):
         return VersionError(text.removeprefix(_VERSION))
@@ -31,14 +41,20 @@ def error_of(refusal: ValueError, method: Method) -> HostError | ValueError:
 
 
 class Port:
-    """The `check` and the `query` of `serve_clients`. `is_ready`: this node leads, and the state has begun here."""
+    """The `check`, the `query` and the `hold` of a port for clients. `is_ready`: this node leads, and the state has
+    begun here.
+    """
 
-    def __init__(self, node: int, group: Group, machine: Machine, gate: Gate, is_ready: Callable[[], bool]) -> None:
+    def __init__(
+        self, node: int, group: Group, machine: Machine, gate: Gate, is_ready: Callable[[], bool], waiters: Waiters
+    ) -> None:
         self._node = node
         self._group = group
         self._machine = machine
         self._gate = gate
         self._is_ready = is_ready
+        self._waiters = waiters
+        self._held: dict[Callable[[], None], None] = {}
 
     def check(self, request: bytes) -> None:
         """Raise ValueError for a command that must not reach the log; NotServedError while that cannot be known."""
@@ -54,8 +70,37 @@ class Port:
         """Return the reply to a query; nothing if the client is to ask again. Raises ValueError."""
         if not self._machine.cluster:
             return b""
-        self._method_of(request)
+        method = self._method_of(request)
+        if method.name == _SCAN:
+            state = cast(PartsState, self._machine.states[method.part])
+            if state.is_scan_longer(method.arguments(request)[0], MAX_ANSWER_BYTES):
+                raise ValueError(_TOO_LONG + _TOO_MANY)
         return self._machine.answer(request)
+
+    def hold(self, request: bytes, answer: Callable[[], None]) -> Callable[[], None] | None:
+        """See `pyraft.host.connected_client.Hold`. Raises ValueError."""
+
+        def release() -> None:
+            if release in self._held and remove is not None:
+                del self._held[release]
+                timer.cancel()
+                remove()
+                answer()
+
+        method = self._method_of(request)
+        if not method.part or not self._is_ready():
+            return None
+        remove = self._waiters.add(method.name.partition(".")[2], method.arguments(request), release)
+        if remove is None:
+            return None
+        timer = asyncio.get_running_loop().call_later(_HOLD_SECONDS, release)
+        self._held[release] = None
+        return release
+
+    def release_all(self) -> None:
+        """Answer the queries that are held, so that their clients go to the next leader."""
+        for release in list(self._held):
+            release()
 
     def _method_of(self, request: bytes) -> Method:
         try:

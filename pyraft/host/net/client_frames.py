@@ -25,6 +25,8 @@ APPLIED_BUT: Final = b"it was applied, but "
 """The beginning of a REFUSED answer to a proposal whose reply is too long to be sent."""
 MAX_ANSWER_BYTES: Final = 16 * 2**20
 """The longest answer to one request."""
+MAX_WAITS: Final = 32_768
+"""The most WAITs that a node holds for one client."""
 MAX_GROUP_BYTES: Final = 1000
 """The longest name of a group in a hello."""
 
@@ -58,6 +60,9 @@ class Ask(IntEnum):
     """The state machines are to apply the data; in a session, if the frame names one, it counts once."""
     READ = 3
     """The application is to answer the data, and to show everything that was acknowledged before."""
+    WAIT = 4
+    """As READ, but the application may hold it until it has news. It is outside the window. A node that does not know
+    it, or holds no reads, answers REFUSED."""
 
 
 class Code(IntEnum):

@@ -16,10 +16,12 @@ from pyraft.host import HostError
 from pyraft.service.callers import BlockingCaller
 from pyraft.service.parts.keys import Change, Item, Items, Keys, Position
 from pyraft.service.parts.timing import milliseconds
+from pyraft.service.threads import real_lock
 
 T = TypeVar("T")
 
 _LEAST_WATCH_SECONDS: Final = 0.1
+_CLOSED: Final = "the client was closed, and renews the lock no more"
 
 
 class BlockingKeys:
@@ -37,9 +39,9 @@ class BlockingKeys:
         """As `Keys.find`."""
         return self._run(lambda client: Keys(client).find(key))
 
-    def items(self, prefix: str = "") -> Items:
+    def items(self, prefix: str = "", *, after: str | None = None, limit: int | None = None) -> Items:
         """As `Keys.items`."""
-        return self._run(lambda client: Keys(client).items(prefix))
+        return self._run(lambda client: Keys(client).items(prefix, after=after, limit=limit))
 
     def set(self, key: str, value: Any, *, ttl: float | None = None, if_revision: int | None = None) -> int:
         """As `Keys.set`."""
@@ -85,7 +87,7 @@ class BlockingHold(Generic[T]):
         self._process = 0
         self._task: asyncio.Task[None] | None = None
         self._is_over = asyncio.Event()
-        self._mutex = threading.Lock()
+        self._mutex = real_lock()
         """Guards what follows, so that a thread is interrupted only within its block."""
         self._inside = 0
         """The thread that is in the block."""
@@ -135,17 +137,23 @@ class BlockingHold(Generic[T]):
         with self._mutex:
             if self._has_left:
                 raise asyncio.CancelledError
-            self._task = asyncio.create_task(self._hold(self._open(client, thread), entered))
+            self._task = asyncio.create_task(self._hold(client, self._open(client, thread), entered))
         self._task.add_done_callback(lambda _: entered.cancel())
         return await entered
 
-    async def _hold(self, block: AbstractAsyncContextManager[T], entered: asyncio.Future[T]) -> None:
+    async def _hold(self, client: Any, block: AbstractAsyncContextManager[T], entered: asyncio.Future[T]) -> None:
         try:
             async with block as value:
                 entered.set_result(value)
-                await self._is_over.wait()
+                try:
+                    await self._is_over.wait()
+                except asyncio.CancelledError:
+                    if client._locks.is_closed and self._inside:  # no release while the thread is in its block
+                        self._lose(_CLOSED)
+                        await self._is_over.wait()
+                    raise
         except asyncio.CancelledError:
-            self._lose("the client was closed, and renews the lock no more")
+            self._lose(_CLOSED)
             raise
         except Exception as error:
             if entered.done():
@@ -160,6 +168,8 @@ class BlockingHold(Generic[T]):
     def _lose(self, reason: str) -> None:
         """Note the loss, and raise LockLostError in the holder's thread as soon as that runs Python code."""
         with self._mutex:
+            if self._loss:
+                return
             self._loss = reason
             if self._inside and self._interrupts:
                 thread = ctypes.c_ulong(self._inside)

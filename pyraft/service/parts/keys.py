@@ -2,19 +2,28 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
 from pyraft.blocks import Event, HistoryLostError
+from pyraft.host import VersionError
 from pyraft.service.callers import Caller
+from pyraft.service.errors import ResultError
 from pyraft.service.parts.state import PartsState
 from pyraft.service.parts.timing import milliseconds
 from pyraft.service.parts.waiting import wait_for
 from pyraft.service.value_types import check_depth
+
+_DECODED_AT_ONCE: Final = 2000
+
+
+class TooManyItemsError(ResultError):
+    """The keys and values that `items` was asked for are more than a client gets at once. Read them in pages."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +38,10 @@ class Items(dict[str, Any]):
     """Values by key, in the order of the keys, all as of one `revision`."""
 
     revision: int
+    more: bool = False
+    """True for a page that is not the last."""
+    last: str | None = None
+    """The last key that was read: the `after` of the next page."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,12 +73,37 @@ class Keys:
         found = await self._caller.call(PartsState.find, key)
         return None if found is None else Item(msgspec.msgpack.decode(found[0]), found[1])
 
-    async def items(self, prefix: str = "") -> Items:
-        """Return all keys that begin with `prefix`, and their values."""
-        revision, pairs = await self._caller.call(PartsState.scan, prefix)
-        items = Items((key.decode(), msgspec.msgpack.decode(value)) for key, value in pairs)
-        items.revision = revision
+    async def items(self, prefix: str = "", *, after: str | None = None, limit: int | None = None) -> Items:
+        """Return all keys that begin with `prefix`, and their values. A client raises TooManyItemsError beyond 16 MiB.
+
+        With `after` or `limit`, return a page: at most `limit` keys that follow the key `after`, and about 1 MiB at
+        most. Its `more` tells whether others follow.
+        """
+        if after is None and limit is None:
+            (revision, pairs), more = await self._caller.call(PartsState.scan, prefix), False
+        else:
+            revision, pairs, more = await self._page(prefix, after, limit)
+        items = Items()
+        for begin in range(0, len(pairs), _DECODED_AT_ONCE):
+            if begin:
+                await asyncio.sleep(0)
+            some = pairs[begin : begin + _DECODED_AT_ONCE]
+            items.update((key.decode(), msgspec.msgpack.decode(value)) for key, value in some)
+        items.revision, items.more, items.last = revision, more, next(reversed(items), after)
         return items
+
+    async def _page(
+        self, prefix: str, after: str | None, limit: int | None
+    ) -> tuple[int, list[tuple[bytes, bytes]], bool]:
+        if isinstance(limit, int) and limit < 1:
+            raise ValueError(f"expected a limit of at least 1, got {limit}")
+        try:
+            return await self._caller.call(PartsState.page, prefix, after, limit)
+        except VersionError:  # the leader's release has no pages
+            revision, pairs = await self._caller.call(PartsState.scan, prefix)
+        if after is not None:
+            pairs = [pair for pair in pairs if pair[0] > after.encode()]
+        return revision, pairs[:limit], limit is not None and len(pairs) > limit
 
     async def set(self, key: str, value: Any, *, ttl: float | None = None, if_revision: int | None = None) -> int:
         """Write a value; return its revision.

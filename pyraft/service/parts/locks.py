@@ -8,13 +8,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import AsyncIterator, Awaitable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, Generic, TypeVar
 
 from pyraft.blocks import Held, LockLostError, keep_renewed, now
-from pyraft.host import HostError
+from pyraft.host import HostError, NotServedError
 from pyraft.service.callers import Caller
 from pyraft.service.parts.errors import LockTimeoutError
 from pyraft.service.parts.state import PartsState, Place
@@ -29,7 +29,9 @@ RELIED_ON: Final = 0.8
 """The share of `ttl` that a holder relies on. The rest allows each clock to run 10 % too fast or too slow."""
 LEAST_TTL: Final = 0.1
 _RELEASE_SECONDS: Final = 1.0
-"""How long the end of a block waits for the release. It goes on afterwards."""
+"""How long the end of a block, or a waiter that gives up, waits for the release. It goes on afterwards."""
+_CLOSE_SECONDS: Final = 2.0
+_CLOSED: Final = "the client is closed, or the node is stopping"
 
 
 @dataclass(slots=True)
@@ -38,6 +40,14 @@ class _Gate:
 
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     callers: set[object] = field(default_factory=set)
+
+
+@dataclass(slots=True)
+class _Use:
+    """A task that waits for a lock, or holds it. `interrupt` makes it give up."""
+
+    task: asyncio.Task[Any] | None
+    interrupt: Callable[[], object]
 
 
 class UsedOnce(Generic[T]):
@@ -65,6 +75,34 @@ class Locks:
         self._gates: dict[tuple[int, asyncio.AbstractEventLoop, str], _Gate] = {}
         """By process, loop and name: a client may be forked, or used by several loops."""
         self._tasks: set[asyncio.Task[Any]] = set()
+        self._unfinished: dict[asyncio.Future[Any], _Use | None] = {}
+        """What closing waits for: the end of each use, and the tasks that release tokens."""
+        self.is_closed = False
+
+    async def close(self, caller: asyncio.Task[Any] | None) -> None:
+        """Interrupt the waiters and holders of this loop, and `settle`. A lock is released only when its block has
+        ended, so one that the task `caller` holds is left to its lease.
+        """
+        self.is_closed = True
+        for use in self._unfinished_here().values():
+            if use is not None and use.task is not caller:
+                use.interrupt()
+        await self.settle(lambda task: task is not caller)
+
+    async def settle(self, is_ending: Callable[[asyncio.Task[Any]], object] = asyncio.Task.cancelling) -> None:
+        """Wait, for a short time at most, until the tokens of those that have given up or are ending are released."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_CLOSE_SECONDS):
+                while ends := [
+                    end
+                    for end, use in self._unfinished_here().items()
+                    if use is None or (use.task is not None and is_ending(use.task))
+                ]:
+                    await asyncio.wait(ends)
+
+    def _unfinished_here(self) -> dict[asyncio.Future[Any], _Use | None]:
+        loop = asyncio.get_running_loop()
+        return {end: use for end, use in self._unfinished.copy().items() if end.get_loop() is loop and not end.done()}
 
     @asynccontextmanager
     async def hold(self, name: str, ttl: float, timeout: float | None, owner: object = None) -> AsyncIterator[Held]:
@@ -74,26 +112,39 @@ class Locks:
             milliseconds("timeout", timeout, 0)
         if not isinstance(name, str):
             raise TypeError(f"expected the name of a lock as str, got {type(name).__name__}")
+        if self.is_closed:
+            raise NotServedError(_CLOSED, may_still_happen=False)
         async with AsyncExitStack() as stack:
             try:
-                async with asyncio.timeout(timeout or None):
-                    await stack.enter_async_context(
-                        self._pass_gate(name, owner or asyncio.current_task(), timeout != 0)
-                    )
+                async with asyncio.timeout(timeout or None) as limit:
+                    use = _Use(asyncio.current_task(), lambda: None if limit.expired() else limit.reschedule(0))
+                    stack.callback(self._end_use, end := asyncio.get_running_loop().create_future())
+                    self._unfinished[end] = use
+                    await stack.enter_async_context(self._pass_gate(name, owner or use.task, timeout != 0))
                     held, renewal = await self._acquire(name, ttl, timeout != 0)
             except TimeoutError:
+                if self.is_closed:
+                    raise NotServedError(_CLOSED, may_still_happen=False) from None
                 raise LockTimeoutError(f"the lock {name!r} was not acquired within {timeout} s") from None
+            use.interrupt = renewal.cancel
+            if self.is_closed:
+                renewal.cancel()
             try:
                 async with _interrupted(held, renewal):
                     yield held
             finally:
                 await self._leave(held, renewal)
 
+    def _end_use(self, end: asyncio.Future[None]) -> None:
+        del self._unfinished[end]
+        if not end.get_loop().is_closed():
+            end.set_result(None)
+
     async def _leave(self, held: Held, renewal: asyncio.Task[None]) -> None:
         """Release the lock at the end of its block. A holder that has lost it does not wait for the answer."""
         if renewal.get_loop().is_closed():  # the block's coroutine is being destroyed
             return
-        patience = min(_RELEASE_SECONDS, held.until - now())
+        patience = _RELEASE_SECONDS if renewal.cancelled() else min(_RELEASE_SECONDS, held.until - now())
         release = self._give_up(held, renewal)
         if patience > 0:
             await asyncio.wait([release], timeout=patience)
@@ -130,7 +181,7 @@ class Locks:
                 if await self._becomes_first(held, place):
                     return held, renewal
             except (Exception, asyncio.CancelledError):
-                self._give_up(held, renewal)
+                await asyncio.wait([self._give_up(held, renewal)], timeout=_RELEASE_SECONDS)
                 raise
             await asyncio.wait([self._give_up(held, renewal)])
             if not has_warned:
@@ -143,7 +194,7 @@ class Locks:
         try:
             return await asyncio.shield(asking)
         except asyncio.CancelledError:
-            self._start(self._release_unwanted(name, asking))
+            await asyncio.wait([self._start_release(self._release_unwanted(name, asking))], timeout=_RELEASE_SECONDS)
             raise
 
     async def _becomes_first(self, held: Held, place: Place) -> bool:
@@ -164,7 +215,7 @@ class Locks:
         """Stop renewing; return the task that releases the token."""
         renewal.cancel()
         held.until = 0.0
-        return self._start(self._release(held.name, held.token))
+        return self._start_release(self._release(held.name, held.token))
 
     async def _release(self, name: str, token: int) -> None:
         with suppress(HostError):  # then its lease ends it
@@ -173,6 +224,12 @@ class Locks:
     async def _release_unwanted(self, name: str, asking: asyncio.Task[tuple[int, Place]]) -> None:
         with suppress(HostError):
             await self._release(name, (await asking)[0])
+
+    def _start_release(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = asyncio.create_task(work)
+        self._unfinished[task] = None
+        task.add_done_callback(self._unfinished.pop)
+        return task
 
     def _start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run something that may outlive its caller. It ends at the latest when the node or the client is closed."""
@@ -185,8 +242,11 @@ class Locks:
 @asynccontextmanager
 async def _interrupted(held: Held, renewal: asyncio.Task[None]) -> AsyncIterator[None]:
     """Cancel the block when `renewal` ends, and raise LockLostError in its place, as `asyncio.timeout` does."""
-    lost = f"the lock {held.name!r} with token {held.token} could not be renewed in time; another may have it now"
     is_inside = True
+
+    def lost() -> LockLostError:
+        why = f"is renewed no more: {_CLOSED}" if renewal.cancelled() else "could not be renewed in time"
+        return LockLostError(f"the lock {held.name!r} with token {held.token} {why}; another may have it now")
 
     def interrupt(_: object) -> None:
         if is_inside:
@@ -203,6 +263,6 @@ async def _interrupted(held: Held, renewal: asyncio.Task[None]) -> AsyncIterator
     except TimeoutError as error:
         if not limit.expired():
             raise
-        raise LockLostError(lost) from error.__cause__
+        raise lost() from error.__cause__
     if not held.is_held:
-        raise LockLostError(lost)
+        raise lost()

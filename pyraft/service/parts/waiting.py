@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Concatenate, Final, ParamSpec, TypeVar
+from typing import Any, Concatenate, Final, ParamSpec, TypeVar
 
-from pyraft.service.callers import Caller
+from pyraft.host import NotServedError
+from pyraft.service.callers import Caller, LocalNode
 from pyraft.service.parts.state import PartsState
 
 P = ParamSpec("P")
@@ -27,19 +28,38 @@ async def wait_for(
 ) -> T:
     """Return the first answer to a query that `is_wanted`. Raises as `call`.
 
-    A client asks again and again. A node looks at its own state after each change, which may be behind the leader's.
+    The query is one that `Waiters` knows, with its arguments by position. A node looks at its own state, which may be
+    behind the leader's. A client has the leader hold the query, and asks again and again only if that does not.
     """
-    node, pause = caller.local, _FIRST_POLL_SECONDS
-    while node is None:
-        await asyncio.sleep(pause)
-        if is_wanted(answer := await caller.call(method, *args, **kwargs)):
+    if (node := caller.local) is not None:
+        while not is_wanted(answer := method(node.state(PartsState), *args, **kwargs)):
+            await _wait_here(node, method.__name__, args)
+        return answer
+    pause = _FIRST_POLL_SECONDS
+    while True:
+        if held := await caller.call_held(method, *args, **kwargs):
+            answer = held[0]
+        else:
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, _LAST_POLL_SECONDS)
+            answer = await caller.call(method, *args, **kwargs)
+        if is_wanted(answer):
             return answer
-        pause = min(2 * pause, _LAST_POLL_SECONDS)
-    while not is_wanted(answer := method(node.state(PartsState), *args, **kwargs)):
+
+
+async def _wait_here(node: LocalNode, query: str, arguments: tuple[Any, ...]) -> None:
+    """Return when the query may have the answer that is waited for. Raises NotServedError, RemovedError."""
+    woken = asyncio.Event()
+    if not node.group.closed:
+        remove = node.waiters.add(query, arguments, woken.set)
         try:
             async with asyncio.timeout(_QUIET_SECONDS):
-                await node.changed()
+                await (node.changed() if remove is None else woken.wait())
         except TimeoutError:
             if not node.group.leader or node.group.is_removed:
                 await node.group.read()
-    return answer
+        finally:
+            if remove is not None:
+                remove()
+    if node.group.closed:
+        raise NotServedError(node.group.closed, may_still_happen=False)
