@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager, suppress
 from examples.counter.client import Client, RefusedError
 from pyraft.blocks import Held as Lock
 from pyraft.blocks import keep_renewed, now
+from pyraft.blocks.holding import suspended
 
 __all__ = ["Lock", "LockClient"]
 
@@ -20,16 +21,16 @@ class LockClient(Client):
 
     async def try_lock(self, name: str, owner: str, seconds: int) -> Lock | None:
         """Take the lock `name` for `seconds`; return None if somebody has it. `owner` is for people."""
-        asked_at = now()
+        slept, asked_at = suspended(), now()
         token = int(await self.write(f"lock {name} {owner} {seconds}"))
-        return Lock(name, token, asked_at + seconds) if token else None
+        return Lock(name, token, asked_at + seconds, slept=slept) if token else None
 
     async def renew(self, lock: Lock, seconds: int) -> bool:
         """Begin the lease anew; return False if it had ended."""
-        asked_at = now()
+        slept, asked_at = suspended(), now()
         if await self.write(f"renew {lock.name} {lock.token} {seconds}") != "1":
             return False
-        lock.until = asked_at + seconds
+        lock.until, lock.slept = asked_at + seconds, slept
         return True
 
     async def unlock(self, lock: Lock) -> bool:

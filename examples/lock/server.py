@@ -6,8 +6,8 @@
 
 The leader proposes a step of time each second while there is a lock (`Clock`). All members see the steps between the
 same requests, so they agree on who has a lock, whatever their clocks say. A lease may last longer than its steps, since
-no time passes while nobody leads. It is never shorter: the first step after a request does not count, because most of
-it may have passed before.
+no time passes while nobody leads, nor while a step is being committed. It is never shorter: the first step after a
+request does not count, because most of it may have passed before.
 
 A token is higher than all before it. Whatever the lock protects has to refuse a token that is lower than one it has
 seen: see docs/guide/from-floyd.md.

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
 from typing import Final
 
 _RETRY_SECONDS: Final = 0.05
+_LOOK_SECONDS: Final = 0.25
+"""How often a holder looks for a suspend. No timer of asyncio counts one."""
 
 
 class LockLostError(Exception):
@@ -28,6 +30,25 @@ def now() -> float:
     return time.monotonic() if type(loop).__module__.startswith("uvloop") else loop.time()
 
 
+def suspended() -> float:
+    """Return the seconds for which this machine was suspended, which `now` does not count. 0 on a system without
+    CLOCK_BOOTTIME, and on an event loop with a time of its own.
+    """
+    clock = getattr(time, "CLOCK_BOOTTIME", None)
+    if clock is None or _has_own_time():
+        return 0.0
+    awake = time.clock_gettime(time.CLOCK_MONOTONIC)
+    return time.clock_gettime(clock) - awake
+
+
+def _has_own_time() -> bool:
+    try:
+        kind = type(asyncio.get_running_loop())
+    except RuntimeError:
+        return False
+    return kind.time is not asyncio.BaseEventLoop.time and not kind.__module__.startswith("uvloop")
+
+
 @dataclass(slots=True)
 class Held:
     """A lock that this process was given."""
@@ -36,14 +57,22 @@ class Held:
     token: int
     """Higher than that of every earlier holder. Send it with every request to what the lock protects."""
     until: float
-    """The time (`now`) up to which nobody else can have it."""
+    """The time (`now`) up to which nobody else can have it, unless the machine is suspended meanwhile."""
+    slept: float = field(default_factory=suspended, kw_only=True, repr=False, compare=False)
+    """What `suspended` returned before the request that `until` rests on was sent."""
+
+    @property
+    def seconds_left(self) -> float:
+        """For how long nobody else can have it; 0 or less if it is lost. A suspend of the machine counts."""
+        slept = self.slept  # before `until`, which the renewal in another thread writes first
+        return self.until - now() - max(0.0, suspended() - slept)
 
     @property
     def is_held(self) -> bool:
         """False if somebody else may have it. If it is true, it need not be when the next line runs: it is the token
         that protects.
         """
-        return now() < self.until
+        return self.seconds_left > 0
 
     def check(self) -> None:
         """Raise LockLostError unless `is_held`."""
@@ -59,11 +88,34 @@ async def keep_renewed(
     `seconds`: for how long the holder relies on a renewal. `renew` returns False if the lease has ended; if it raises
     one of `no_answer`, it is called again.
     """
-    while (left := held.until - now()) > 0:
+    while (left := held.seconds_left) > 0:
         with suppress(TimeoutError, *no_answer):
-            async with asyncio.timeout(left):
+            async with _timeout_or_suspend(left):
                 await asyncio.sleep(max(min(_RETRY_SECONDS, seconds / 10), left - seconds * 2 / 3))
-                asked_at = now()
+                slept, asked_at = suspended(), now()
                 is_renewed = await renew()
             # Once `is_held` was false, it stays so.
             held.until = asked_at + seconds if is_renewed and held.is_held else 0.0
+            held.slept = slept
+
+
+@asynccontextmanager
+async def _timeout_or_suspend(seconds: float) -> AsyncIterator[None]:
+    """As `asyncio.timeout`, and the time is also over soon after a suspend."""
+    loop, slept = asyncio.get_running_loop(), suspended()
+    timer: asyncio.TimerHandle | None = None
+
+    def look() -> None:
+        nonlocal timer
+        if suspended() - slept < _RETRY_SECONDS:
+            timer = loop.call_later(_LOOK_SECONDS, look)
+        elif not limit.expired():
+            limit.reschedule(0)
+
+    async with asyncio.timeout(seconds) as limit:
+        timer = None if _has_own_time() else loop.call_later(_LOOK_SECONDS, look)
+        try:
+            yield
+        finally:
+            if timer is not None:
+                timer.cancel()

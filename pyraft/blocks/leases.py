@@ -3,25 +3,44 @@
 All members see the steps between the same requests, so they agree on what has ended. A lease begins with the first
 step after its grant, because most of that step may have passed before the grant. So it can last longer than it says,
 and never shorter, provided that no step claims more time than has passed since the step before it was committed.
+
+The time from measuring a step until its commit is then counted by no step, and adds up. Leases with `at_once` can be
+given that time afterwards (`make_up`), and each of their steps does a bounded amount of work.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from sortedcontainers import SortedList
 
 K = TypeVar("K", str, bytes, tuple[int, str, int])
 
+_SORTED_PER_GRANT: Final = 2
+"""More than one, so that sorting keeps up with grants however rare steps are."""
+
 
 class Leases(Generic[K]):
     """Leases by key. Times are whole numbers in a unit of your choice."""
 
-    def __init__(self, steps: int = 0, rows: Iterable[tuple[K, int, bool]] = ()) -> None:
-        """Begin empty, or with the `steps` and `rows()` of a snapshot."""
+    def __init__(
+        self,
+        steps: int = 0,
+        rows: Iterable[tuple[K, int, bool]] = (),
+        *,
+        at_once: int = 0,
+        batch: tuple[int | None, Iterable[tuple[K, int]]] = (None, ()),
+    ) -> None:
+        """Begin empty, or with the `steps`, `rows()` and `batch()` of a snapshot."""
         self.steps = steps
         """The number of steps so far."""
+        self.at_once = at_once
+        """If not 0, the most leases that a step sorts in, and the most that it ends. The others wait."""
+        self._batch: dict[K, int] = dict(batch[1])
+        """With `at_once`: the lengths of those that have begun with one step, and are not in `_ends` yet."""
+        self._batch_age = batch[0]
+        """The time that they have used; None if they began with the last step."""
         self._time = 0
         self._new: dict[K, int] = {}
         """The lengths of those that begin with the next step."""
@@ -31,51 +50,97 @@ class Leases(Generic[K]):
         self._order: SortedList[tuple[int, K]] = SortedList((end, key) for key, end in self._ends.items())
 
     def __len__(self) -> int:
-        return len(self._new) + len(self._ends)
+        return len(self._new) + len(self._batch) + len(self._ends)
 
     def __contains__(self, key: K) -> bool:
-        return key in self._new or key in self._ends
+        return key in self._new or self.has_begun(key)
 
     def grant(self, key: K, length: int) -> None:
         """Give `key` a lease, in place of the one that it may have."""
         self.revoke(key)
         self._new[key] = length
+        if self._batch:
+            self._sort(_SORTED_PER_GRANT)
 
     def revoke(self, key: K) -> None:
         """End the lease of `key`, if it has one."""
         self._new.pop(key, None)
+        self._batch.pop(key, None)
         if (end := self._ends.pop(key, None)) is not None:
             self._order.remove((end, key))
+
+    def make_up(self, uncounted: int) -> None:
+        """Before a `step`: let time pass for the leases that began before the last step. Raises ValueError without
+        `at_once`.
+        """
+        if not self.at_once:
+            raise ValueError("only leases with at_once= know which of them began with the last step")
+        self._time += uncounted
+        if self._batch_age is not None:
+            self._batch_age += uncounted
 
     def step(self, elapsed: int) -> list[K]:
         """Let time pass, and let new leases begin. Return the keys of those that have ended, in that order."""
         self.steps += 1
         self._time += elapsed
-        for key, length in self._new.items():
-            end = self._ends[key] = self._time + length
-            self._order.add((end, key))
-        self._new.clear()
+        if self.at_once:
+            self._batch_age = (self._batch_age or 0) + elapsed
+            self._sort(self.at_once)
+            if not self._batch:
+                self._batch, self._batch_age, self._new = self._new, None, {}
+        else:
+            for key, length in self._new.items():
+                self._add(key, length)
+            self._new.clear()
+        return self.take_ended(self.at_once or len(self._ends))
+
+    def take_ended(self, most: int) -> list[K]:
+        """End up to `most` leases whose time is over, and return their keys. A step leaves some only with `at_once`."""
         ended: list[K] = []
-        while self._order and self._order[0][0] <= self._time:
+        while len(ended) < most and self._has_ended():
             ended.append(self._order.pop(0)[1])
             del self._ends[ended[-1]]
         return ended
 
+    def _has_ended(self) -> bool:
+        return bool(self._ends) and self._order[0][0] <= self._time
+
+    def _sort(self, most: int) -> None:
+        if self._batch_age is not None:
+            for _ in range(min(most, len(self._batch))):
+                key, length = self._batch.popitem()
+                self._add(key, length - self._batch_age)
+
+    def _add(self, key: K, left: int) -> None:
+        end = self._ends[key] = self._time + left
+        self._order.add((end, key))
+
     def has_begun(self, key: K) -> bool:
-        """Return True if `key` has a lease, and there was a step since its grant."""
-        return key in self._ends
+        """Return True if `key` has a lease, and it has begun with a step."""
+        return key in self._ends or key in self._batch
 
     def left(self, key: K) -> int:
         """Return the time that `key` had left at the last step; 0 if it has no lease."""
-        return self._ends[key] - self._time if key in self._ends else self._new.get(key, 0)
+        if key in self._batch:
+            return max(0, self._batch[key] - (self._batch_age or 0))
+        return max(0, self._ends[key] - self._time) if key in self._ends else self._new.get(key, 0)
+
+    def is_behind(self) -> bool:
+        """Return True if the last step has left work to the next, because of `at_once`."""
+        return self._has_ended() or (bool(self._batch) and self._batch_age is not None)
 
     def next_step(self) -> int | None:
         """Return how long after the last step another one changes something; None if there is no lease."""
-        if self._new:
+        if self._new or self.is_behind() or len(self._batch) > self.at_once:
             return 0
-        return self._order[0][0] - self._time if self._order else None
+        first: list[int] = [self._order[0][0] - self._time] if self._order else []
+        return min([*first, *self._batch.values()], default=None)
 
     def rows(self) -> list[tuple[K, int, bool]]:
-        """Return each key with `left` and `has_begun`, for a snapshot."""
+        """Return each key with `left` and `has_begun`, for a snapshot. With `at_once` it needs `batch()` too."""
         begun = [(key, end - self._time, True) for key, end in self._ends.items()]
         return begun + [(key, length, False) for key, length in self._new.items()]
+
+    def batch(self) -> tuple[int | None, list[tuple[K, int]]]:
+        """Return the leases that `rows()` lacks, for a snapshot."""
+        return self._batch_age, list(self._batch.items())

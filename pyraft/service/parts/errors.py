@@ -24,5 +24,9 @@ class KeysFullError(Exception):
     """The keys would take more space than a service has for them. Nothing was changed; delete some."""
 
 
+class LocksFullError(Exception):
+    """The names of locks, or those of jobs, would take more space than a service has for them. Nothing was changed."""
+
+
 class LockTimeoutError(TimeoutError):
     """The lock was not acquired within its `timeout`."""

@@ -4,6 +4,9 @@ A lock is a queue of tokens. Each has a lease, and the first one holds the lock.
 they came, tokens rise, and the holder changes only when its token is released or its lease ends.
 
 Times are in milliseconds. What these commands do is a stored format: logs are applied again by later releases.
+
+From level 2 on, steps make up for the time that their commits take; leases end in slices, those of keys apart from the
+others; names of locks and jobs have a limit; and idle jobs are forgotten.
 """
 
 from __future__ import annotations
@@ -16,12 +19,20 @@ from typing import Annotated, Final, Self
 import msgspec
 
 from pyraft.blocks import Event, History, Keyspace, Leases, now
-from pyraft.service.parts.errors import ConflictError, KeysFullError
+from pyraft.service.parts.errors import ConflictError, KeysFullError, LocksFullError
 from pyraft.service.parts.key_queries import KeyQueries, Revision
-from pyraft.service.state import command, query
+from pyraft.service.state import at_level, command, query
 
 MAX_BYTES: Final = 256 << 20
 """The most that keys and values may take, as `Keyspace.size` counts."""
+MAX_NAME_BYTES: Final = 64 << 20
+"""The most that the tokens of locks may take, and the most that jobs may take: each its name and `_ENTRY_BYTES`."""
+IDLE_JOB: Final = 40 * 86_400_000
+"""A job is forgotten when its turn has been due for so long, and nobody has asked for its lock."""
+AT_ONCE: Final = 2000
+"""The most leases of keys that a step ends, and the most of the others."""
+ASK: Final = -1
+"""In place of the number of a step: it changes nothing, and asks the other nodes for a step."""
 MAX_SECONDS: Final = 100 * 365 * 86_400
 PER_EPOCH: Final = 1_000_000
 """Tokens and revisions begin at this multiple of an epoch. An epoch is a second, and no group uses so many in one."""
@@ -31,7 +42,14 @@ Length = Annotated[int, msgspec.Meta(ge=0, le=1000 * MAX_SECONDS)]
 _KEY: Final = 0
 _LOCK: Final = 1
 _JOB: Final = 2
+_IDLE: Final = 3
 """What a lease is for. Its key is this, a name, and a token or 0."""
+_Lease = tuple[int, str, int]
+_Batch = tuple[int | None, list[tuple[_Lease, int]]]
+
+_ENTRY_BYTES: Final = 500
+_ENDED_PER_PUT: Final = 2
+"""More than one, so that expiry keeps up with writes however rare steps are."""
 
 
 class Place(IntEnum):
@@ -42,7 +60,60 @@ class Place(IntEnum):
     WAITING = 2
 
 
-class _Snapshot(msgspec.Struct):
+class StepClock:
+    """What this process knows of the steps, by its own clock. It is not replicated, and no result depends on it."""
+
+    def __init__(self) -> None:
+        self.stepped_at = now()
+        """A time by which the last step was committed."""
+        self.counted_to = self.stepped_at
+        """No time after this one is counted yet for the leases that began before the last step."""
+        self.offered: tuple[int, int] | None = None
+        """The `after` and the whole time of the step that this node has proposed last."""
+        self.is_asked = False
+        """True from an `ASK` until the next step."""
+        self.is_asking = False
+        """True while this node, which cannot know when the last step was, waits for the others to say so."""
+
+    def measure(self) -> tuple[int, int]:
+        """Return `elapsed` and `uncounted` for a step."""
+        at = now()
+        elapsed = max(0, int((at - self.stepped_at) * 1000))
+        return elapsed, max(0, int((at - self.counted_to) * 1000) - elapsed)
+
+    def note(self, after: int, whole: int, can_make_up: bool) -> None:
+        """Take note of a step. That of another node is measured from the step before: over many steps, a clock that
+        runs faster than the leader's would gather time that has not passed.
+        """
+        since = self.counted_to if self.offered == (after, whole) else self.stepped_at
+        self.stepped_at, self.is_asked = now(), False
+        self.counted_to = min(self.stepped_at, since + whole / 1000) if can_make_up else self.stepped_at
+
+
+class _Names:
+    """The size and the hash of a set of names with numbers."""
+
+    def __init__(self) -> None:
+        self.size = 0
+        self.hash = 0
+
+    def count(self, name: str, number: int, sign: int) -> None:
+        data = name.encode()
+        self.size += sign * (_ENTRY_BYTES + len(data))
+        self.hash ^= int.from_bytes(blake2b(b"%d %b" % (number, data), digest_size=16).digest())
+
+    def check_room(self, name: str, what: str) -> None:
+        if self.size + _ENTRY_BYTES + len(name.encode()) > MAX_NAME_BYTES:
+            raise LocksFullError(f"the {what} would take more than {MAX_NAME_BYTES >> 20} MiB; use fewer names")
+
+
+class _Level2(msgspec.Struct):
+    batch: _Batch
+    holds: list[tuple[_Lease, int, bool]]
+    holds_batch: _Batch
+
+
+class _Snapshot(msgspec.Struct, omit_defaults=True):
     epoch: int
     token: int
     revision: int
@@ -53,6 +124,7 @@ class _Snapshot(msgspec.Struct):
     leases: list[tuple[tuple[int, str, int], int, bool]]
     queues: dict[str, list[int]]
     turns: dict[str, int]
+    level2: _Level2 | None = None
 
 
 class PartsState(KeyQueries):
@@ -60,35 +132,78 @@ class PartsState(KeyQueries):
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        self.level = 1
-        """The level in force. The machine keeps it, and sets it here after each change and each `from_snapshot`."""
+        self._level = 1
         self.on_change: Callable[[Event | str], None] = lambda _: None
         """Not replicated. Called with each change of a key; and with the name of a lock or a job whose queue has lost a
         token, or whose pause has ended."""
-        self.leases: Leases[tuple[int, str, int]] = Leases()
+        self.leases: Leases[_Lease] = Leases()
+        """Those of keys."""
+        self.holds = self.leases
+        """The leases of locks and jobs; at level 1 the same object."""
         self.queues: dict[str, list[int]] = {}
         self.turns: dict[str, int] = {}
         """The number of the last turn of each job."""
         self.token = 0
         self.epoch = 0
-        self.stepped_at = now()
-        """Not replicated, and never read by a command: a time of this process by which the last step was committed."""
+        self.clock = StepClock()
+        self._token_names = _Names()
+        self._job_names = _Names()
+
+    @property
+    def level(self) -> int:
+        """The level in force. The machine keeps it, and sets it here after each change and each `from_snapshot`."""
+        return self._level
+
+    @level.setter
+    def level(self, level: int) -> None:
+        self._level = level
+        if level > 1 and self.holds is self.leases:
+            rows = [row for row in self.leases.rows() if row[0][0] != _KEY]
+            for lease, _, _ in rows:
+                self.leases.revoke(lease)
+            self.leases.at_once, self.holds = AT_ONCE, Leases(0, rows, at_once=AT_ONCE)
+            for name in self.turns:
+                self._note_if_idle(name)
 
     # -- time
 
     @command(internal=True)
     def step(self, after: int, elapsed: Length) -> None:
         """Let the time pass that a node has measured since step number `after`, unless another step has counted it."""
+        if after == ASK:
+            self.clock.is_asked = True
+        self._step(after, elapsed, 0)
+
+    @at_level(2)
+    @command(internal=True)
+    def full_step(self, after: int, elapsed: Length, uncounted: Length) -> None:
+        """As `step`. `uncounted` has passed before `elapsed`, and counts for leases that began before step `after`."""
+        self._step(after, elapsed, uncounted)
+
+    def _step(self, after: int, elapsed: int, uncounted: int) -> None:
         if after != self.leases.steps:
             return
-        self.stepped_at = now()
-        for kind, name, token in self.leases.step(elapsed):
+        # At level 1 time counts for all leases alike, so none can be made up after a step with which one begins.
+        self.clock.note(after, elapsed + uncounted, self.level > 1 or self.leases.next_step() != 0)
+        for leases in (self.leases, self.holds) if self.level > 1 else (self.leases,):
+            if uncounted:
+                leases.make_up(uncounted)
+            self._end(leases.step(elapsed))
+
+    def _end(self, ended: list[_Lease]) -> None:
+        for kind, name, token in ended:
             if kind == _KEY:
                 self._delete(name)
             elif kind == _LOCK:
                 self._dequeue(name, token)
-            else:
+            elif kind == _JOB:
                 self.on_change(name)
+            else:
+                self._job_names.count(name, self.turns.pop(name), -1)
+
+    def next_step(self) -> int | None:
+        """Return how long after the last step another one changes something; None if there is no lease."""
+        return min((due for due in (self.leases.next_step(), self.holds.next_step()) if due is not None), default=None)
 
     def begin_epoch(self, epoch: int) -> None:
         """Skip the tokens and revisions that another cluster may have handed out after this state was saved."""
@@ -113,7 +228,10 @@ class PartsState(KeyQueries):
             self.leases.grant((_KEY, key, 0), ttl)
         else:
             self.leases.revoke((_KEY, key, 0))
-        return keys.revision
+        revision = keys.revision
+        if ttl and self._level > 1:
+            self._end(self.leases.take_ended(_ENDED_PER_PUT))
+        return revision
 
     @command(raises=ConflictError)
     def delete(self, key: str, if_revision: Revision | None) -> bool:
@@ -138,29 +256,33 @@ class PartsState(KeyQueries):
 
     # -- locks
 
-    @command
+    @command(raises=LocksFullError)
     def enqueue(self, name: str, ttl: Length, waits: bool) -> tuple[int, Place]:
         """Put a new token into the queue of a lock; unless it `waits`, only if the lock is free."""
         if name in self.queues and not waits:
             return 0, Place.GONE
+        if self.level > 1:
+            self._token_names.check_room(name, "locks that are held or waited for")
+            self.holds.revoke((_IDLE, name, 0))
         self.token += 1
+        self._token_names.count(name, self.token, 1)
         self.queues.setdefault(name, []).append(self.token)
-        self.leases.grant((_LOCK, name, self.token), ttl)
+        self.holds.grant((_LOCK, name, self.token), ttl)
         return self.token, self._place(name, self.token)
 
     @command
     def renew(self, name: str, token: int, ttl: Length) -> bool:
         """Begin the lease of a token anew; return False if it has ended."""
-        if (_LOCK, name, token) not in self.leases:
+        if (_LOCK, name, token) not in self.holds:
             return False
-        self.leases.grant((_LOCK, name, token), ttl)
+        self.holds.grant((_LOCK, name, token), ttl)
         return True
 
     @command
     def release(self, name: str, token: int) -> None:
         """Take a token out of its queue, if it is there."""
-        if (_LOCK, name, token) in self.leases:
-            self.leases.revoke((_LOCK, name, token))
+        if (_LOCK, name, token) in self.holds:
+            self.holds.revoke((_LOCK, name, token))
             self._dequeue(name, token)
 
     @query
@@ -169,7 +291,7 @@ class PartsState(KeyQueries):
         return self._place(name, token)
 
     def _place(self, name: str, token: int) -> Place:
-        if (_LOCK, name, token) not in self.leases:
+        if (_LOCK, name, token) not in self.holds:
             return Place.GONE
         return Place.FIRST if self.queues[name][0] == token else Place.WAITING
 
@@ -177,6 +299,8 @@ class PartsState(KeyQueries):
         self.queues[name].remove(token)
         if not self.queues[name]:
             del self.queues[name]
+        self._token_names.count(name, token, -1)
+        self._note_if_idle(name)
         self.on_change(name)
 
     # -- jobs
@@ -184,29 +308,41 @@ class PartsState(KeyQueries):
     @query
     def is_due(self, name: str, every: Length) -> bool:
         """Return True if `claim` has something to do: the job's pause is over, or is longer than `every`."""
-        return not 0 < self.leases.left((_JOB, name, 0)) <= every
+        return not 0 < self.holds.left((_JOB, name, 0)) <= every
 
-    @command
+    @command(raises=LocksFullError)
     def claim(self, name: str, token: int, every: Length) -> int:
         """Give the next turn of a job to the holder of the lock of that name, and return its number; 0 if the token
         does not hold the lock, or the last turn was claimed less than `every` ago.
         """
         pause = (_JOB, name, 0)
-        if self.leases.left(pause) > every:  # the job's code has a shorter period now
-            self.leases.grant(pause, every)
-        if self.leases.left(pause) or self._place(name, token) is not Place.FIRST:
+        if self.holds.left(pause) > every:  # the job's code has a shorter period now
+            self.holds.grant(pause, every)
+        if self.holds.left(pause) or self._place(name, token) is not Place.FIRST:
             return 0
+        if last := self.turns.get(name, 0):
+            self._job_names.count(name, last, -1)
+        elif self.level > 1:
+            self._job_names.check_room(name, "jobs")
         if every:
-            self.leases.grant(pause, every)
-        self.turns[name] = self.turns.get(name, 0) + 1
-        return self.turns[name]
+            self.holds.grant(pause, every)
+        self.turns[name] = last + 1
+        self._job_names.count(name, last + 1, 1)
+        return last + 1
+
+    def _note_if_idle(self, name: str) -> None:
+        if self.level > 1 and name in self.turns and name not in self.queues:
+            self.holds.grant((_IDLE, name, 0), self.holds.left((_JOB, name, 0)) + IDLE_JOB)
 
     # -- snapshots
 
     def digest(self) -> bytes:
         """Return the same bytes for equal states."""
         leases = self.leases
-        rest = (self.epoch, self.token, leases.steps, len(leases), leases.next_step(), self.queues, self.turns)
+        names: tuple[object, ...] = (self.queues, self.turns)
+        if self.level > 1:
+            names = (len(self.holds), self._token_names.hash.to_bytes(16), self._job_names.hash.to_bytes(16))
+        rest = (self.epoch, self.token, leases.steps, len(leases), self.next_step(), *names)
         return blake2b(self.keys.digest() + msgspec.msgpack.encode(rest), digest_size=16).digest()
 
     def capture(self) -> Callable[[], bytes]:
@@ -224,6 +360,7 @@ class PartsState(KeyQueries):
             leases=self.leases.rows(),
             queues={name: queue.copy() for name, queue in self.queues.items()},
             turns=self.turns.copy(),
+            level2=_Level2(self.leases.batch(), self.holds.rows(), self.holds.batch()) if self.level > 1 else None,
         )
 
         def encode() -> bytes:
@@ -239,6 +376,16 @@ class PartsState(KeyQueries):
         state = cls()
         state.keys = Keyspace(kept.revision, History(kept.oldest, kept.events))
         state.keys.fill(iter(kept.pairs))
-        state.leases = Leases(kept.steps, kept.leases)
+        if (more := kept.level2) is None:
+            state.leases = state.holds = Leases(kept.steps, kept.leases)
+        else:
+            state.leases = Leases(kept.steps, kept.leases, at_once=AT_ONCE, batch=more.batch)
+            state.holds = Leases(0, more.holds, at_once=AT_ONCE, batch=more.holds_batch)
+            state.level = 2
         state.queues, state.turns, state.token, state.epoch = kept.queues, kept.turns, kept.token, kept.epoch
+        for name, queue in kept.queues.items():
+            for token in queue:
+                state._token_names.count(name, token, 1)
+        for name, number in kept.turns.items():
+            state._job_names.count(name, number, 1)
         return state

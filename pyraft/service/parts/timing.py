@@ -1,4 +1,4 @@
-"""Timing: the leader's steps of time, and durations as the log has them."""
+"""Timing: the steps of time, and durations as the log has them."""
 
 from __future__ import annotations
 
@@ -10,12 +10,16 @@ from typing import Final
 from pyraft.blocks import now
 from pyraft.host import HostError
 from pyraft.service.callers import LocalNode
-from pyraft.service.parts.state import MAX_SECONDS, PartsState
+from pyraft.service.parts.state import ASK, MAX_SECONDS, PartsState
 
 _SHORTEST_STEP: Final = 100
+_LONGEST_FIRST_STEP: Final = 1000
 _LONGEST_STEP: Final = 60_000
-"""Milliseconds between steps while there is a lease. A restart of all nodes forgets the time since the last step."""
-_FIRST_POLL_SECONDS: Final = 0.02
+"""Milliseconds between steps while there is a lease. A crash of all nodes forgets the time since the last step, so a
+new leader begins with short ones."""
+_POLL_SECONDS: Final = 0.02
+_ANSWER_SECONDS: Final = 1.0
+"""How long a node that has started waits for the step of another, and a leader that stops for its own."""
 
 
 def milliseconds(name: str, seconds: float, least: float = 0.001) -> int:
@@ -28,22 +32,94 @@ def milliseconds(name: str, seconds: float, least: float = 0.001) -> int:
 
 
 async def keep_time(node: LocalNode, term: int) -> None:
-    """Propose a step whenever a lease is to begin or to end. Without a lease nothing is proposed.
+    """On the leader: propose a step whenever a lease is to begin or to end, and a last one when the node stops.
+    Without a lease nothing is proposed.
 
-    A step counts from when this node applied the one before, as leader or not, so an election loses no time.
+    A step counts from the one before, which this node has applied as leader or not, so an election loses no time.
     """
-    while True:
-        state = node.state(PartsState)
-        elapsed = max(0, int((now() - state.stepped_at) * 1000))
-        due = state.leases.next_step()
-        left = None if due is None else min(max(due, _SHORTEST_STEP), _LONGEST_STEP) - elapsed
-        if left is not None and left <= 0:
-            try:
-                await node.call_in_term(term, PartsState.step, state.leases.steps, elapsed)
-            except HostError:
+    began = now()
+    try:
+        while True:
+            state = node.state(PartsState)
+            left = _until_step(state, int((state.clock.stepped_at - began) * 1000))
+            if state.clock.is_asking:
+                await asyncio.sleep(_POLL_SECONDS)
+            elif left is None or left > 0:
+                await _wait_for_change(node, None if left is None else (left + 1) / 1000)
+            elif not await _step(node, term):
                 await asyncio.sleep(_SHORTEST_STEP / 1000)
-            continue
-        with suppress(TimeoutError):
-            async with asyncio.timeout(None if left is None else (left + 1) / 1000):
+    except asyncio.CancelledError:
+        if node.group.leader == node.id and node.state(PartsState).next_step() is not None:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_ANSWER_SECONDS):
+                    await _step(node, term)
+        raise
+
+
+def _until_step(state: PartsState, led: int) -> int | None:
+    """Return the milliseconds until the next step; None if there is no lease. `led`: those of this node as leader."""
+    if (due := state.next_step()) is None:
+        return None
+    if state.leases.is_behind() or state.holds.is_behind():
+        return 0
+    elapsed, uncounted = state.clock.measure()
+    longest = min(max(led, _LONGEST_FIRST_STEP), _LONGEST_STEP)
+    return min(max(due - max(0, uncounted - _SHORTEST_STEP), _SHORTEST_STEP), longest) - elapsed
+
+
+async def share_time(node: LocalNode) -> None:
+    """On every node: ask for a step after the start and after a snapshot, and propose one when another node asks.
+
+    A node that has loaded the last step cannot know how long ago that was. As leader it would lose that time.
+    """
+    known = None
+    while True:
+        clock = node.state(PartsState).clock
+        if clock is not known:
+            clock.is_asking = True
+            try:
+                await _ask(node)
+                known = clock
+            except HostError:
+                await asyncio.sleep(_ANSWER_SECONDS)
+            finally:
+                clock.is_asking = False
+        elif not clock.is_asked:
+            await _wait_for_change(node, None)
+        elif not await _step(node, 0):
+            await asyncio.sleep(_ANSWER_SECONDS)
+
+
+async def _ask(node: LocalNode) -> None:
+    """Ask the other nodes for a step, and wait a little for it. Raises HostError."""
+    await node.group.read()
+    if node.state(PartsState).next_step() is None or node.group.members.ids == {node.id}:
+        return
+    began = now()
+    await node.call(PartsState.step, ASK, 0)
+    with suppress(TimeoutError):
+        async with asyncio.timeout(_ANSWER_SECONDS + 2 * (now() - began)):
+            while node.state(PartsState).clock.is_asked:
                 await node.changed()
-                await asyncio.sleep(_FIRST_POLL_SECONDS)  # a busy group does not wake this task for each request
+
+
+async def _step(node: LocalNode, term: int) -> bool:
+    """Propose the time that this node has measured, in `term` unless that is 0. Return False if there is no answer."""
+    state = node.state(PartsState)
+    after, (elapsed, uncounted) = state.leases.steps, state.clock.measure()
+    state.clock.offered = (after, elapsed + uncounted)
+    try:
+        if state.level > 1:
+            await node.call_in_term(term, PartsState.full_step, after, elapsed, uncounted)
+        else:
+            await node.call_in_term(term, PartsState.step, after, elapsed + uncounted)
+    except HostError:
+        return False
+    return True
+
+
+async def _wait_for_change(node: LocalNode, seconds: float | None) -> None:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            await node.changed()
+            await asyncio.sleep(_POLL_SECONDS)  # a busy group does not wake this task for each request

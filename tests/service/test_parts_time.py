@@ -1,0 +1,307 @@
+"""The logged time, expiry in slices, the limits of locks and jobs, and a holder whose machine is suspended."""
+
+import asyncio
+import time
+from hashlib import blake2b
+from random import Random
+
+import pytest
+
+from pyraft.blocks import Held, Leases, keep_renewed, now
+from pyraft.service import Service
+from pyraft.service.parts import state
+from pyraft.service.parts.errors import LocksFullError
+from pyraft.service.parts.state import PartsState, Place
+from pyraft.service.parts.timing import share_time
+from rafttest.service import run, start_cluster
+
+
+def service():
+    app = Service()
+    if share_time not in app.running_tasks:
+        app.while_running(share_time)
+    return app
+
+
+def lifetimes(ttl, disturb, *, latency=0.001, size=3, seed=0):
+    """Return the least and the most seconds that a key, the lock of a dead holder and the pause of a job last."""
+
+    async def main():
+        nodes = await start_cluster(service(), size, replay=False)
+        leader, clock = await nodes.leader(), asyncio.get_running_loop().time
+        token, _ = await leader.call(PartsState.enqueue, "job", 1000 * ttl, True)
+        began = clock()
+        await asyncio.gather(
+            leader.kv.set("key", 1, ttl=ttl),
+            leader.call(PartsState.claim, "job", token, 1000 * ttl),
+            leader.call(PartsState.renew, "job", token, 1000 * ttl),
+        )
+        disturbing, lived = asyncio.create_task(disturb(nodes)), {}
+        while len(lived) < 3:
+            await asyncio.sleep(0.02)
+            for parts in (node.state(PartsState) for node in nodes if node.is_up):
+                if parts.turns and parts.revision() > 1:
+                    ended = (not parts.find("key"), not parts.place("job", token), parts.is_due("job", 1000 * ttl))
+                    lived = {n: clock() - began for n, has in enumerate(ended) if has} | lived
+        disturbing.cancel()
+        return min(lived.values()), max(lived.values())
+
+    return run(main(), latency=latency, seed=seed, seconds=10 * ttl)
+
+
+async def write(nodes, seconds):
+    async def one(key):
+        await asyncio.gather((await nodes.leader()).kv.set(key, 1, ttl=5), return_exceptions=True)
+
+    async with asyncio.TaskGroup() as writes:
+        for number in range(10**9):
+            writes.create_task(one(str(number)))
+            await asyncio.sleep(seconds)
+
+
+@pytest.mark.parametrize(("ttl", "pause"), [(10, 0.1), pytest.param(120, 0.01, marks=pytest.mark.long)])
+def test_leases_end_on_time_beside_writes_with_a_ttl(ttl, pause):
+    least, most = lifetimes(ttl, lambda nodes: write(nodes, pause), latency=0.025)
+    assert ttl <= least <= most <= ttl + 1
+
+
+def test_slow_writes_delay_expiry_by_a_few_writes_only():
+    least, most = lifetimes(60, lambda nodes: write(nodes, 0.5), latency=0.3)
+    assert 60 <= least <= most <= 63
+
+
+@pytest.mark.long
+def test_elections_lose_no_time():
+    async def disturb(nodes):
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(write(nodes, 0.1))
+            for _ in range(6):
+                await asyncio.sleep(3.03)
+                nodes.partition([await nodes.leader()])
+                await asyncio.sleep(4)
+                nodes.heal()
+
+    least, most = lifetimes(60, disturb, latency=0.025)
+    assert 60 <= least <= most <= 61
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("is_clean", [True, False])
+def test_rolling_restarts_lose_no_time(is_clean, seed):
+    async def disturb(nodes):
+        await asyncio.sleep(100)
+        for node in [*await nodes.followers(), await nodes.leader()] * 2:
+            await asyncio.sleep(4)
+            if is_clean:
+                await node.stop()
+            await node.restart()
+
+    least, most = lifetimes(140, disturb, seed=seed)
+    assert 140 <= least <= most <= 141
+
+
+@pytest.mark.parametrize(("is_clean", "latest"), [(True, 17), (False, 30)])
+def test_time_passes_on_a_single_node_that_restarts_again_and_again(is_clean, latest):
+    async def disturb(nodes):
+        while True:
+            await asyncio.sleep(7)
+            if is_clean:
+                await nodes[1].stop()
+            await nodes[1].restart()
+
+    least, most = lifetimes(15, disturb, size=1)
+    assert 15 <= least <= most <= latest
+
+
+def test_the_setting_of_the_epoch_does_not_replace_the_clock():
+    async def main():
+        await asyncio.sleep(1000)
+        nodes = await start_cluster(Service(), replay=False)
+        assert 0 < nodes[1].settings.epoch < 1000
+        async with nodes[1].lock("a") as lock:
+            assert lock.token > 1000 * state.PER_EPOCH
+
+    run(main())
+
+
+# -- the state
+
+
+def at_level_2():
+    parts = PartsState()
+    parts.level = 2
+    return parts
+
+
+def step(parts, elapsed, uncounted=0):
+    parts.full_step(parts.leases.steps, elapsed, uncounted)
+
+
+def take_turn(parts, name, every=0):
+    token, _ = parts.enqueue(name, 1000, True)
+    try:
+        return parts.claim(name, token, every)
+    finally:
+        parts.release(name, token)
+
+
+def test_uncounted_time_is_not_charged_to_a_lease_that_began_with_the_last_step():
+    parts = at_level_2()
+    parts.put("old", b"", 1000, None)
+    step(parts, 0)
+    parts.put("new", b"", 1000, None)
+    step(parts, 0)
+    step(parts, 999, 3000)
+    assert (parts.find("old"), bool(parts.find("new"))) == (None, True)
+    step(parts, 1)
+    assert parts.find("new") is None
+    with pytest.raises(ValueError, match="at_once"):
+        Leases().make_up(1)
+
+
+def test_many_keys_expire_in_slices_and_locks_do_not_wait_for_them(monkeypatch):
+    monkeypatch.setattr(state, "AT_ONCE", 10)
+    parts = at_level_2()
+    for number in range(100):
+        parts.put(str(number), b"", 1000, None)
+    token, _ = parts.enqueue("lock", 2000, True)
+    step(parts, 0)
+    step(parts, 2000)
+    assert (len(parts.scan("")[1]), parts.place("lock", token)) == (90, Place.GONE)
+    for number in range(45):  # writes go on with the work, however long the next step takes
+        assert parts.put(f"new {number}", b"", 1000, None) == parts.find(f"new {number}")[1]
+    assert len(parts.scan("")[1]) == 45
+
+
+def test_a_step_sorts_in_only_a_slice_of_new_leases():
+    leases = Leases(at_once=10)
+    for number in range(25):
+        leases.grant(str(number), 100)
+    behind = [(leases.step(10), leases.is_behind())[1] for _ in range(4)]
+    assert behind == [False, True, True, False]
+    assert {leases.left(str(number)) for number in range(25)} == {70}
+
+
+def test_the_leader_does_not_pause_between_slices(monkeypatch):
+    monkeypatch.setattr(state, "AT_ONCE", 2)
+
+    async def main():
+        leader = await (await start_cluster(service(), replay=False)).leader()
+        await asyncio.gather(*(leader.kv.set(str(number), 1, ttl=5) for number in range(100)))
+        await asyncio.sleep(6)
+        assert not await leader.kv.items()
+
+    run(main())
+
+
+def test_names_have_a_limit_and_idle_jobs_are_forgotten(monkeypatch):
+    monkeypatch.setattr(state, "MAX_NAME_BYTES", 1600)
+    parts = at_level_2()
+    assert [take_turn(parts, "idle"), take_turn(parts, "rare", state.IDLE_JOB), take_turn(parts, "long")] == [1, 1, 1]
+    with pytest.raises(LocksFullError, match="jobs"):
+        take_turn(parts, "more")
+    tokens = [parts.enqueue(name, 2 * state.IDLE_JOB, True)[0] for name in ("long", "a", "a")]
+    with pytest.raises(LocksFullError, match="locks"):
+        parts.enqueue("b", 1000, True)
+    parts.release("a", tokens[2])
+    step(parts, 0)
+    step(parts, state.IDLE_JOB)
+    assert parts.claim("long", tokens[0], 0) == 2
+    assert [take_turn(parts, "idle"), take_turn(parts, "rare")] == [1, 2]
+    assert parts.enqueue("b", 1000, True)[0] > tokens[2]
+
+
+def draw_call(random, parts):
+    name, length = random.choice("abcdefgh"), random.randrange(30)
+    token = random.choice(parts.queues.get(name, [0]))
+    return random.choice(
+        [
+            *[("put", name, b"", length, None)] * 3,
+            ("delete", name, None),
+            ("enqueue", name, length, True),
+            ("renew", name, token, length),
+            ("release", name, token),
+            ("claim", name, token, length),
+            ("step", parts.leases.steps, length // 3),
+        ]
+    )
+
+
+def test_level_1_has_the_results_snapshots_and_digests_of_its_release():
+    random, parts, whole = Random(1), PartsState(), blake2b(digest_size=8)
+    for _ in range(3000):
+        name, *args = draw_call(random, parts)
+        whole.update(repr(getattr(parts, name)(*args)).encode() + parts.capture()() + parts.digest())
+    assert whole.hexdigest() == "6b87f7bc2733c74f"
+
+
+def test_a_state_from_a_snapshot_goes_on_as_the_one_that_has_made_it(monkeypatch):
+    monkeypatch.setattr(state, "AT_ONCE", 1)
+    monkeypatch.setattr(state, "IDLE_JOB", 40)
+    random, parts = Random(2), PartsState()
+    for number in range(3000):
+        loaded = PartsState.from_snapshot(parts.capture()())
+        parts.level = loaded.level = 1 if number < 300 else 2
+        name, *args = draw_call(random, parts)
+        if name == "step" and parts.level > 1:
+            name, args = "full_step", [*args, random.randrange(5)]
+        assert getattr(parts, name)(*args) == getattr(loaded, name)(*args)
+        assert (parts.digest(), parts.capture()()) == (loaded.digest(), loaded.capture()())
+
+
+def test_the_digest_tells_locks_and_turns_apart():
+    states = [at_level_2() for _ in range(3)]
+    for parts, (lock, job) in zip(states, ["ac", "bc", "ad"], strict=True):
+        parts.enqueue(lock, 1000, True)
+        take_turn(parts, job)
+    assert len({parts.digest() for parts in states}) == 3
+
+
+# -- a suspend
+
+
+@pytest.fixture
+def suspend(monkeypatch):
+    """Return a function that suspends the machine for so many seconds."""
+    read, slept = time.clock_gettime, []
+    monkeypatch.setattr(time, "CLOCK_BOOTTIME", -1, raising=False)
+    monkeypatch.setattr(time, "clock_gettime", lambda one: read(time.CLOCK_MONOTONIC) + sum(slept) * (one == -1))
+    return slept.append
+
+
+def test_a_holder_counts_a_suspend(suspend):
+    suspend(5000)
+    held = Held("a", 1, now() + 1000)
+    suspend(500)
+    assert held.is_held
+    suspend(500)
+    assert not held.is_held
+
+
+def test_a_suspend_brings_the_renewal_forward_and_a_long_one_ends_it(suspend):
+    async def main():
+        held, answers = Held("a", 1, now() + 3000), asyncio.Queue()
+        asked = asyncio.Event()
+
+        async def renew():
+            asked.set()
+            return await answers.get()
+
+        renewal = asyncio.create_task(keep_renewed(held, renew, 3000, ()))
+        await asyncio.sleep(0)
+        suspend(2000)
+        await asked.wait()
+        suspend(2000)
+        await renewal
+        assert not held.is_held
+
+    asyncio.run(asyncio.wait_for(main(), 20))
+
+
+def test_virtual_time_knows_no_suspend(suspend):
+    async def main():
+        held = Held("a", 1, now() + 1)
+        suspend(1000)
+        assert held.is_held
+
+    run(main())
