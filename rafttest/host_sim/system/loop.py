@@ -4,16 +4,21 @@
 
 Work for threads runs in the same thread after some virtual time, and its result arrives later still. Other events may
 happen in between. The same calls give the same order in every Python process.
+
+Real threads run an application's blocking code: anyio's, and that of `asyncio.to_thread` where `thread_seconds`
+gives 0. No time passes while one of them works (`real_threads`).
 """
 
 from __future__ import annotations
 
 import asyncio
 import socket
+import sys
+import threading
 from asyncio import events
 from collections import deque
 from collections.abc import Callable, Coroutine
-from concurrent.futures import Executor
+from concurrent.futures import Executor, Future
 from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
@@ -21,6 +26,7 @@ from heapq import heappop, heappush
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, cast
 
 from rafttest.host_sim.system.process import PROCESS, Process
+from rafttest.host_sim.system.real_threads import ANYIO, RealThreads
 
 T = TypeVar("T")
 
@@ -149,6 +155,9 @@ class VirtualLoop(_Loop):
         self.failures: list[dict[str, Any]] = []
         """What reached the exception handler: bugs."""
         self._thread_seconds = thread_seconds
+        self._real_threads: RealThreads[Step] = RealThreads(self)
+        self._has_real_threads = False
+        self._own_thread = threading.current_thread()
         self._spent = 0.0
         self._now = 0.0
         self._ready: deque[Step] = deque()
@@ -184,6 +193,23 @@ class VirtualLoop(_Loop):
         self._ready.append(step)
         return step
 
+    def call_soon_threadsafe(  # type: ignore[override]
+        self, callback: Callable[..., object], *args: Any, context: Context | None = None
+    ) -> Step:
+        """As asyncio."""
+        if self._has_ended:
+            raise RuntimeError("Event loop is closed")
+        if threading.current_thread() is self._own_thread:
+            if self.job is not None:
+                raise RuntimeError("work for an executor has no real thread to wait in: use asyncio.to_thread")
+            return self.call_soon(callback, *args, context=context)
+        if context is None:
+            context = copy_context()
+        step = Step(callback, args, context, context.get(PROCESS), self._now)
+        self._real_threads.send(step)
+        self._has_real_threads = True
+        return step
+
     def call_at(  # type: ignore[override]
         self, when: float, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> Step:
@@ -210,6 +236,7 @@ class VirtualLoop(_Loop):
         """Run until `future`, or the coroutine, is done; return its result."""
         events._set_running_loop(self)
         self._is_running = True
+        self._own_thread = threading.current_thread()
         try:
             task = asyncio.ensure_future(future, loop=self)
             self._run_until(task.done)
@@ -243,7 +270,11 @@ class VirtualLoop(_Loop):
                 self.call_exception_handler({"message": f"a callback has failed: {call!r}", "exception": error})
 
     def _pass_time(self) -> None:
-        """Let it be the time of the next timer. Raises RuntimeError if there is none."""
+        """Let it be the time of the next timer, unless real threads have steps. Raises RuntimeError if none is left."""
+        if self._has_real_threads or ANYIO in sys.modules:
+            if steps := self._real_threads.collect():
+                self._ready.extend(steps)
+                return
         timers = self._timers
         if not timers:
             raise RuntimeError("everybody waits, and nobody for a clock")
@@ -297,6 +328,7 @@ class VirtualLoop(_Loop):
                     _close(cast(Coroutine[Any, Any, Any], task.get_coro()))
         finally:
             events._set_running_loop(None)
+            self._real_threads.end()
             self._tasks.clear()
             self._ready.clear()
             self._timers.clear()
@@ -330,11 +362,30 @@ class VirtualLoop(_Loop):
             self._threads[key] = _Threads(getattr(executor, "_max_workers", 1) if self.runs_jobs_in_parallel else 1)
         threads, job = self._threads[key], Job(partial(func, *args), self.create_future())
         if len(threads.running) < threads.count:
+            seconds = self._thread_seconds()
+            if seconds == 0 and _is_from_to_thread(func):
+                return self._run_in_real_thread(job.work)
             threads.running.append(job)
-            self.call_later(self._thread_seconds(), self._work, threads, job)
+            self.call_later(seconds, self._work, threads, job)
         else:
             threads.waiting.append(job)
         return job.done
+
+    def _run_in_real_thread(self, work: Callable[[], T]) -> asyncio.Future[T]:
+        """There it can wait for the loop, as with `asyncio.run_coroutine_threadsafe`."""
+        done: Future[T] = Future()
+        done.set_running_or_notify_cancel()
+        result = asyncio.wrap_future(done, loop=self)
+
+        def run() -> None:
+            try:
+                done.set_result(work())
+            except BaseException as error:
+                done.set_exception(error)
+
+        self._has_real_threads = True
+        self._real_threads.start(run)
+        return result
 
     def _work(self, threads: _Threads, job: Job) -> None:
         result: object = None
@@ -416,6 +467,11 @@ class VirtualLoop(_Loop):
     ) -> Any:
         """As asyncio, without TLS; `host` is a number."""
         return self.network.serve(protocol_factory, (host, port), **more)
+
+
+def _is_from_to_thread(work: object) -> bool:
+    """`asyncio.to_thread` wraps its work in `Context.run`."""
+    return isinstance(work, partial) and isinstance(getattr(work.func, "__self__", None), Context)
 
 
 def _close(coroutine: Coroutine[Any, Any, Any]) -> None:
