@@ -8,12 +8,14 @@ import os
 import signal
 import sys
 import threading
+import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from importlib import import_module
+from pathlib import Path
 from typing import Concatenate, Final, NoReturn
 
-from pyraft.host import DataDirectoryError, GroupError, Host, NotServedError
+from pyraft.host import DataDirectoryError, GroupError, Host, NewerVersionError, NotServedError
 from pyraft.service.callers import P, R, S
 from pyraft.service.foreseen import foreseen_losses
 from pyraft.service.machine import Machine
@@ -27,6 +29,16 @@ logger = logging.getLogger(__name__)
 
 _EXIT_SECONDS: Final = 10.0
 """After a failure, the server has so long to finish its requests."""
+
+_RELOAD_SECONDS: Final = 35.0
+"""`lifespan` waits so long for a locked directory. gunicorn gives an old worker 30 s to finish its requests."""
+_NEW_LOCK_SECONDS: Final = 10.0
+"""A lock that is younger is waited for only so long: it is probably that of another worker of the same server. gunicorn
+ends with the error only if it comes within 30 s; otherwise it replaces the waiting worker again and again."""
+_RETRY_SECONDS: Final = 0.1
+
+_MISFITS: Final = (NewerVersionError, ValueError)
+"""What the state machine raises for an entry or a snapshot of another program."""
 
 
 class Service(ServiceParts):
@@ -123,7 +135,10 @@ class Service(ServiceParts):
         except (Exception, asyncio.CancelledError) as error:
             await node.stop()
             if isinstance(error, GroupError) and error.__cause__ is not None:
+                _tell_how_to_start_afresh(error.__cause__, host)
                 raise error.__cause__ from None  # what a command has raised, or NewerVersionError
+            if type(error) in _MISFITS and not hasattr(node, "group"):  # the snapshot was not loaded
+                _tell_how_to_start_afresh(error, host)
             raise
         return node
 
@@ -146,10 +161,13 @@ class Service(ServiceParts):
     async def lifespan(self, application: object = None) -> AsyncIterator[None]:
         """Run the node as long as an ASGI application: `FastAPI(lifespan=app.lifespan)`.
 
+        In a reload a server may start the new process before the old one has ended. So this waits up to 35 s for a
+        directory that is locked, and then raises DataDirectoryError.
+
         A node that has failed serves nothing until it is restarted. So the process then gets SIGTERM, and ends with
         status 1 when the server has shut down, after ten seconds at the latest.
         """
-        host = (await self.start()).host
+        host = (await self._start_when_unlocked()).host
         watch = asyncio.create_task(_end_after_failure(host))
         try:
             yield
@@ -161,6 +179,45 @@ class Service(ServiceParts):
                 if host.failure.done():
                     end_process(1)
 
+    async def _start_when_unlocked(self) -> Node:
+        clock, end = asyncio.get_running_loop().time, None
+        while True:
+            try:
+                return await self.start()
+            except DataDirectoryError as error:
+                if not _is_locked(error) or (end is not None and clock() >= end):
+                    raise
+                if end is None:
+                    seconds = _seconds_to_wait(error.path)
+                    end = clock() + seconds
+                    logger.warning(
+                        "%s %s; waiting up to %g s for it to end, as in a reload", error.path, error.problem, seconds
+                    )
+            await asyncio.sleep(_RETRY_SECONDS)
+
+
+def _is_locked(error: DataDirectoryError) -> bool:
+    return error.problem.startswith("is locked")
+
+
+def _seconds_to_wait(lock: Path) -> float:
+    try:
+        is_new = time.time() - lock.stat().st_mtime < _NEW_LOCK_SECONDS  # its holder has written its id into it
+    except OSError:
+        is_new = True
+    return _NEW_LOCK_SECONDS if is_new else _RELOAD_SECONDS
+
+
+def _tell_how_to_start_afresh(error: BaseException, host: Host) -> None:
+    """Add to an error that says that the program does not fit the node's data."""
+    if (directory := host.options.data_dir) is None:
+        return
+    advice = f"To start afresh in development, delete the directory {directory.absolute()}; that deletes all its data"
+    if type(error) in _MISFITS:
+        error.args = (f"{error}. {advice}",)
+    elif not isinstance(error, OSError | DataDirectoryError):  # a class of the user's, whose arguments stay
+        error.add_note(advice)
+
 
 async def _open_host(settings: Settings) -> Host:
     if settings.admin_listen:
@@ -168,13 +225,15 @@ async def _open_host(settings: Settings) -> Host:
     try:
         return await Host.open(settings.host_options())
     except DataDirectoryError as error:
-        if error.problem.startswith("is locked"):
+        if _is_locked(error):
             raise DataDirectoryError(error.path, error.problem, ONE_PROCESS) from None
         raise
 
 
 async def _end_after_failure(host: Host) -> None:
     error = await asyncio.shield(host.failure)
+    if isinstance(error, NewerVersionError):  # a node may learn only after its start that an entry is committed
+        _tell_how_to_start_afresh(error, host)
     logger.critical("the process ends, because its node has failed: %s: %s", type(error).__name__, error)
     timer = threading.Timer(_EXIT_SECONDS, end_process, [1])
     timer.daemon = True
