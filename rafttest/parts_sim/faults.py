@@ -3,49 +3,57 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 from random import Random
-from typing import Final, cast
+from typing import Final
 
-from pyraft.service import ChangeRefusedError, HostError
-from rafttest.host_sim.system.network import VirtualNetwork
+import msgspec
+
+from pyraft.service import ChangeRefusedError, HostError, Node
+from pyraft.service.levels import LEVELS
+from pyraft.service.parts.state import PartsState
 from rafttest.host_sim.system.process import Process
-from rafttest.parts_sim.laws import MOST_DRIFT, Judge, virtual_loop
+from rafttest.parts_sim.cluster import SimulatedCluster
+from rafttest.parts_sim.laws import Judge, virtual_loop
+from rafttest.parts_sim.options import Options
 from rafttest.parts_sim.workload import Workload
-from rafttest.service import Cluster, ClusterNode
+from rafttest.service import ClusterNode
 
-FAULTS: Final = ("crash", "stop", "pause", "cut", "transfer", "snapshot", "clients", "clocks", "upgrade", "rollback")
-"""`clients`: they are paused and killed. `clocks`: each machine's has a rate of its own. `upgrade`: restarts bring
-version 2, and an operator tries to put it into force. `rollback`: restarts bring either version, and nobody upgrades.
-"""
 _MEAN_SECONDS: Final = 2.0
 _FIRST_CLIENT: Final = 1001
+_MOST_MEMBERS: Final = 4
+_HIGHEST_LATENCY: Final = 1.0
+_LEAST_DOWNTIME: Final = 2.0
+"""The seconds that a restore takes. Epochs are whole seconds of the wall clock."""
 
 
 class Nemesis:
-    """Causes `faults` until `heal`, and runs the processes of the clients."""
+    """Causes the faults until the workload is calm, and runs the processes of the clients."""
 
     def __init__(
-        self, cluster: Cluster, workload: Workload, judge: Judge, random: Random, faults: Collection[str]
+        self, cluster: SimulatedCluster, workload: Workload, judge: Judge, random: Random, options: Options
     ) -> None:
         self._cluster = cluster
         self._workload = workload
         self._judge = judge
         self._random = random
-        self._faults = faults
+        self._options = options
+        self._faults = options.faults
         self._clients: dict[int, Process] = {}
         self._busy: set[int] = set()
         """Nodes that are being stopped, started or paused."""
         self._tasks: list[asyncio.Task[None]] = []
 
-    async def begin(self, clients: int) -> None:
-        """Give the machines their clocks, and start the clients and the faults."""
-        if "clocks" in self._faults:
-            for node in self._cluster:
-                node.clock_rate = self._draw_rate()
-                await node.restart()
-        for machine in range(_FIRST_CLIENT, _FIRST_CLIENT + clients):
+    async def begin(self, tasks: asyncio.TaskGroup) -> None:
+        """Start the nodes, each with its clock, then the clients and the faults."""
+        cluster = self._cluster
+        for node in cluster:
+            node.clock_rate = self._draw_rate()
+        await cluster.start()
+        level = 1 if "level" in self._faults else LEVELS.newest
+        await self._until(lambda: all(node.node.machine.cluster and node.node.level == level for node in cluster))
+        for machine in range(_FIRST_CLIENT, _FIRST_CLIENT + self._options.clients):
             self._start_client(machine)
         causes = {
             "crash": self._crash,
@@ -56,16 +64,23 @@ class Nemesis:
             "snapshot": self._snapshot,
             "clients": self._disturb_client,
             "upgrade": self._upgrade,
+            "latency": self._change_latency,
+            "late": self._delay_answers,
+            "members": self._change_members,
+            "restore": self._restore,
+            "level": self._raise_level,
         }
-        self._tasks = [asyncio.create_task(self._go_on(causes[name])) for name in self._faults if name in causes]
+        self._tasks = [tasks.create_task(self._go_on(causes[name])) for name in self._faults if name in causes]
 
-    async def heal(self) -> None:
-        """Return when the faults have ended, and all nodes run version 2."""
-        await asyncio.gather(*self._tasks)
+    async def heal(self) -> bool:
+        """Return True when the faults have ended, and all members run version 2."""
+        await self._until(lambda: all(task.done() for task in self._tasks))
         self._judge.note("heal")
-        for node in self._cluster:
+        for node in self._cluster.members:
             if node.service is not self._workload.services[2]:
+                self._check(node)
                 await node.restart(self._workload.services[2])
+        return True
 
     async def _go_on(self, cause: Callable[[], Awaitable[None]]) -> None:
         while True:
@@ -75,21 +90,40 @@ class Nemesis:
             await cause()
 
     async def _wait(self, mean: float) -> None:
-        await asyncio.sleep(min(self._random.expovariate(1 / mean), 3 * mean))
+        await asyncio.sleep(self._options.pace * min(self._random.expovariate(1 / mean), 3 * mean))
+
+    async def _until(self, condition: Callable[[], object]) -> None:
+        while not condition():
+            await asyncio.sleep(self._options.tick)
 
     def _draw_rate(self) -> float:
-        return 1 + self._random.choice((-MOST_DRIFT, 0, MOST_DRIFT)) if "clocks" in self._faults else 1.0
+        return 1 + self._random.choice((-1, 0, 1)) * self._judge.drift
+
+    def _holders(self) -> list[Process]:
+        return [process for held, process in self._judge.holders.values() if held.until and process.is_alive]
+
+    def _free(self) -> list[ClusterNode]:
+        return [node for node in self._cluster.members if node.id not in self._busy]
 
     @asynccontextmanager
     async def _some_node(self, what: str) -> AsyncIterator[ClusterNode]:
         """Take a node that no other fault has; often the leader."""
-        while not (free := [node for node in self._cluster if node.id not in self._busy]):
-            await asyncio.sleep(0.1)
+        await self._until(self._free)
+        free = self._free()
         node = self._random.choice(free + [node for node in free if node.node.group.leader == node.id])
         self._judge.note(f"{what} {node.id}", what)
         self._busy.add(node.id)
         yield node
         self._busy.remove(node.id)
+
+    async def _take(self, nodes: Iterable[ClusterNode]) -> None:
+        """Keep other faults away from these nodes, once each is free."""
+        wanted = {node.id for node in nodes}
+        while True:
+            wanted, self._busy = wanted & self._busy, wanted | self._busy
+            if not wanted:
+                return
+            await asyncio.sleep(self._options.tick)
 
     # -- nodes
 
@@ -134,12 +168,12 @@ class Nemesis:
     async def _transfer(self) -> None:
         async with self._some_node("transfers") as node:
             with suppress(HostError):
-                await node.run(node.node.group.transfer(self._random.randint(1, len(self._cluster))))
+                await node.run(node.node.group.transfer(self._random.choice(self._cluster.members).id))
 
     async def _snapshot(self) -> None:
         async with self._some_node("snapshots") as node:
             with suppress(HostError):
-                await node.run(node.node.group.snapshot(seconds=1.0))
+                await node.run(node.node.group.snapshot(seconds=self._options.pace))
 
     async def _upgrade(self) -> None:
         if "rollback" in self._faults:  # a node that goes back during an upgrade stops, and is meant to
@@ -152,23 +186,145 @@ class Nemesis:
             except HostError:
                 return
 
+    async def _raise_level(self) -> None:
+        async with self._some_node("attempts to raise the level") as node:
+            if node.node.level == LEVELS.newest:
+                return
+            if "rollback" in self._faults and node.service is self._workload.services[2]:  # it would raise the version
+                return
+            with suppress(HostError):
+                await node.upgrade()
+            if node.node.level == LEVELS.newest:
+                self._judge.note("raised", "levels raised")
+
+    # -- the network
+
+    async def _change_latency(self) -> None:
+        """For a while, let it be lower or higher than the nodes were set up for."""
+        usual = self._options.latency
+        self._cluster.latency = min(max(usual, 0.03) * 10 ** self._random.uniform(-0.5, 1.2), _HIGHEST_LATENCY)
+        self._judge.note(f"latency {self._cluster.latency:.3f}", "changes of latency")
+        await self._wait(1.5)
+        self._cluster.latency = usual
+
+    async def _delay_answers(self) -> None:
+        """Let a holder get its answers late, but in time. Afterwards its requests may be held up beyond its lease."""
+        cluster, ttl = self._cluster, self._options.ttl
+        if not (holders := self._holders()):
+            return
+        machine = self._random.choice(holders).machine
+        delay = cluster.late[machine] = ttl * self._random.uniform(0.25, 0.5)
+        self._judge.note(f"late {machine} {delay:.3f}", "late answers to a holder")
+        await asyncio.sleep(ttl * self._random.uniform(0.2, 0.8))
+        if self._random.random() < 0.7:
+            self._judge.note(f"silent {machine}")
+            ways = {(machine, node.id) for node in cluster.members}
+            cluster.network.cut |= ways
+            await asyncio.sleep(1.3 * ttl)
+            cluster.network.open(ways)
+        cluster.late[machine] = 0.0
+        await asyncio.sleep(delay)  # what was delayed is still under way
+        del cluster.late[machine]
+
+    # -- members and restores
+
+    async def _change_members(self) -> None:
+        cluster = self._cluster
+        if cluster.is_changing:
+            return
+        cluster.is_changing = True
+        size, old = len(cluster.members), self._random.choice(cluster.members)
+        what = self._random.choice(["replaced"] + ["added"] * (size < _MOST_MEMBERS) + ["removed"] * (size > 1))
+        if what != "removed":
+            await self._add()
+        if what != "added":
+            await self._remove(old)
+        self._judge.note(f"members {[node.id for node in cluster.members]}", f"members {what}")
+        cluster.is_changing = False
+
+    async def _add(self) -> None:
+        node = self._cluster.new_joiner(self._workload.services[2])
+        self._judge.note(f"join {node.id}")
+        node.clock_rate = self._draw_rate()
+        self._busy.add(node.id)
+        await node.restart()
+        self._busy.remove(node.id)
+        await self._until(lambda: node.is_up and node.id in (now := node.node.group.members).voters and not now.goal)
+
+    async def _remove(self, node: ClusterNode) -> None:
+        cluster = self._cluster
+        self._judge.note(f"remove {node.id}")
+        self._workload.leaving.add(node.id)
+        while True:
+            asked = self._random.choice([one for one in cluster.members if one is not node])
+            with suppress(HostError):
+                await asked.run(asked.node.group.change(remove=[node.id]))
+                break
+            await self._wait(0.3)
+        await self._take([node])
+        self._check(node)
+        node.kill()
+        cluster.members.remove(node)
+        for process in list(self._clients.values()):  # they are given the new addresses
+            self._restart_client(process)
+
+    async def _restore(self) -> None:
+        """Take a backup, lose the cluster a little later, and found another at the same addresses."""
+        cluster, archive = self._cluster, b""
+        async with self._some_node("backups") as node:
+            with suppress(HostError):
+                archive = await node.run(_back_up(node.node))
+        await self._wait(1.0)
+        if not archive or cluster.is_changing:
+            return
+        cluster.is_changing = True
+        await self._take(cluster.members)
+        for node in cluster.members:
+            self._check(node)
+            node.kill()
+        await asyncio.sleep(max(self._options.ttl, _LEAST_DOWNTIME))  # two clusters do not exclude each other's holders
+        self._judge.end_cluster()
+        saved = cluster.restore(archive)
+        values = {key.decode(): msgspec.msgpack.decode(pair[0]) for key, pair in saved.keys.pairs.items()}
+        await cluster.start()
+        self._busy -= {node.id for node in cluster.members}
+
+        def begun() -> list[PartsState]:
+            states = [node.state(PartsState) for node in cluster.members if node.is_up]
+            return [state for state in states if state.epoch > saved.epoch]
+
+        await self._until(begun)
+        self._judge.begin_cluster(begun()[0].keys.history.oldest - 1, values)
+        cluster.is_changing = False
+
     # -- clients
 
     def _start_client(self, machine: int) -> None:
         process = self._clients[machine] = Process(machine, self._draw_rate())
-        client = self._cluster.client(self._workload.services[1], seconds=3.0)
+        client = self._cluster.client(self._workload.services[1], seconds=3.0 * self._options.pace)
         process.context.copy().run(asyncio.create_task, self._workload.use(client))
 
     async def _disturb_client(self) -> None:
         if not self._clients:
             return
-        loop, process = virtual_loop(), self._random.choice(list(self._clients.values()))
+        clients = list(self._clients.values())
+        loop, process = (
+            virtual_loop(),
+            self._random.choice([one for one in self._holders() if one in clients] or clients),
+        )
         self._judge.note(f"disturb {process.machine}")
         if self._random.random() < 0.5:
             process.is_paused = True
             await self._wait(1.5)
             loop.resume(process)
         else:
-            process.die()
-            cast(VirtualNetwork, loop.network).end_process(process, False)
-            self._start_client(process.machine)
+            self._restart_client(process)
+
+    def _restart_client(self, process: Process) -> None:
+        process.die()
+        self._cluster.network.end_process(process, False)
+        self._start_client(process.machine)
+
+
+async def _back_up(node: Node) -> bytes:
+    return b"".join([piece async for piece in node.group.backup()])

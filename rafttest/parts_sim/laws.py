@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 from typing import Final, cast
 
 from pyraft.service import Change, Held, Turn
@@ -22,6 +23,11 @@ LAWS: Final[Mapping[str, str]] = {
     "P7": "a holder that has lost its lock, and a job whose node does not lead, are interrupted",
     "P8": "after the faults, locks are granted, jobs run and keys expire",
     "P9": "no call raises an error that it does not document, and no node fails",
+    "P10": "a key expires soon after its time, however much is written",
+    "P11": "a turn of a job begins soon after it is due",
+    "P12": "the lock of a dead holder is released soon after its ttl",
+    "P13": "after a restore no revision is used again, and every older watch raises HistoryLostError",
+    "P14": "a snapshot holds exactly the state of its index, and no node reports a problem with one",
 }
 
 COVERAGE_POINTS: Final[Mapping[str, str]] = {
@@ -35,6 +41,19 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "upgrades refused": "a member ran version 1",
     "rollbacks": "a node went back to version 1",
     "snapshots": "a node has made one on demand, to start from it later",
+    "commands during a snapshot": "a node has applied a command between its capture and the end of the writing",
+    "changes of latency": "the network became slower or faster",
+    "locks held at a high latency": "one way through the network took half a second or more",
+    "late answers to a holder": "what was sent to the holder of a lock came late, and what it sent did not",
+    "members added": "a joiner became a voter",
+    "members removed": "a voter has left",
+    "members replaced": "a joiner has taken the place of a voter",
+    "restores": "a new cluster began with a backup",
+    "watches that lost their history": "a watch from before a restore raised HistoryLostError",
+    "levels raised": "a cluster that began at level 1 has reached the newest during the faults",
+    "long leases timed": "one ended beside heavy writing, with no time excused",
+    "turns timed": "one began with no time excused since the turn before",
+    "dead holders timed": "the lock of one was released with no time excused",
 }
 
 MOST_DRIFT: Final = 0.09
@@ -46,21 +65,59 @@ def virtual_loop() -> VirtualLoop:
     return cast(VirtualLoop, asyncio.get_running_loop())
 
 
-class Judge:
-    """Hears what every process sees. Its times are those of the simulation, unless they say otherwise."""
+def running_process() -> Process:
+    """Return the node or client whose code calls this."""
+    process = PROCESS.get()
+    assert process is not None
+    return process
 
-    def __init__(self) -> None:
+
+@dataclass(slots=True)
+class Timeline:
+    """The keys in one cluster. A restore begins another."""
+
+    revision: int
+    """The revision up to which all changes are known."""
+    expiries: dict[str, float | None] = field(default_factory=dict)
+    """The earliest time at which each key may expire; None: never."""
+    changes: dict[int, Change] = field(default_factory=dict)
+    """By revision, as far as a watch of all keys has brought them."""
+    has_ended: bool = False
+
+
+@dataclass(slots=True)
+class Watched:
+    """A watch, and what it has brought."""
+
+    timeline: Timeline
+    process: Process
+    prefix: str
+    after: int
+    brought: list[Change] = field(default_factory=list)
+    is_open: bool = True
+
+
+class Judge:
+    """Hears what every process sees. Its times are those of the simulation, unless they say otherwise. `drift`: the
+    share by which the clocks of this run may be too fast or too slow.
+    """
+
+    def __init__(self, drift: float) -> None:
+        self.drift = drift
         self.violation: Violation | None = None
         self.is_broken = asyncio.Event()
         self.counts: dict[str, int] = {}
         self.trace: list[str] = []
-        self.changes: dict[int, Change] = {}
-        """All changes of keys, by revision, as far as a watch of all keys has brought them."""
+        self.timeline = Timeline(1)
         self.turns: dict[str, int] = {}
-        self._holders: dict[str, tuple[Held, Process]] = {}
-        self._expiries: dict[str, float | None] = {}
-        """The earliest time at which each key may expire; None: never."""
-        self._watches: list[tuple[str, int, list[Change]]] = []
+        self.holders: dict[str, tuple[Held, Process]] = {}
+        """The last holder of each lock."""
+        self._highest = 0
+        """The highest revision that anybody has seen."""
+        self._spent = 0
+        """What that was at the last restore."""
+        self._timelines = [self.timeline]
+        self._watches: list[Watched] = []
         self._acknowledged: list[Change] = []
         self._totals: dict[int, int] = {}
 
@@ -86,11 +143,9 @@ class Judge:
 
     def hold(self, held: Held) -> None:
         """The running process has entered the block of a lock."""
-        process = PROCESS.get()
-        assert process is not None
         self.note(f"hold {held.name} {held.token}", "locks held")
-        if held.name in self._holders:
-            last, its_process = self._holders[held.name]
+        if held.name in self.holders:
+            last, its_process = self.holders[held.name]
             left = last.until - virtual_loop().now * its_process.clock_rate
             if left > 0:
                 self.report("P1", f"{held} is granted while machine {its_process.machine} has {left:.3f} s of {last}")
@@ -98,7 +153,7 @@ class Judge:
                 self.report("P2", f"{held} follows {last}")
             if last.until:
                 self.note(f"ran out {last.token}", "leases that ran out")
-        self._holders[held.name] = (held, process)
+        self.holders[held.name] = (held, running_process())
 
     def take(self, turn: Turn, every: float) -> None:
         """The running process has begun a turn of a job."""
@@ -106,59 +161,92 @@ class Judge:
         self.note(f"turn {name} {turn.number}", "turns")
         if turn.number <= self.turns.get(name, 0):
             self.report("P4", f"turn {turn.number} of {name} begins after turn {self.turns[name]}")
-        if virtual_loop().now * (1 + MOST_DRIFT) < (turn.number - 1) * every:
+        if virtual_loop().now * (1 + self.drift) < (turn.number - 1) * every:
             self.report("P3", f"turn {turn.number} of {name}, which runs every {every} s, comes too early")
         self.turns[name] = turn.number
         self.hold(turn.lock)
 
     # -- keys
 
-    @staticmethod
-    def value(ttl: float | None) -> float | None:
+    def value(self, ttl: float | None) -> float | None:
         """Return the value for a key that is about to be written: the earliest time of its expiry."""
-        return None if ttl is None else virtual_loop().now + ttl / (1 + MOST_DRIFT)
+        return None if ttl is None else virtual_loop().now + ttl / (1 + self.drift)
 
-    def acknowledge(self, key: str, value: float | None, revision: int) -> None:
+    def acknowledge(self, write: Change) -> None:
         """A write has returned."""
-        self.note(f"set {key} {revision}", "keys written")
-        self._acknowledged.append(Change(key, value, revision))
+        self.note(f"set {write.key} {write.revision}", "keys written")
+        self._highest = max(self._highest, write.revision)
+        self._acknowledged.append(write)
 
-    @property
-    def revision(self) -> int:
-        """The revision up to which all changes are known."""
-        return len(self.changes) + 1
+    def begin_watch(self, prefix: str, back: int) -> Watched:
+        """The running process begins a watch, at most `back` changes before the last one that is known."""
+        timeline = self.timeline
+        after = timeline.revision - min(back, len(timeline.changes))
+        self._watches.append(Watched(timeline, running_process(), prefix, after))
+        return self._watches[-1]
 
-    def begin_watch(self, prefix: str, after: int) -> list[Change]:
-        """Return the list to which a watch adds what it brings; `check_watches` looks at it."""
-        self._watches.append((prefix, after, []))
-        return self._watches[-1][2]
-
-    def see(self, change: Change) -> None:
-        """A watch of all keys, which began at a known revision, has brought a change."""
-        if change.revision > self.revision + 1:
-            self.report("P5", f"a watch has skipped revision {self.revision + 1}, and brings {change}")
-        if change.revision != self.revision + 1:
+    def see(self, watch: Watched, change: Change) -> None:
+        """A watch has brought a change."""
+        watch.brought.append(change)
+        self._highest = max(self._highest, change.revision)
+        timeline = watch.timeline
+        if watch.prefix or change.revision <= timeline.revision:
             return
-        self.changes[change.revision] = change
+        if change.revision > timeline.revision + 1:
+            law = "P13" if timeline.has_ended else "P5"
+            self.report(law, f"a watch has skipped revision {timeline.revision + 1}, and brings {change}")
+        timeline.revision = change.revision
+        timeline.changes[change.revision] = change
         if not change.is_deleted:
-            self._expiries[change.key] = change.value
+            timeline.expiries[change.key] = change.value
             return
         self.note(f"expired {change.key}", "keys expired")
-        earliest = self._expiries.pop(change.key, None)
+        earliest = timeline.expiries.pop(change.key, None)
         if earliest is None or virtual_loop().now < earliest:
             self.report("P3", f"{change.key} has expired at {virtual_loop().now:.3f}; it had until {earliest}")
 
+    def lose_history(self, watch: Watched) -> None:
+        """A watch has raised HistoryLostError. No run has more changes than the history keeps."""
+        self.note("history lost", "watches that lost their history")
+        if not watch.timeline.has_ended:
+            self.report("P5", f"a watch of {watch.prefix!r} after {watch.after} has lost its history without a restore")
+
     def check_watches(self) -> None:
-        """Compare all watches and acknowledged writes with `changes`, as far as that goes: a write may still come."""
+        """Compare all watches and acknowledged writes with the timelines, as far as they go: a write may still come."""
+        known = {revision: change for one in self._timelines for revision, change in one.changes.items()}
         for write in self._acknowledged:
-            if write.revision <= self.revision and self.changes.get(write.revision) != write:
-                self.report("P5", f"{write} was acknowledged; watches have {self.changes.get(write.revision)}")
-        for prefix, after, brought in self._watches:
-            seen = [one for one in brought if one.revision <= self.revision]
-            due = [one for one in self.changes.values() if one.revision > after and one.key.startswith(prefix)]
+            if known.get(write.revision, write) != write:
+                self.report("P5", f"{write} was acknowledged; watches have {known[write.revision]}")
+        for watch in self._watches:
+            prefix, after, timeline = watch.prefix, watch.after, watch.timeline
+            seen = [one for one in watch.brought if one.revision <= timeline.revision]
+            due = [one for one in timeline.changes.values() if one.revision > after and one.key.startswith(prefix)]
             if seen != due[: len(seen)]:
                 got, expected = ([one.revision for one in changes] for changes in (seen, due))
                 self.report("P5", f"a watch of {prefix!r} after {after} has the revisions {got}; expected {expected}")
+
+    # -- restores
+
+    def end_cluster(self) -> None:
+        """All nodes are gone, and a backup is about to be restored. It may lack turns and commands."""
+        self.timeline.has_ended = True
+        self._spent = self._highest
+        self.turns.clear()
+        self._totals.clear()
+
+    def begin_cluster(self, revision: int, values: dict[str, float | None]) -> None:
+        """The restored cluster has begun with these keys; its history has the changes after `revision`."""
+        self.note(f"restored at {revision}", "restores")
+        if revision <= self._spent:
+            self.report(
+                "P13", f"the new cluster goes on from revision {revision}; the old one had reached {self._spent}"
+            )
+        self.timeline = Timeline(revision, values)
+        self._timelines.append(self.timeline)
+
+    def has_old_watches(self) -> bool:
+        """Return True if a watch from before a restore still waits for changes."""
+        return any(one.timeline.has_ended and one.is_open and one.process.is_alive for one in self._watches)
 
     # -- versions
 

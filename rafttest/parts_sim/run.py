@@ -4,40 +4,31 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, replace
+from functools import partial
 from random import Random
 from typing import Final
+from unittest.mock import AsyncMock, patch
 
-from pyraft.host import GroupOptions
 from pyraft.service import HostError, LockLostError, NewerVersionError
+from pyraft.service.levels import LEVELS
 from rafttest import service
-from rafttest.parts_sim.faults import FAULTS, Nemesis
-from rafttest.parts_sim.laws import Judge
+from rafttest.parts_sim.cluster import SimulatedCluster
+from rafttest.parts_sim.faults import Nemesis
+from rafttest.parts_sim.lateness import Deadlines
+from rafttest.parts_sim.laws import MOST_DRIFT, Judge
+from rafttest.parts_sim.options import FAULTS, Options, draw_options
 from rafttest.parts_sim.workload import Sum, Workload
 from rafttest.sim.checker.violation import Violation
 from rafttest.sim.reduce import Reducer
 
-_TICK_SECONDS: Final = 0.1
 _HEALING_SECONDS: Final = 60.0
 _LOOK_SECONDS: Final = 0.1
 _RECENT: Final = 400
 _MOST_RUNS: Final = 30
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Options:
-    """The decisions of a seed. Times are in virtual seconds."""
-
-    nodes: int
-    clients: int
-    seconds: float
-    """The time for which there are faults."""
-    latency: float
-    ttl: float
-    every: float
-    snapshot_entries: int
-    faults: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,19 +43,9 @@ class PartsRun:
         """Return the options of the run. Raises ValueError for an unknown fault."""
         if unknown := sorted(set(self.without) - set(FAULTS)):
             raise ValueError(f"expected some of {', '.join(FAULTS)}; got {', '.join(unknown)}")
-        random = Random(f"{self.seed} options")
-        faults = [name for name in FAULTS if random.random() < (0.25 if name == "rollback" else 0.6)]
-        seconds = random.uniform(6.0, 10.0)
-        return Options(
-            nodes=random.choice((1, 3, 3, 3, 3)),
-            clients=random.choice((0, 1, 2)),
-            seconds=seconds if self.until is None else min(seconds, self.until * _TICK_SECONDS),
-            latency=random.choice((0.0005, 0.005, 0.03)),
-            ttl=random.choice((0.7, 1.5, 3.0)),
-            every=random.choice((0.5, 1.5)),
-            snapshot_entries=random.choice((20, 10_000)),
-            faults=tuple(name for name in faults if name not in self.without),
-        )
+        drawn = draw_options(Random(f"{self.seed} options"))
+        seconds = drawn.seconds if self.until is None else min(drawn.seconds, self.until * drawn.tick)
+        return replace(drawn, seconds=seconds, faults=tuple(name for name in drawn.faults if name not in self.without))
 
     def arguments(self) -> str:
         """Return the arguments of the command that repeats the run."""
@@ -94,7 +75,8 @@ class PartsResult:
 
 def simulate(one: PartsRun, keeps_all: bool = False) -> PartsResult:
     """Run a seed: faults first, then a time without. It stops at the first violation."""
-    options, judge = one.options(), Judge()
+    options = one.options()
+    judge = Judge(MOST_DRIFT if "clocks" in options.faults else 0.0)
     result = None
 
     def conclude() -> PartsResult:
@@ -106,14 +88,17 @@ def simulate(one: PartsRun, keeps_all: bool = False) -> PartsResult:
         tasks = [asyncio.create_task(_play(one.seed, options, judge)), asyncio.create_task(judge.is_broken.wait())]
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         if tasks[0].done() and (error := tasks[0].exception()) is not None:
+            error = error.exceptions[0] if isinstance(error, ExceptionGroup) else error
             judge.report("P6" if isinstance(error, NewerVersionError) else "P9", f"{type(error).__name__}: {error}")
         result = conclude()  # what the end of the loop causes is no part of the run
 
     logger = logging.getLogger("pyraft")
     level = logger.level
     logger.setLevel(logging.CRITICAL)
+    stays_at_level_1 = patch("pyraft.service.node.raise_at_founding", AsyncMock(return_value=True))
     try:
-        service.run(main(), seed=one.seed, latency=options.latency)
+        with stays_at_level_1 if "level" in options.faults else nullcontext():
+            service.run(main(), seed=one.seed, seconds=math.inf)
     except AssertionError as error:  # the cluster's own checks
         assert result is not None
         return replace(result, violation=result.violation or Violation("P9", f"{error}: {error.__cause__!r}"))
@@ -124,29 +109,34 @@ def simulate(one: PartsRun, keeps_all: bool = False) -> PartsResult:
 
 
 async def _play(seed: int, options: Options, judge: Judge) -> None:
-    workload = Workload(judge, Random(f"{seed} workload"), options.ttl, options.every)
-    group = GroupOptions(
-        election_ticks=5, request_seconds=2.0, snapshot_entries=options.snapshot_entries, catch_up_entries=3
+    deadlines = Deadlines(judge, options)
+    workload = Workload(judge, deadlines, Random(f"{seed} workload"), options)
+    cluster = SimulatedCluster(workload.services[1], judge, Random(f"{seed} threads"), options)
+    workload.runs_old_version = lambda node: any(
+        cluster[id].service is workload.services[1] for id in node.group.members.ids
     )
-    cluster = await service.start_cluster(workload.services[1], options.nodes, options=group, replay=False)
-    workload.runs_old_version = lambda: any(node.service is workload.services[1] for node in cluster)
-    nemesis = Nemesis(cluster, workload, judge, Random(f"{seed} faults"), options.faults)
-    await nemesis.begin(options.clients)
-    await asyncio.sleep(options.seconds)
-    workload.is_calm = True
-    await nemesis.heal()
-    await _check_the_end(cluster, judge)
+    nemesis = Nemesis(cluster, workload, judge, Random(f"{seed} faults"), options)
+    async with asyncio.TaskGroup() as tasks:
+        checks = [tasks.create_task(one) for one in (deadlines.enforce(cluster), cluster.look_for_snapshot_problems())]
+        await nemesis.begin(tasks)
+        await asyncio.sleep(options.seconds)
+        workload.is_calm = True
+        await _check_the_end(cluster, nemesis, judge, options.pace)
+        for check in checks:
+            check.cancel()
 
 
-async def _check_the_end(cluster: service.Cluster, judge: Judge) -> None:
+async def _check_the_end(cluster: SimulatedCluster, nemesis: Nemesis, judge: Judge, pace: float) -> None:
     """Without faults, all parts must work again, and all members be equal."""
-    first, turn = cluster[1], judge.turns.get("job:report", 0)
+    demand = partial(_demand, judge, pace)
+    await demand("P8", "a change of members or a restore does not end", nemesis.heal)
+    first, turn = cluster.members[0], judge.turns.get("job:report", 0)
 
     async def upgrade() -> bool:
-        return await first.upgrade(2) == 2
+        return await first.upgrade() == 2 and first.node.level == LEVELS.newest
 
     async def lock() -> bool:
-        async with first.node.lock("a") as held:
+        async with first.node.lock("a", ttl=10 * pace) as held:
             judge.hold(held)
         return True
 
@@ -154,28 +144,32 @@ async def _check_the_end(cluster: service.Cluster, judge: Judge) -> None:
         return judge.turns.get("job:report", 0) > turn
 
     async def expire() -> bool:
-        items = await first.kv.items()
-        watch = first.kv.watch(after=judge.revision)
-        while judge.revision < items.revision:
-            judge.see(await anext(watch))
+        items, watched = await first.kv.items(), judge.begin_watch("", 0)
+        watch = first.kv.watch(after=watched.after)
+        while judge.timeline.revision < items.revision:
+            judge.see(watched, await anext(watch))
         return not any(items.values())
 
+    async def end_watches() -> bool:
+        return not judge.has_old_watches()
+
     async def agree() -> bool:
-        for node in cluster:
+        for node in cluster.members:
             judge.compare(node.id, node.state(Sum).changes, node.state(Sum).total)
-        return len({node.node.machine.digest() for node in cluster}) == 1
+        return len({node.node.machine.digest(is_whole=True) for node in cluster.members}) == 1
 
-    await _demand(judge, "P8", "no upgrade", upgrade)
-    await _demand(judge, "P8", "the lock is not granted", lambda: first.run(lock()))
-    await _demand(judge, "P8", "the job does not run", run_job)
-    await _demand(judge, "P8", "keys do not expire, or a watch does not bring it", expire)
+    await demand("P8", "no upgrade", upgrade)
+    await demand("P8", "the lock is not granted", lambda: first.run(lock()))
+    await demand("P8", "the job does not run", run_job)
+    await demand("P8", "keys do not expire, or a watch does not bring it", lambda: first.run(expire()))
+    await demand("P13", "a watch from before the restore goes on", end_watches)
     judge.check_watches()
-    await _demand(judge, "P6", "the members differ", agree)
+    await demand("P6", "the members differ", agree)
 
 
-async def _demand(judge: Judge, law: str, failure: str, attempt: Callable[[], Awaitable[bool]]) -> None:
+async def _demand(judge: Judge, pace: float, law: str, failure: str, attempt: Callable[[], Awaitable[bool]]) -> None:
     """Repeat `attempt` until it returns True; report `law` if that takes too long."""
-    problem = ""
+    problem, seconds = "", _HEALING_SECONDS * pace
 
     async def succeeds() -> bool:
         nonlocal problem
@@ -186,11 +180,12 @@ async def _demand(judge: Judge, law: str, failure: str, attempt: Callable[[], Aw
             return False
 
     try:
-        async with asyncio.timeout(_HEALING_SECONDS):
+        async with asyncio.timeout(seconds):
             while not await succeeds():
-                await asyncio.sleep(_LOOK_SECONDS)
+                await asyncio.sleep(_LOOK_SECONDS * pace)
     except TimeoutError:
-        judge.report(law, f"{_HEALING_SECONDS:g} s after the last fault, {failure}{problem}")
+        judge.report(law, f"{seconds:g} s after the last fault, {failure}{problem}")
+        raise
 
 
 def shrink(one: PartsRun, law: str) -> PartsRun:
@@ -202,4 +197,4 @@ def shrink(one: PartsRun, law: str) -> PartsRun:
 
     reducer = Reducer(law, law_of, _MOST_RUNS)
     one = reducer.drop(one, list(one.options().faults))
-    return reducer.shorten(one, 5, round(one.options().seconds / _TICK_SECONDS))
+    return reducer.shorten(one, 5, round(one.options().seconds / one.options().tick))

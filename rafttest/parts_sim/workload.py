@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from random import Random
 from typing import Final
 
 from pyraft.service import (
+    Change,
     ConflictError,
     Held,
+    HistoryLostError,
     LockLostError,
     LockTimeoutError,
     Node,
     NotServedError,
+    RemovedError,
     Service,
     SessionExpiredError,
     State,
@@ -24,12 +28,15 @@ from pyraft.service import (
     migration,
 )
 from pyraft.service.parts import AsyncParts
-from rafttest.parts_sim.laws import Judge
+from rafttest.parts_sim.lateness import Deadlines
+from rafttest.parts_sim.laws import Judge, Watched, running_process
+from rafttest.parts_sim.options import Options
 
 _LOOK_SECONDS: Final = 0.05
 _MOST_LOOKS: Final = 3
 """An interruption takes no virtual time, so a holder that looks this often in vain has not had one."""
 _KEYS: Final = ("a/1", "a/2", "b/1", "b/2")
+_HEAVY_PER_SECOND: Final = 25
 
 
 class Sum(State):
@@ -60,25 +67,30 @@ class SignedSum(Sum):
 
 
 class Workload:
-    """`ttl`: that of locks; `every`: the period of jobs."""
+    """See the module."""
 
-    def __init__(self, judge: Judge, random: Random, ttl: float, every: float) -> None:
+    def __init__(self, judge: Judge, deadlines: Deadlines, random: Random, options: Options) -> None:
         self.is_calm = False
         """The faults are over: nothing is written any more, and no lock is held for long."""
-        self.services = {1: self._make_service(Sum, ttl, every), 2: self._make_service(SignedSum, ttl, every)}
-        self.runs_old_version: Callable[[], bool] = lambda: True
-        """Returns True if some member has version 1."""
+        self.runs_old_version: Callable[[Node], bool] = lambda _: True
+        """Returns True if one of the members that a node knows has version 1."""
+        self.leaving: set[int] = set()
+        """The nodes whose removal was asked for."""
         self._judge = judge
         self._random = random
-        self._ttl = ttl
-        self._every = every
+        self._deadlines = deadlines
+        self._options = options
+        self._ttl = options.ttl
+        self._every = options.every
+        self._look = _LOOK_SECONDS * options.pace
+        self.services = {1: self._make_service(Sum), 2: self._make_service(SignedSum)}
 
-    def _make_service(self, state: type[Sum], ttl: float, every: float) -> Service:
+    def _make_service(self, state: type[Sum]) -> Service:
         service = Service(state)
 
-        @service.singleton(every=every, ttl=ttl)
-        async def report(turn: Turn) -> None:
+        async def run(every: float, turn: Turn) -> None:
             self._judge.take(turn, every)
+            self._deadlines.note_turn(turn, every)
             node = service.node
             try:
                 await self._stay(turn.lock, lambda: node.group.leader == node.id)
@@ -86,9 +98,15 @@ class Workload:
                 self._judge.note("cancelled", "jobs cancelled" if node.group.leader != node.id else "")
                 raise
 
+        service.singleton(name="report", every=self._every, ttl=self._ttl)(partial(run, self._every))
+        if long := self._options.long_lease:
+            service.singleton(name="audit", every=long, ttl=self._ttl)(partial(run, long))
+
         @service.while_running
         async def work(node: Node) -> None:
-            await self._repeat(node, self._lock, self._lock, self._write, self._watch, partial(self._count, state))
+            heavy = [self._write_heavily] if long else []
+            count = partial(self._count, state)
+            await self._repeat(node, self._lock, self._lock, self._write, self._watch, count, *heavy)
 
         return service
 
@@ -99,7 +117,7 @@ class Workload:
     async def _repeat(self, caller: AsyncParts, *actions: Callable[[AsyncParts], Awaitable[None]]) -> None:
         async def repeat(action: Callable[[AsyncParts], Awaitable[None]]) -> None:
             while True:
-                await asyncio.sleep(self._random.expovariate(0.3 if self.is_calm else 2.0))
+                await asyncio.sleep(self._options.pace * self._random.expovariate(0.3 if self.is_calm else 2.0))
                 try:
                     await action(caller)
                 except LockLostError:
@@ -107,6 +125,8 @@ class Workload:
                 except (NotServedError, SessionExpiredError, LockTimeoutError) as error:
                     self._judge.note(type(error).__name__)
                 except Exception as error:
+                    if isinstance(error, RemovedError) and running_process().machine in self.leaving:
+                        return
                     self._judge.report("P9", f"{type(error).__name__}: {error}")
 
         await asyncio.gather(*map(repeat, actions))
@@ -115,6 +135,8 @@ class Workload:
         name, timeout = self._random.choice("aab"), self._random.choice((None, None, 0, 0.5))
         async with caller.lock(name, ttl=self._ttl, timeout=timeout) as held:
             self._judge.hold(held)
+            if self._deadlines.latency >= 0.5:
+                self._judge.note("slow", "locks held at a high latency")
             await self._stay(held)
 
     async def _take_turn(self, caller: AsyncParts) -> None:
@@ -126,41 +148,66 @@ class Workload:
     async def _stay(self, held: Held, may_run: Callable[[], bool] = lambda: True) -> None:
         """Stay in a block for a while, as code does that relies on being interrupted."""
         late = 0
-        for _ in range(self._random.choice((0, 1, 5, round(1.5 * self._ttl / _LOOK_SECONDS)))):
+        for _ in range(self._random.choice((0, 1, 5, round(self._random.uniform(1, 3) * self._ttl / self._look)))):
             if self.is_calm:
                 return
-            await asyncio.sleep(_LOOK_SECONDS)
+            await asyncio.sleep(self._look)
             late += not (held.is_held and may_run())
             if late == _MOST_LOOKS:
                 self._judge.report("P7", f"the holder of {held} goes on; is held: {held.is_held}, leads: {may_run()}")
 
     async def _write(self, caller: AsyncParts) -> None:
-        key, ttl = self._random.choice(_KEYS), self._random.choice((None, 0.05, 0.3, 1.0))
+        key, ttl = self._random.choice(_KEYS), self._random.choice((None, 0.05, 0.3, self._options.pace))
         revision = None
         if self._random.random() < 0.3:
             item = await caller.kv.find(key)
             revision = 0 if item is None else item.revision
             await asyncio.sleep(0.2 * self._random.random())
-        if self.is_calm:
-            return
-        value = self._judge.value(ttl)
         try:
-            self._judge.acknowledge(key, value, await caller.kv.set(key, value, ttl=ttl, if_revision=revision))
+            await self._set(caller, key, ttl, revision)
         except ConflictError:
             self._judge.note(f"conflict {key}", "conflicts")
 
+    async def _write_heavily(self, node: AsyncParts) -> None:
+        """Write a key with a long lease, then many with short ones, without waiting for each answer."""
+        if self.is_calm:
+            return
+        options, machine = self._options, running_process().machine
+
+        async def write(key: str, ttl: float) -> None:
+            with suppress(NotServedError, RemovedError):
+                await self._set(node, key, ttl)
+
+        async with asyncio.TaskGroup() as writes:
+            writes.create_task(write(f"long/{self._random.getrandbits(32):x}", options.long_lease))
+            for number in range(_HEAVY_PER_SECOND):
+                await asyncio.sleep(options.pace * options.nodes / _HEAVY_PER_SECOND)
+                writes.create_task(write(f"short/{machine}/{number % 3}", options.pace))
+
+    async def _set(self, caller: AsyncParts, key: str, ttl: float | None, if_revision: int | None = None) -> None:
+        if not self.is_calm:
+            value = self._judge.value(ttl)
+            write = Change(key, value, await caller.kv.set(key, value, ttl=ttl, if_revision=if_revision))
+            self._judge.acknowledge(write)
+            if ttl is not None:
+                self._deadlines.note_key(write, ttl)
+
     async def _watch(self, caller: AsyncParts) -> None:
-        judge = self._judge
-        prefix, after = self._random.choice(("", "", "a/")), self._random.randint(1, judge.revision)
-        seen, watch = judge.begin_watch(prefix, after), caller.kv.watch(prefix, after=after)
+        watched = self._judge.begin_watch(self._random.choice(("", "", "a/")), self._random.randrange(50))
+        try:
+            await self._follow(caller, watched)
+        except HistoryLostError:
+            self._judge.lose_history(watched)
+        finally:
+            watched.is_open = False
+
+    async def _follow(self, caller: AsyncParts, watched: Watched) -> None:
+        watch = caller.kv.watch(watched.prefix, after=watched.after)
         while True:
             try:
-                seen.append(await anext(watch))
+                self._judge.see(watched, await anext(watch))
             except NotServedError:  # the same watch goes on
-                await asyncio.sleep(_LOOK_SECONDS)
-                continue
-            if not prefix:
-                judge.see(seen[-1])
+                await asyncio.sleep(self._look)
 
     async def _count(self, state: type[Sum], node: AsyncParts) -> None:
         assert isinstance(node, Node)
@@ -173,6 +220,6 @@ class Workload:
             except VersionError:
                 self._judge.note("too early", "commands refused for their version")
                 return
-            if self.runs_old_version():
+            if self.runs_old_version(node):
                 self._judge.report("P6", "a command of version 2 was applied while a member has version 1")
         self._judge.compare(node.id, node.state(Sum).changes, node.state(Sum).total)

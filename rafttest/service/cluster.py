@@ -36,10 +36,16 @@ class _Loop(VirtualLoop):
     """A virtual loop with a network, and the clusters on it."""
 
     def __init__(self, seed: int, latency: float) -> None:
-        super().__init__()
+        super().__init__(lambda: self.thread_seconds())  # noqa: PLW0108 (a simulator replaces it)
+        self.thread_seconds: Callable[[], float] = lambda: 0.0
+        self.latency: Callable[[int, int], float] = lambda *_: latency
+        """The seconds from one machine to another."""
         self.random = Random(seed)
-        self.network = self.net = VirtualNetwork(self, self.random, lambda *_: latency, lambda _: None)
+        self.network = self.net = VirtualNetwork(self, self.random, self._latency_now, lambda _: None)
         self.clusters: list[Cluster] = []
+
+    def _latency_now(self, sender: int, to: int) -> float:
+        return self.latency(sender, to)
 
 
 def run(

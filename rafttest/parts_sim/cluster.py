@@ -1,0 +1,185 @@
+"""SimulatedCluster: a virtual cluster whose network and members change, and whose snapshots are all checked."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+from random import Random
+from tempfile import TemporaryDirectory
+from types import SimpleNamespace
+from typing import Any, cast
+from unittest.mock import patch
+
+from pyraft.host import GroupOptions, LogStore, MemoryLog, SnapshotStore, backup
+from pyraft.host.log.interface import Record, Write
+from pyraft.host.snapshots.files import Files
+from pyraft.service import Service, Settings
+from pyraft.service.machine import Machine
+from pyraft.service.parts.state import PartsState
+from pyraft.service.schema import Schema
+from rafttest.host_sim.system.disk import VirtualDisk
+from rafttest.parts_sim.laws import Judge
+from rafttest.parts_sim.options import Options
+from rafttest.service.cluster import Cluster, ClusterNode, _Loop
+
+
+class SimulatedCluster(Cluster):
+    """See the module. It is the only cluster on its loop, so the machine of a node has the node's id."""
+
+    def __init__(self, service: Service, judge: Judge, random: Random, options: Options) -> None:
+        self.latency = options.latency
+        """The seconds of one way through the network."""
+        self.late: dict[int, float] = {}
+        """By machine: the seconds by which all that is sent to it comes later."""
+        self.is_changing = False
+        """The members are being changed, or a backup is being restored."""
+        self._judge = judge
+        self._tick = options.tick
+        self._replayed: dict[int, tuple[int, Machine]] = {}
+        """By node: the index of its last snapshot, and a machine that has applied the log up to there."""
+        loop = cast(_Loop, asyncio.get_running_loop())
+        loop.latency = lambda _, to: self.latency + self.late.get(to, 0.0)
+        loop.thread_seconds = lambda: random.random() * options.thread_seconds
+        group = GroupOptions(
+            election_ticks=5,
+            request_seconds=2.0 * options.pace,
+            snapshot_entries=options.snapshot_entries,
+            catch_up_entries=3,
+        )
+        super().__init__(loop, service, options.nodes, group, replay=False)
+        self.network = loop.net
+        self.members = list(self)
+        """The nodes that are members or are joining, and were not switched off for ever."""
+        for node in self:
+            self._check_snapshots_of(node)
+
+    def _settings(self, id: int, **more: Any) -> Settings:
+        return super()._settings(id, tick_seconds=self._tick, **more)
+
+    async def start(self) -> None:
+        """Start all members at the same time."""
+        await asyncio.gather(*(node.restart() for node in self.members))
+
+    def undisturbed_leader(self) -> ClusterNode | None:
+        """Return the leader if all members run and follow it, and no fault delays a message; otherwise None."""
+        leader = None if self.is_changing or self.late or self.network.cut else self._leader()
+        if leader is None or any(not node.is_up or node._process.is_paused for node in self.members):
+            return None
+        group = leader.node.group
+        is_followed = all(
+            (one.node.group.leader, one.node.group.term) == (leader.id, group.term) for one in self.members
+        )
+        return leader if is_followed else None
+
+    def new_joiner(self, service: Service) -> ClusterNode:
+        """Return a further member, which is not started yet."""
+        id = len(self) + 1
+        settings = self._settings(id, join=[one.settings.listen for one in self.members])
+        node = self._nodes[id] = ClusterNode(self, service, settings)
+        self._check_snapshots_of(node)
+        self.members.append(node)
+        return node
+
+    # -- restores
+
+    def restore(self, archive: bytes) -> PartsState:
+        """Replace the members, which are down, by the founders of a new cluster at the same addresses. Return the keys
+        and locks that they will begin with.
+        """
+        founders = {node.id: node.settings.listen for node in self.members}
+        with TemporaryDirectory() as directory:
+            path = Path(directory, "backup")
+            path.write_bytes(archive)
+            index = backup.verify(path).index
+            for old in self.members:
+                node = self._nodes[old.id] = ClusterNode(self, old.service, self._settings(old.id, founders=founders))
+                node.clock_rate = old.clock_rate
+                self._fill_disk(node, path)
+                self._check_snapshots_of(node)
+        self.members = [self[id] for id in founders]
+        for lost in [later for later in self._history.entries if later > index]:
+            del self._history.entries[lost]
+        self._replayed.clear()
+        return _parts_of(self._replay(self.members[0], index))
+
+    def _fill_disk(self, node: ClusterNode, path: Path) -> None:
+        """Run the real `restore`, with a virtual disk in place of its directory."""
+
+        def open_log(_: Path, **identity: Any) -> LogStore:
+            number = self._loop.random.getrandbits(61)
+            make_log = partial(MemoryLog, random=lambda _: number, **identity)
+            node._disk = VirtualDisk(node.id, self._loop.random, self._loop.spend, make_log)
+            return node._disk.open()
+
+        settings = node.settings
+        with patch.multiple(
+            backup, find_kind=lambda _: SimpleNamespace(open=open_log), snapshots_in=lambda _: _snapshots_of(node)
+        ):
+            unused = path.with_name("unused")
+            backup.restore(path, unused, cluster=settings.cluster, node=node.id, founders=settings.founders)
+
+    # -- snapshots
+
+    async def look_for_snapshot_problems(self) -> None:
+        """Report a node that says it has one, until cancelled."""
+        while True:
+            await asyncio.sleep(5 * self._tick)
+            for node in self.members:
+                if node.is_up and (problem := node.node.group.status().snapshot_problem):
+                    self._judge.report("P14", f"node {node.id} reports: {problem}")
+
+    def _check_snapshots_of(self, node: ClusterNode) -> None:
+        node._disk.wrote = partial(self._check_snapshots, node)
+
+    def _check_snapshots(self, node: ClusterNode, records: Sequence[Record]) -> None:
+        """Compare each snapshot that the log names with the state that the entries up to its index give."""
+        for record in records:
+            if isinstance(record, Write) and record.snapshot is not None:
+                index = record.snapshot.metadata.index
+                loaded = Machine(self._newest_schema())
+                with _snapshots_of(node).open(record.group, record.snapshot) as reader:
+                    loaded.install(reader.read("state"))
+                got, expected = _contents(loaded), _contents(self._replay(node, index))
+                for name in (name for name in expected if got[name] != expected[name]):
+                    detail = f"has the {name} {got[name]}; the log gives {expected[name]}"
+                    self._judge.report("P14", f"the snapshot of node {node.id} at index {index} {detail}")
+                applied = node.node.group.status().applied if node.is_up else 0
+                if any(later in self._history.entries for later in range(index + 1, applied + 1)):
+                    self._judge.note(f"snapshot {index}", "commands during a snapshot")
+
+    def _newest_schema(self) -> Schema:
+        return max((node.service.schema for node in self), key=lambda schema: schema.versions.newest)
+
+    def _replay(self, node: ClusterNode, index: int) -> Machine:
+        reached, machine = self._replayed.get(node.id, (0, None))
+        if machine is None or reached > index or machine.schema is not self._newest_schema():
+            reached, machine = 0, Machine(self._newest_schema())
+        entries = self._history.entries
+        machine.apply([request for one in range(reached + 1, index + 1) for request in entries.get(one, ())])
+        self._replayed[node.id] = (index, machine)
+        return machine
+
+
+def _snapshots_of(node: ClusterNode) -> SnapshotStore:
+    return SnapshotStore(cast(Files, node._disk.files))
+
+
+def _parts_of(machine: Machine) -> PartsState:
+    return next(state for state in machine.states.values() if isinstance(state, PartsState))
+
+
+def _contents(machine: Machine) -> dict[str, object]:
+    """Return what is replicated, by name. It does not rely on `capture`, nor on the digest alone."""
+    parts = _parts_of(machine)
+    return {
+        "state": machine.states[""],
+        "keys": {key: pair[:2] for key, pair in parts.keys.pairs.items()},
+        "history": list(parts.keys.history.events),
+        "leases": [(sorted(one.rows()), sorted(one.batch()[1])) for one in (parts.leases, parts.holds)],
+        "queues": parts.queues,
+        "turns": parts.turns,
+        "version and level": (machine.version, machine.format_level),
+        "digest": machine.digest(is_whole=True).hex(),
+    }
