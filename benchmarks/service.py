@@ -4,6 +4,10 @@ Three processes on this machine, compiled as in the wheel and on uvloop. Each ha
 `pyraft.service`, and a state machine of bytes that does the same. The callers are tasks of the leader; they write 16
 bytes to one of 1,000 keys, to each group in turn. Then three processes of PySyncObj get the same load. pyraft syncs
 every write to a disk; PySyncObj syncs nothing.
+
+`--only watches`: the leader's processor time for a write beside 2,000 idle watches, its own or those of a client in
+another process, against one without. `--only large`: elections and the longest wait of a write, while a state of
+300,000 records is written to and makes snapshots.
 """
 
 from __future__ import annotations
@@ -17,8 +21,9 @@ import statistics
 import sys
 import tempfile
 import time
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
+from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
 from typing import Any, Final
@@ -28,9 +33,13 @@ import msgspec
 from benchmarks import builds
 from pyraft.host import Group, HostError, Request, new_event_loop
 from pyraft.processes import Child, Supervisor, free_ports
-from pyraft.service import Service, Settings, State, command
+from pyraft.service import AsyncClient, Service, Settings, State, command
 
 TARGET: Final = 0.7
+WATCHES_TARGET: Final = 1.5
+WATCHES: Final = 2000
+RECORDS: Final = 300_000
+PARTS: Final = ("commands", "watches", "large")
 WAITING: Final = (1, 256)
 KEYS: Final = [f"key-{number:04}" for number in range(1000)]
 VALUE: Final = bytes(16)
@@ -50,6 +59,31 @@ class Typed(State):
         """Write a value; return the number of keys."""
         self.values[key] = value
         return len(self.values)
+
+
+@dataclass
+class Record:
+    """One of many."""
+
+    name: str
+    count: int
+    tags: list[str]
+
+
+class Large(State):
+    """Records by number."""
+
+    records: dict[int, Record] = msgspec.field(default_factory=dict)
+
+    @command
+    def fill(self, begin: int, end: int) -> None:
+        """Add records."""
+        self.records.update((number, Record(f"record {number}", 0, ["new"])) for number in range(begin, end))
+
+    @command
+    def touch(self, number: int) -> None:
+        """Change a record."""
+        self.records[number].count += 1
 
 
 class Plain:
@@ -99,6 +133,10 @@ async def measure(ways: dict[str, Write], options: argparse.Namespace) -> None:
             for name in sorted(ways, reverse=turn % 2 == 1):
                 rates[str(waiting)][name].append(found := await rate(ways[name], waiting, options.seconds))
                 print(f"round {turn + 1} of {options.rounds}, {waiting} waiting, {name}: {found:,.0f}", file=sys.stderr)
+    _report(rates, options)
+
+
+def _report(rates: Rates, options: argparse.Namespace) -> None:
     unfinished = options.directory / "rates.part"
     unfinished.write_text(json.dumps(rates))
     unfinished.replace(options.directory / "rates.json")
@@ -128,6 +166,94 @@ async def run_pyraft(options: argparse.Namespace) -> None:
         raise await service.node.host.failure
 
 
+def _settings(options: argparse.Namespace) -> Settings:
+    founders, directory = dict(enumerate(options.addresses, 1)), options.directory / str(options.node)
+    return Settings(node=options.node, founders=founders, data_dir=directory, client_listen="127.0.0.1:0")
+
+
+@asynccontextmanager
+async def _watching(caller: Service | AsyncClient) -> AsyncIterator[None]:
+    """Have idle watches for a block."""
+    after = (await caller.kv.items(limit=1)).revision
+    watches = asyncio.gather(*(anext(caller.kv.watch(f"user/{number}/", after=after)) for number in range(WATCHES)))
+    await asyncio.sleep(1)
+    await caller.kv.get("")  # it is answered after the watches have begun
+    yield
+    watches.cancel()
+    with suppress(asyncio.CancelledError):
+        await watches
+
+
+@asynccontextmanager
+async def _watching_client(address: str) -> AsyncIterator[None]:
+    """The same with a client in another process."""
+    line, pipe = ["-P", "-m", "benchmarks.service", "--watch", address], asyncio.subprocess.PIPE
+    child = await asyncio.create_subprocess_exec(sys.executable, *line, stdin=pipe, stdout=pipe)
+    assert child.stdout is not None
+    await child.stdout.readline()
+    yield
+    await child.communicate(b"\n")
+    if child.returncode:
+        raise RuntimeError(f"the client with the watches has ended with status {child.returncode}")
+
+
+async def run_watcher(address: str) -> None:
+    """Be the client with the watches, until the input has a line or ends."""
+    async with AsyncClient(None, address) as client, _watching(client):
+        print("watching", flush=True)
+        await asyncio.to_thread(sys.stdin.readline)
+
+
+async def run_watches(options: argparse.Namespace) -> None:
+    """Be a node; the first one measures the seconds of processor time for a write."""
+    async with Service(settings=_settings(options)) as service:
+        if options.node == 1:
+            await _lead(service.node.group)
+            ways: dict[str, Callable[[], AbstractAsyncContextManager[None]]] = {
+                "none": nullcontext,
+                "on the node": lambda: _watching(service),
+                "of a client": lambda: _watching_client(service.node.client_address),
+            }
+            costs: dict[str, list[float]] = {name: [] for name in ways}
+            for _ in range(options.rounds):
+                for name, watch in ways.items():
+                    async with watch():
+                        begin, used = time.perf_counter(), time.process_time()
+                        writes = await rate(lambda key: service.kv.set(key, VALUE), 1, options.seconds)
+                        costs[name].append((time.process_time() - used) / (time.perf_counter() - begin) / writes)
+            _report({"watches": costs}, options)
+        raise await service.node.host.failure
+
+
+async def run_large(options: argparse.Namespace) -> None:
+    """Be a node; the first one writes for all rounds, and until it has made two snapshots."""
+    async with Service(Large, settings=_settings(options)) as service:
+        if options.node == 1:
+            group = service.node.group
+            await _lead(group)
+            for begin in range(0, RECORDS, 2000):
+                await service.call(Large.fill, begin, begin + 2000)
+            term, numbers, longest = group.term, count(), 0.0
+
+            async def write(_: str) -> None:
+                nonlocal longest
+                begin = time.perf_counter()
+                with suppress(HostError):
+                    await service.call(Large.touch, next(numbers) * 7919 % RECORDS)
+                longest = max(longest, time.perf_counter() - begin)
+
+            load = asyncio.create_task(rate(write, max(WAITING), float("inf")))
+            for _ in range(2):
+                await asyncio.sleep(options.rounds * options.seconds / 2)
+                await group.snapshot()
+            await asyncio.sleep(1)
+            load.cancel()
+            _report(
+                {"large": {"elections": [group.term - term], "wait": [longest], "writes": [next(numbers)]}}, options
+            )
+        raise await service.node.host.failure
+
+
 async def run_pysyncobj(options: argparse.Namespace) -> None:
     """Be a node; the first leader measures."""
     from benchmarks.cluster_load.nodes.pysyncobj_node import Store
@@ -154,7 +280,7 @@ def run_cluster(system: str, modules: Sequence[Path], options: argparse.Namespac
         line = [sys.executable, "-P", "-m", "benchmarks.service", "--system", system, "--directory", folder]
         line += ["--rounds", str(options.rounds), "--seconds", str(options.seconds), "--addresses"]
         line += [f"127.0.0.1:{port}" for port in free_ports(3)]
-        result, end = Path(folder) / "rates.json", time.monotonic() + 120 + 8 * options.rounds * options.seconds
+        result, end = Path(folder) / "rates.json", time.monotonic() + 120 + 8 * options.rounds * (options.seconds + 1)
         children = {id: Child([*line, "--node", str(id)], environment=environment) for id in (1, 2, 3)}
         with Supervisor(children) as nodes:
             nodes.start_all()
@@ -169,21 +295,27 @@ def run_cluster(system: str, modules: Sequence[Path], options: argparse.Namespac
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Print the table; return 1 if a typed command misses the target."""
+    """Print the tables; return 1 if a target is missed."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=7, help="the medians are of so many (default: 7)")
     parser.add_argument("--seconds", type=float, default=2.0, help="of each measurement (default: 2)")
     parser.add_argument("--directory", type=Path, help="for the logs: its disk decides what a sync costs")
     parser.add_argument("--interpreted", action="store_true", help="do not compile, and do not build uvloop")
+    parser.add_argument("--only", choices=PARTS, action="append", help="measure this alone; may be repeated")
+    parser.add_argument("--watch", help=argparse.SUPPRESS)
     parser.add_argument("--system", help=argparse.SUPPRESS)
     parser.add_argument("--node", type=int, help=argparse.SUPPRESS)
     parser.add_argument("--addresses", nargs=3, help=argparse.SUPPRESS)
     options = parser.parse_args(arguments)
     if options.rounds < 1 or not options.seconds > 0:
         parser.error("expected --rounds and --seconds above 0")
+    if options.watch:
+        asyncio.run(run_watcher(options.watch))
+        return 0
     if options.node:
+        systems = {"pyraft": run_pyraft, "pysyncobj": run_pysyncobj, "watches": run_watches, "large": run_large}
         with asyncio.Runner(loop_factory=new_event_loop) as runner:
-            runner.run(run_pyraft(options) if options.system == "pyraft" else run_pysyncobj(options))
+            runner.run(systems[options.system](options))
     options.directory = options.directory and options.directory.resolve()
     build = "interpreted" if options.interpreted else "compiled"
     print(f"pyraft is {build}; a first build takes some minutes", file=sys.stderr)
@@ -192,6 +324,36 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except builds.NotBuiltError as error:
         print(f"{error}\n--interpreted needs no build", file=sys.stderr)
         return 2
+    chosen = options.only or PARTS
+    met = [_print_commands(modules, options, build)] if "commands" in chosen else []
+    rows = _watch_rows(modules, options) if "watches" in chosen else []
+    rows += _large_rows(modules, options) if "large" in chosen else []
+    if rows:
+        print(f"\npyraft is {build}.\n| case | measured | target |\n|---|---|---|", *(row for row, _ in rows), sep="\n")
+    return 0 if all(met) and all(is_met for _, is_met in rows) else 1
+
+
+def _watch_rows(modules: Sequence[Path], options: argparse.Namespace) -> list[tuple[str, bool]]:
+    costs = run_cluster("watches", modules, options)["watches"]
+    alone = costs.pop("none")
+    ratios = {
+        name: statistics.median(one / other for one, other in zip(beside, alone, strict=True))
+        for name, beside in costs.items()
+    }
+    case = f"a write beside {WATCHES:,} idle watches, against {statistics.median(alone) * 1e6:.0f} µs without"
+    found = ", ".join(f"{ratio:.2f} times with watches {name}" for name, ratio in ratios.items())
+    return [(f"| {case} | {found} | at most {WATCHES_TARGET} |", max(ratios.values()) <= WATCHES_TARGET)]
+
+
+def _large_rows(modules: Sequence[Path], options: argparse.Namespace) -> list[tuple[str, bool]]:
+    found = {name: values[0] for name, values in run_cluster("large", modules, options)["large"].items()}
+    case = f"{RECORDS:,} records, with snapshots, under {found['writes']:,} writes of {max(WAITING)} callers"
+    text = f"{found['elections']} elections; the longest wait is {found['wait']:.2f} s"
+    return [(f"| {case} | {text} | 0 elections |", not found["elections"])]
+
+
+def _print_commands(modules: Sequence[Path], options: argparse.Namespace, build: str) -> bool:
+    """Return True if a typed command meets the target."""
     ours = run_cluster("pyraft", modules, options)
     theirs = run_cluster("pysyncobj", modules, options) if importlib.util.find_spec("pysyncobj") else None
     print(f"\nWrites a second, medians of {options.rounds} rounds; pyraft is {build}.")
@@ -203,7 +365,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         plain, typed = (f"{statistics.median(rates[name]):,.0f}" for name in ("bytes", "typed"))
         peer = f"{statistics.median(theirs[waiting]['PySyncObj']):,.0f}" if theirs else "not installed"
         print(f"| {waiting} | {plain} | {typed} | {ratios[-1]:.2f} | {peer} |")
-    return 0 if min(ratios) >= TARGET else 1
+    return min(ratios) >= TARGET
 
 
 if __name__ == "__main__":

@@ -166,6 +166,9 @@ class Client:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._work = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
+        self._is_last_run = False
+        """The task before was cancelled, as at the end of `asyncio.run`. Nobody would cancel this one, so it ends
+        when all is answered."""
         self._sweeper: asyncio.TimerHandle | None = None
         self._again: asyncio.TimerHandle | None = None
         self._is_closed = False
@@ -234,12 +237,16 @@ class Client:
         self._unsent.append(request)
         if self._sweeper is None:
             self._sweeper = loop.call_later(_SWEEP_SECONDS, self._sweep)
-        if self._task is None or self._task.done():  # somebody may have cancelled all tasks
-            self._task = loop.create_task(self._run())
-            self._task.add_done_callback(report_crash)
+        self._keep_running(loop)
         self._work.set()
         self._ask_to_flush()
         return request.done
+
+    def _keep_running(self, loop: asyncio.AbstractEventLoop) -> None:
+        if self._task is None or self._task.done():  # somebody may have cancelled all tasks
+            self._is_last_run = self._task is not None and self._task.cancelled()
+            self._task = loop.create_task(self._run())
+            self._task.add_done_callback(report_crash)
 
     def _move_to(self, loop: asyncio.AbstractEventLoop) -> None:
         """Forget what belongs to an earlier loop; the session goes on. Raises RuntimeError if that loop is open."""
@@ -304,6 +311,8 @@ class Client:
             late.append(request)
         for request in late:
             self._give_up(request, f"no answer within {self._seconds} s: {self.problem}")
+        if self._waiting:
+            self._keep_running(loop)
         if self._connection is not None and (self._under_way or self._waits):
             self._watch_node(self._connection, now)
         self._sweeper = loop.call_later(_SWEEP_SECONDS, self._sweep) if self._waiting or self._waits else None
@@ -435,6 +444,8 @@ class Client:
         except (FrameError, PeerRefusedError) as error:
             self._leave(describe(error))
             return 1
+        if self._is_last_run and not self._waiting:
+            self._leave("hung up")
         self._ask_to_flush()
         return len(answers)
 
@@ -561,6 +572,8 @@ class Client:
         """Stay connected as long as there is something to ask, with one node after the other."""
         while True:
             if not self._waiting:
+                if self._is_last_run:
+                    return
                 self._work.clear()
                 await self._work.wait()
             address = self._choose_address()

@@ -165,3 +165,100 @@ if not child:
 def test_a_forked_child_neither_holds_nor_releases_the_lock_of_its_parent(node):
     done = subprocess.run([sys.executable, "-c", FORKS, node.address], capture_output=True, text=True, check=False)
     assert (done.returncode, done.stdout) == (0, "still held\n"), done.stderr
+
+
+def test_closing_frees_no_lock_while_its_thread_is_in_the_block(node, client):
+    other = connect(addresses=node.address)
+    closing = threading.Thread(target=other.close)
+    with pytest.raises(LockLostError), other.lock("left", ttl=600, interrupt=False) as held:
+        closing.start()
+        closing.join()
+        assert not held.is_held
+        with pytest.raises(LockTimeoutError), client.lock("left", timeout=0):
+            pytest.fail("two threads are in the block")
+
+
+def test_pages(client):
+    for key in "abc":
+        client.kv.set(f"page/{key}", 0)
+    page = client.kv.items("page/", after="page/a", limit=1)
+    assert (list(page), page.more) == (["page/b"], True)
+
+
+ENDS = {
+    "run": """
+import asyncio, sys
+from pyraft.service import AsyncClient
+
+async def use(client, name):
+    async with client.lock(name, ttl=600):
+        await asyncio.Event().wait()
+
+async def main():
+    client = AsyncClient(None, sys.argv[1])
+    tasks = [asyncio.create_task(use(client, name)) for name in ("run", "run held")]
+    await asyncio.sleep(0.5)
+
+asyncio.run(main())
+""",
+    "script": """
+import signal, sys
+from pyraft.service import connect
+
+client = connect(None, sys.argv[1])
+client.kv.get("a")
+signal.signal(signal.SIGALRM, lambda *_: sys.exit())
+signal.setitimer(signal.ITIMER_REAL, 0.5)
+with client.lock("script", ttl=600):
+    pass
+""",
+}
+
+
+@pytest.mark.parametrize("name", ENDS)
+def test_a_program_that_ends_while_it_waits_leaves_no_token(node, client, name):
+    with client.lock(name, ttl=600):
+        done = subprocess.run(
+            [sys.executable, "-c", ENDS[name], node.address], capture_output=True, timeout=60, check=False
+        )
+    assert (done.returncode, done.stderr) == (0, b"")
+    for lock in (name, f"{name} held"):
+        with client.lock(lock, timeout=5):
+            pass
+
+
+GREENLETS = """
+from gevent import monkey
+monkey.patch_all()
+import asyncio, os, sys
+import gevent
+from pyraft.service import connect
+
+client = connect(None, sys.argv[1].replace("127.0.0.1", "localhost"))
+watch = client.kv.watch("green/", after=client.kv.items().revision)
+watching = gevent.spawn(next, watch)
+with gevent.Timeout(0.05, False):
+    next(client.kv.watch("green/never"))
+
+def count():
+    for _ in range(5):
+        with client.lock("green"):
+            client.kv.set("green/n", client.kv.get("green/n", 0) + 1)
+
+gevent.joinall([gevent.spawn(count) for _ in range(10)], raise_error=True)
+assert (watching.get().value, client.kv.get("green/n")) == (1, 50)
+asyncio.run(asyncio.sleep(0))
+if not (child := os.fork()):
+    os._exit(client.kv.get("green/n"))
+assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 50
+client.close()
+connect(None, sys.argv[1]).kv.get("a")
+"""
+
+
+def test_greenlets_share_a_client_whose_loop_has_a_real_thread(node):
+    pytest.importorskip("gevent")
+    done = subprocess.run(
+        [sys.executable, "-c", GREENLETS, node.address], capture_output=True, text=True, timeout=60, check=False
+    )
+    assert (done.returncode, done.stderr) == (0, "")
