@@ -19,7 +19,7 @@ _LONGEST_STEP: Final = 60_000
 new leader begins with short ones."""
 _POLL_SECONDS: Final = 0.02
 _ANSWER_SECONDS: Final = 1.0
-"""How long a node that has started waits for the step of another, and a leader that stops for its own."""
+"""The longest that a node that has started waits for the step of another, and a leader that stops for its own."""
 
 
 def milliseconds(name: str, seconds: float, least: float = 0.001) -> int:
@@ -97,8 +97,8 @@ async def _ask(node: LocalNode) -> None:
         return
     began = now()
     await node.call(PartsState.step, ASK, 0)
-    with suppress(TimeoutError):
-        async with asyncio.timeout(_ANSWER_SECONDS + 2 * (now() - began)):
+    with suppress(TimeoutError):  # nobody answers if all have just started
+        async with asyncio.timeout(min(_SHORTEST_STEP / 1000 + 2 * (now() - began), _ANSWER_SECONDS)):
             while node.state(PartsState).clock.is_asked:
                 await node.changed()
 
