@@ -46,6 +46,9 @@ class StateMachine(Protocol):
     def capture(self) -> Callable[[], bytes]:
         """Remember the present state, quickly; return a function that encodes it. That function runs in another thread
         while `apply` changes the state.
+
+        If that cannot be quick, set the attribute `captures_in_thread`: `capture` then runs in a thread too, while
+        nothing is applied or read and heartbeats go on. An attribute `snapshot_problem` is shown in the status.
         """
         ...
 
@@ -124,6 +127,9 @@ class HasDigest(Protocol):
     def digest(self) -> bytes:
         """Return at most 32 bytes that are the same for equal states, and different for different ones. Called on the
         event loop, about every 1,000 entries, and when the group has become quiet.
+
+        If it covers another part of the state each time, set the attribute `has_partial_digest`: a difference is then
+        not forgotten when later digests are equal.
         """
         ...
 

@@ -26,6 +26,10 @@ class Use(NamedTuple):
     path: str
     what: str
 
+    def encode(self) -> bytes:
+        """Return it as members compare it."""
+        return f"{self.position}{self.path} {self.what}".encode(errors="replace")
+
 
 class ArgumentTypes:
     """The uses that a method's parameters allow, and those that one call makes."""

@@ -1,7 +1,7 @@
 """Machine: the states of a service as one state machine of the host.
 
-    entry       a call (`pyraft.service.method`), an upgrade (`pyraft.host.Versions`), or
-                BEGIN | cluster, epoch, version
+    entry       a call (`pyraft.service.method`), an upgrade of the version or the level (`pyraft.host.Versions`),
+                a member's program (`pyraft.service.programs`), or BEGIN | cluster, epoch, version
     snapshot    MAGIC | FORMAT | cluster, epoch, version, and the bytes of each state by name, as MessagePack
 
 BEGIN is logged once for each cluster that the state lives in: after the founding, and after each restore or
@@ -10,21 +10,31 @@ recovery. No call is proposed before it.
 
 from __future__ import annotations
 
+import decimal
 import logging
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from contextvars import copy_context
+from dataclasses import dataclass, field, replace
+from functools import partial
 from hashlib import blake2b
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
-from msgspec.msgpack import Decoder, decode, encode
+from msgspec import Raw
+from msgspec.msgpack import decode, encode
 
 from pyraft.host import NewerVersionError, Request
+from pyraft.service.fingerprint import Digester
+from pyraft.service.first_level import CopyDigester
 from pyraft.service.levels import LEVELS
 from pyraft.service.lost_fields import LostFields
-from pyraft.service.method import FORMAT, failure
+from pyraft.service.method import FORMAT, Method, failure
+from pyraft.service.programs import PROGRAM, Program, Programs
 from pyraft.service.schema import Schema, has_hook, has_own_snapshot
+from pyraft.service.snapshots import Encoded, FieldSnapshots, OwnSnapshots, UnfitError
 from pyraft.service.state import State
-from pyraft.service.value_types import NOT_ENCODED, Comparable
+from pyraft.service.value_types import NOT_ENCODED
+
+T = TypeVar("T")
 
 logger = logging.getLogger(__name__)
 
@@ -32,6 +42,10 @@ BEGIN: Final = b"\0"
 MAGIC: Final = b"pyraft service\n"
 _OWN: Final = "own"
 """The name of the user's state in a snapshot, in place of "", if its own `capture` has made the bytes."""
+_SERVICE: Final = "service"
+"""The name of one more part in a snapshot from level 2 on: the level, the index of the last request, the programs."""
+_ENTRIES_A_WINDOW: Final = 1024
+"""The host takes a digest after so many."""
 
 
 def begin(cluster: str, epoch: int, version: int) -> bytes:
@@ -48,82 +62,41 @@ class _Contents:
     version: int
     states: dict[str, State]
     level: int = 1
-
-
-class _Fields:
-    """Snapshots and digests of a state, made of its fields."""
-
-    def __init__(self, cls: type[State]) -> None:
-        self.load = Decoder(cls).decode
-        self._name = cls.__name__
-        self._comparable = Comparable(cls)
-
-    def capture(self, state: State) -> Callable[[], bytes]:
-        """Encode the state. The function raises OSError if that could not be loaded again, so that the log is kept."""
-        try:
-            data, problem = encode(state), None
-        except NOT_ENCODED as error:
-            data, problem = b"", error
-
-        def checked() -> bytes:
-            try:
-                if problem is not None:
-                    raise problem
-                self.load(data)
-            except NOT_ENCODED as error:
-                raise OSError(
-                    f"the state does not fit the annotations of {self._name} ({error}); the log is kept, and grows "
-                    "until the value or the annotation is corrected"
-                ) from None
-            return data
-
-        return checked
-
-    def digest(self, state: State) -> bytes:
-        """Return the same bytes as a node that has loaded this state from a snapshot."""
-        try:
-            return encode(self._comparable.of(self.load(encode(state))))
-        except NOT_ENCODED:  # the next snapshot reports it
-            return b""
-
-
-class _Own:
-    """Snapshots of a state that makes them itself."""
-
-    def __init__(self, cls: Any) -> None:
-        self.load = cls.from_snapshot
-
-    def capture(self, state: Any) -> Callable[[], bytes]:
-        """See `State`."""
-        encoder = state.capture()
-
-        def checked() -> bytes:
-            if not isinstance(data := encoder(), bytes | bytearray | memoryview):  # OSError: the log is kept
-                raise OSError(f"the function of {type(state).__name__}.capture has returned a {type(data).__name__}")
-            return bytes(data)
-
-        return checked
-
-    def digest(self, state: Any) -> bytes:
-        """Return its snapshot."""
-        return self.capture(state)()
+    index: int = 0
+    """That of the last request. It says which window the digest covers."""
+    programs: Programs = field(default_factory=Programs)
 
 
 class Machine:
-    """A `pyraft.host.StateMachine` with versions and a digest."""
+    """A `pyraft.host.StateMachine` with versions, levels and a digest."""
+
+    captures_in_thread = True
 
     def __init__(self, schema: Schema) -> None:
         self.schema = schema
         self.versions = schema.versions
         self.format_levels = LEVELS
+        commands = [method for method in schema.by_head.values() if not (method.part or method.is_query)]
+        self.program = Program.of(schema.versions.newest, commands)
         self.allows_loss = False
-        self.on_programs: Callable[[], None] = lambda: None
+        """Make snapshots that change the state, also from level 2 on."""
+        self.snapshot_problem = ""
+        self.has_partial_digest = False
         self.on_apply: Callable[[], None] = lambda: None
         """Called after requests were applied."""
-        self._codecs = {
-            name: _Own(cls) if has_own_snapshot(cls) else _Fields(cls) for name, cls in schema.classes.items()
+        self.on_programs: Callable[[], None] = lambda: None
+        """Called after a request has changed the level, the version or the programs."""
+        self._context = copy_context()
+        self._decimals = decimal.getcontext().copy()
+        self._snapshots = {
+            name: OwnSnapshots(cls, is_checked=not name) if has_own_snapshot(cls) else FieldSnapshots(cls)
+            for name, cls in schema.classes.items()
         }
-        self._contents = _Contents("", 0, 1, {name: self._load(name, None) for name in schema.classes})
+        cls = schema.classes[""]
+        self._digesters = None if has_own_snapshot(cls) else (CopyDigester(cls), Digester(cls))
+        self._methods: dict[bytes, Method] = {}
+        """Those that mean here what the log means by them, whatever the number of arguments."""
+        self._take(_Contents("", 0, 1, {name: self._isolated(self._load, name, None) for name in schema.classes}))
 
     @property
     def version(self) -> int:
@@ -150,32 +123,76 @@ class Machine:
         """The states by name; that of the user is named ""."""
         return self._contents.states
 
+    @property
+    def programs(self) -> Programs:
+        """The programs that the members have logged."""
+        return self._contents.programs
+
+    def _isolated(self, work: Callable[..., T], *arguments: object) -> T:
+        """Run the application's code in a copy of the context that the service has started in, so that neither a caller
+        nor an earlier command has a say. The precision of `decimal` is an object in it that can change.
+        """
+        context = self._context.copy()
+        context.run(decimal.setcontext, self._decimals.copy())
+        return context.run(work, *arguments)
+
+    # -- requests
+
     def apply(self, requests: Sequence[Request]) -> list[bytes]:
         """See `StateMachine`. Raises what a command raises and does not declare; NewerVersionError."""
         replies = []
-        states, by_head = self._contents.states, self.schema.by_head
+        contents = self._contents
         for request in requests:
             data = request.data
             try:  # `Schema.method_of`, without the cost of its call
-                method = by_head[data[: 2 + data[1]]]
+                method = self._methods[data[: 2 + data[1]]]
             except LookupError:
                 method = None
-            replies.append(self._control(data) if method is None else method.run(states[method.part], data))
+            if method is None:
+                replies.append(self._isolated(self._apply_other, data))
+            elif method.part:
+                replies.append(method.run(contents.states[method.part], data, contents.level))
+            else:
+                replies.append(self._isolated(method.run, contents.states[""], data, contents.level))
+            contents.index = request.index
         self.on_apply()
         return replies
 
-    def _control(self, data: bytes) -> bytes:
-        """Apply a request that is no call of a known method."""
+    def _apply_other(self, data: bytes) -> bytes:
+        contents = self._contents
         if data.startswith(BEGIN):
             self._begin(*decode(data[1:], type=tuple[str, int, int]))
+        elif data.startswith(PROGRAM):
+            contents.programs = contents.programs.after(data)
         elif (version := self.versions.requested(data)) is not None:
             self._upgrade(version)
         elif (level := LEVELS.requested(data)) is not None:
-            self._contents.level = max(level, self._contents.level)
-            _tell_level(self._contents)
+            contents.level = max(level, contents.level)
         else:
-            self.schema.method_of(data)  # raises
+            return self._call_changed(self.schema.method_of(data), data)
+        self._take(contents)
+        self.on_programs()
         return b""
+
+    def _call_changed(self, method: Method, request: bytes) -> bytes:
+        """Apply a call of a command whose parameters have changed, unless that would change its effect."""
+        contents = self._contents
+        if conflict := contents.programs.conflict(self.program, method, method.count_in(request), contents.version):
+            raise NewerVersionError(
+                f"a call of {method.title} was made by a program with {conflict}: put that back. A command must keep "
+                "its parameters; add a new one with since="
+            )
+        return method.run(contents.states[method.part], request, contents.level)
+
+    def _take(self, contents: _Contents) -> None:
+        """Go on with `contents`, and with what follows from its level and programs."""
+        for name, state in contents.states.items():
+            if name:
+                setattr(state, "level", contents.level)  # noqa: B010
+        conflict = partial(contents.programs.conflict, self.program, version=contents.version)
+        methods = self.schema.by_head.items()
+        self._methods = {head: one for head, one in methods if not any(conflict(one, count) for count in one.counts)}
+        self._contents = contents
 
     def _begin(self, cluster: str, epoch: int, version: int) -> None:
         contents = self._contents
@@ -184,6 +201,7 @@ class Machine:
         if not contents.cluster:
             self._upgrade(self.versions.check(version, "a cluster founded with"))
         contents.cluster, contents.epoch = cluster, max(contents.epoch + 1, epoch)
+        contents.programs = Programs()  # the ids may be those of other nodes now
         for state in contents.states.values():
             if (hook := _hook(state, "begin_epoch")) is not None:
                 hook(contents.epoch)
@@ -201,37 +219,84 @@ class Machine:
         if not method.is_query:
             raise ValueError(f"{method.title} is a command here, and no query")
         try:
-            return method.run(self._contents.states[method.part], request)
+            return method.run(self._contents.states[method.part], request, self._contents.level)
         except NewerVersionError:
             raise
         except Exception as error:
             logger.exception("the query %s has failed", method.title)
             return failure(f"has raised {type(error).__name__}, which it does not declare with raises=: {error}")
 
+    # -- digests and snapshots
+
     def digest(self, *, is_whole: bool = False) -> bytes:
-        """See `HasDigest`."""
-        contents = self._contents
+        """See `HasDigest`. From level 2 on it covers a window of a large state, unless it `is_whole`."""
+        contents, self.has_partial_digest = self._contents, False
         whole = blake2b(encode((contents.cluster, contents.epoch, contents.version)), digest_size=16)
-        for name, state in contents.states.items():
-            own = _hook(state, "digest")
-            whole.update(blake2b(self._codecs[name].digest(state) if own is None else own()).digest())
+        for name in contents.states:
+            whole.update(blake2b(self._isolated(self._digest_of, name, is_whole)).digest())
+        if contents.level > 1:
+            whole.update(encode((contents.level, contents.programs.members)))
         return whole.digest()
 
+    def _digest_of(self, name: str, is_whole: bool) -> Any:
+        contents, snapshots = self._contents, self._snapshots[name]
+        state = contents.states[name]
+        if (own := _hook(state, "digest")) is not None:
+            return own()
+        if isinstance(snapshots, OwnSnapshots):
+            return snapshots.encode(state)
+        assert self._digesters is not None
+        try:
+            if contents.level == 1:
+                return self._digesters[0].digest(state)
+            turn = None if is_whole else contents.index // _ENTRIES_A_WINDOW
+            data, self.has_partial_digest = self._digesters[1].digest(state, turn)
+        except Exception:  # the next snapshot reports it
+            return b""
+        return data
+
     def capture(self) -> Callable[[], bytes]:
-        """See `StateMachine`."""
+        """See `StateMachine`. The function raises OSError to refuse one; `snapshot_problem` says why."""
         kept, users = replace(self._contents), _OWN if has_own_snapshot(self.schema.classes[""]) else ""
-        encoders = {name: self._codecs[name].capture(state) for name, state in kept.states.items()}
+        encoders = {name: self._isolated(self._snapshots[name].capture, state) for name, state in kept.states.items()}
 
         def encode_all() -> bytes:
-            states = {name or users: encoder() for name, encoder in encoders.items()}
+            try:
+                encoded = {name or users: self._isolated(encoder) for name, encoder in encoders.items()}
+                self._report(self._judge(encoded[users], kept.level))
+            except UnfitError as error:
+                self._report(str(error))
+                raise
+            states = {name: one.data for name, one in encoded.items()}
             if kept.level > 1:
-                states["service"] = encode(kept.level)
+                states[_SERVICE] = encode((kept.level, kept.index, kept.programs))
             return MAGIC + bytes((FORMAT,)) + encode((kept.cluster, kept.epoch, kept.version, states))
 
         return encode_all
 
+    def _judge(self, encoded: Encoded, level: int) -> str:
+        """Return what is wrong with a snapshot that is made all the same. Raises UnfitError for one that is not."""
+        if encoded.loss and level > 1 and not self.allows_loss:
+            raise UnfitError(
+                f"a snapshot would change the state: {encoded.loss}. None is made, and the log grows, until the "
+                "program or the value is corrected, or PYRAFT_LOSSY_SNAPSHOTS=yes accepts the change"
+            )
+        return encoded.loss and (
+            f"the last snapshot changes the state: {encoded.loss}. A node that loads it differs from those that run: "
+            "save the data by queries before any restart, and correct the program"
+        )
+
+    def _report(self, problem: str) -> None:
+        if problem and problem != self.snapshot_problem:
+            logger.error("%s", problem)
+        self.snapshot_problem = problem
+
     def install(self, data: bytes) -> None:
         """See `StateMachine`. Raises NewerVersionError, ValueError."""
+        self._take(self._isolated(self._read, data))
+        self.snapshot_problem = ""
+
+    def _read(self, data: bytes) -> _Contents:
         if not data.startswith(MAGIC) or len(data) == len(MAGIC):
             raise ValueError("these bytes are no snapshot of a pyraft.service")
         if data[len(MAGIC)] != FORMAT:
@@ -241,6 +306,9 @@ class Machine:
         try:
             body = memoryview(data)[len(MAGIC) + 1 :]
             cluster, epoch, version, saved = decode(body, type=tuple[str, int, int, dict[str, bytes]])
+            service = _read_service(saved.pop(_SERVICE)) if _SERVICE in saved else (1, 0, Programs())
+        except NewerVersionError:
+            raise
         except NOT_ENCODED as error:
             raise ValueError(f"the snapshot cannot be read: {error}") from None
         self.versions.check(version)
@@ -253,19 +321,16 @@ class Machine:
             saved[""] = saved.pop(_OWN)
         elif "" in saved and has_own_snapshot(cls):
             saved[""] = _as_own_snapshot(cls, saved[""])
-        level = decode(saved.pop("service", b"\1"))
-        if unknown := sorted(saved.keys() - self._codecs.keys()):
+        if unknown := sorted(saved.keys() - self._snapshots.keys()):
             raise NewerVersionError(f"the snapshot has the parts {unknown}: use a newer pyraft")
-        states = {name: self._load(name, saved.get(name)) for name in self._codecs}
-        contents = _Contents(cluster, epoch, version, states, level)
-        _tell_level(contents)
-        self._contents = contents
+        states = {name: self._load(name, saved.get(name)) for name in self._snapshots}
+        return _Contents(cluster, epoch, version, states, *service)
 
     def _load(self, name: str, data: bytes | None) -> State:
         """Return a state from its snapshot, or a new one. That is decoded too, so a default of 0 becomes 0.0."""
-        cls, codec = self.schema.classes[name], self._codecs[name]
+        cls, snapshots = self.schema.classes[name], self._snapshots[name]
         try:
-            state: State = codec.load(codec.capture(cls())() if data is None else data)
+            state: State = snapshots.load(snapshots.new() if data is None else data)
         except NOT_ENCODED as error:
             raise ValueError(
                 f"the snapshot does not fit {cls.__name__} ({error}): start the program that has made it. A field must "
@@ -276,12 +341,17 @@ class Machine:
         return state
 
 
+def _read_service(data: bytes) -> tuple[int, int, Programs]:
+    LEVELS.check(decode(decode(data, type=list[Raw])[0], type=int))  # a later level may have more
+    return decode(data, type=tuple[int, int, Programs])
+
+
 def _as_own_snapshot(cls: type[State], data: bytes) -> bytes:
     """Convert a snapshot that was made of the fields, before the class had `capture`. Raises ValueError."""
     try:
         state = decode(data, type=cls)
         if not (losses := LostFields(cls).find(state, data)):
-            return _Own(cls).capture(state)()
+            return OwnSnapshots(cls).encode(state)
         problem = f"it lacks {losses[0].name}.{losses[0].dropped[0]}"
     except NOT_ENCODED as error:
         problem = str(error)
@@ -310,12 +380,6 @@ def _check_fields(state: State, data: bytes) -> None:
             name,
             ", ".join(dropped),
         )
-
-
-def _tell_level(contents: _Contents) -> None:
-    for name, state in contents.states.items():
-        if name:
-            state.level = contents.level  # type: ignore[attr-defined]
 
 
 def _hook(state: State, name: str) -> Callable[..., Any] | None:

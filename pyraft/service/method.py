@@ -13,8 +13,10 @@ import inspect
 import logging
 import typing
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from copy import deepcopy
 from enum import Enum
+from hashlib import blake2b
 from typing import Any, Final
 
 from msgspec.msgpack import Decoder, Encoder
@@ -22,6 +24,7 @@ from msgspec.msgpack import Decoder, Encoder
 from pyraft.host import NewerVersionError
 from pyraft.service.argument_types import ArgumentTypes
 from pyraft.service.errors import ArgumentError, ResultError
+from pyraft.service.fingerprint import PLAIN, Digester, differences, fingerprint, not_encoded
 from pyraft.service.lost_fields import Loss, LostFields
 from pyraft.service.raised import decode_raised, encode_raised
 from pyraft.service.state import Mark
@@ -77,6 +80,7 @@ class Method:
         types, result = _annotations(function, parameters, title, owner)
         check_type(result, f"the result of {title}", may_have_sets=self.is_query)
         self._decode_result = Decoder(result).decode
+        self._plain_results = _kept_types(self._decode_result)
         self._has_floats = not self.is_query and has_floats(result)
         self._has_any_depth = any(map(has_any_depth, types))
         self._has_varying_defaults = any(map(has_varying_defaults, types))
@@ -84,15 +88,35 @@ class Method:
         self._defaults = tuple(one.default for one in parameters)
         self._is_plain = self._positional == len(parameters) and all(isinstance(d, _IMMUTABLE) for d in self._defaults)
         self._lost = LostFields(together := tuple.__class_getitem__(tuple(types)))
-        self._warned: set[Loss] = set()
+        self._types = types
+        self._warned: set[Loss | str] = set()
         self.argument_types = ArgumentTypes(together)
         self._least = max((n for n, one in enumerate(parameters, 1) if one.default is one.empty), default=0)
         self._decoders = {
             _ARRAY + count: Decoder(tuple.__class_getitem__(tuple(types[:count]))).decode
             for count in range(self._least, len(types) + 1)
         }
-        self.forms = [self.head + bytes((first,)) for first in self._decoders]
-        """The bytes that its requests begin with, for each number of arguments."""
+        self.counts = range(self._least, len(types) + 1)
+        """The numbers of arguments that a request may have."""
+
+    def form(self, count: int) -> bytes:
+        """Return the bytes that requests with `count` arguments begin with."""
+        return self.head + bytes((_ARRAY + count,))
+
+    def count_in(self, request: bytes) -> int:
+        """Return the number of arguments in a request."""
+        return request[self._start] - _ARRAY
+
+    def describe_defaults(self) -> list[bytes]:
+        """Return bytes for the default of each parameter, which other programs share if they have the same."""
+        described = []
+        for default, kind in zip(self._defaults, self._types, strict=True):
+            try:
+                form = Digester(kind).digest(default, None)[0]
+            except NOT_ENCODED:
+                form = b""
+            described.append(b"" if default is inspect.Parameter.empty else blake2b(form, digest_size=16).digest())
+        return described
 
     # -- at the caller
 
@@ -107,11 +131,31 @@ class Method:
             decoded = self._decoders[data[0]](data)
             if self._lost.can_lose and (losses := self._lost.find(decoded, data)):
                 raise TypeError(_lack(losses[0]))
+            if not (self.part or (PLAIN.issuperset(map(type, args + decoded)) and args == decoded)):
+                for name, given, arrived in zip(self.parameters, args, decoded, strict=False):
+                    if loss := self._compare(given, arrived, name):
+                        raise TypeError(loss)
             if self._has_varying_defaults:  # a dict may stand for a record, and lack a field
                 data = _encode(decoded)
         except NOT_ENCODED as error:
-            raise ArgumentError(f"{self.title}: {self._with_names(error)}") from None
+            where = "".join(f" - at `{name}`" for name in not_encoded(zip(self.parameters, args, strict=False)))
+            raise ArgumentError(f"{self.title}: {self._with_names(error)}{where}") from None
         return self.head + data
+
+    def _compare(self, given: object, arrived: object, name: str, *, is_result: bool = False) -> str:
+        """Return what a value loses on its way; empty if nothing. A conversion, as of a tuple to a list, is only
+        logged, once for each place. So is a result of a subclass: its annotation may be meant to hide fields.
+        """
+        for one in differences(fingerprint(given), fingerprint(arrived), name):
+            if one.is_field and (one.is_overwritten or (one.is_subclass and not is_result)):
+                return str(one)
+            self._warn(str(one))
+        return ""
+
+    def _warn(self, text: str) -> None:
+        if text not in self._warned:
+            self._warned.add(text)
+            logger.warning("%s: %s", self.title, text)
 
     def _by_position(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[Any, ...]:
         bound = self._signature.bind(*args, **kwargs)
@@ -181,8 +225,10 @@ class Method:
                 self._warned.add(loss)
                 logger.warning("calls of %s have a value that is dropped here: %s", self.title, _lack(loss))
 
-    def run(self, state: object, request: bytes) -> bytes:
-        """Call the method, and return the reply. Raises what it raises and does not declare; NewerVersionError."""
+    def run(self, state: object, request: bytes, level: int) -> bytes:
+        """Call the method, and return the reply that `level` has for it. Raises what it raises and does not declare;
+        NewerVersionError.
+        """
         try:  # `arguments`, without the cost of its call
             args = self._decoders[request[self._start]](request[self._start :])
         except Exception:
@@ -202,12 +248,31 @@ class Method:
                 data = _encode(self._decode_result(data))
         except NOT_ENCODED:  # the text of the error may differ between nodes
             return failure(f"has run, but its result, a {type(result).__name__}, does not fit its annotation")
+        if not (type(result) in self._plain_results or self.part) and (loss := self._check_result(result, data)):
+            if level > 1 or self.is_query:
+                return failure(f"has run, but {loss}")
+            self._warn(loss)
         return _RESULT + data
+
+    def _check_result(self, result: object, data: bytes) -> str:
+        try:
+            return self._compare(result, self._decode_result(data), "result", is_result=True)
+        except Exception:  # the caller meets the same when it decodes the reply
+            return ""
 
 
 def failure(text: str) -> bytes:
     """Return the reply that makes the caller raise ResultError."""
     return _FAILED + text.encode(errors="replace")
+
+
+def _kept_types(decode: Callable[[bytes], object]) -> set[type]:
+    """Return the plain types whose values a decoder gives back as they are, if it takes them."""
+    kept: set[type] = set()
+    for sample in (None, True, 1, 0.5, "a", b"a"):
+        with suppress(*NOT_ENCODED):
+            kept |= {type(sample)} & {type(decode(_encode(sample)))}
+    return kept
 
 
 def _lack(loss: Loss) -> str:

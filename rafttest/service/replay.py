@@ -9,9 +9,12 @@ from functools import partial
 
 from pyraft.host import NewerVersionError, Request
 from pyraft.service import State
+from pyraft.service.levels import LEVELS
 from pyraft.service.machine import BEGIN, Machine
 from pyraft.service.parts import STATES
+from pyraft.service.programs import PROGRAM
 from pyraft.service.schema import Schema
+from pyraft.service.snapshots import Encoded, UnfitError
 from rafttest.determinism import check_replay
 
 
@@ -49,19 +52,33 @@ class _Recording(Machine):
         return super().apply(requests)
 
 
+class _Strict(Machine):
+    """Compares all of the state, and takes no snapshot that changes it, at any level."""
+
+    def digest(self, *, is_whole: bool = True) -> bytes:
+        return super().digest(is_whole=is_whole)
+
+    def _judge(self, encoded: Encoded, level: int) -> str:
+        if encoded.loss:
+            raise UnfitError(f"a snapshot would change the state: {encoded.loss}")
+        return ""
+
+
 _SCHEMAS: dict[type[State], Schema] = {}
 
 
 def _machine(cls: type[State]) -> Machine:
     if cls not in _SCHEMAS:
         _SCHEMAS[cls] = Schema(cls, STATES)
-    return Machine(_SCHEMAS[cls])
+    return _Strict(_SCHEMAS[cls])
 
 
 def _describe(schema: Schema, data: bytes) -> str:
     """Return a request as the call that it is."""
     if data.startswith(BEGIN):
         return "the founding (the defaults and the migrations)"
+    if data.startswith((PROGRAM, LEVELS.prefix)):
+        return "the start (the defaults)"
     with suppress(NewerVersionError):
         if (version := schema.versions.requested(data)) is not None:
             return f"the upgrade to version {version}"

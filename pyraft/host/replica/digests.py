@@ -27,6 +27,8 @@ class Digests:
         """The index and the digest that were computed last."""
         self.differing: dict[int, int] = {}
         """By member, the first index at which its state was seen to differ from this node's."""
+        self.is_partial = False
+        """Digests cover a part of the state, so equal ones do not show that a difference is gone."""
         self._own: dict[int, bytes] = {}
         self._early: dict[int, tuple[int, bytes]] = {}
         """By member, the last digest of an index that this node has not reached yet."""
@@ -63,8 +65,8 @@ class Digests:
                 self._early[member] = (index, digest)
             return False
         self._early.pop(member, None)
-        if own == digest and index > self.differing.get(member, index):  # as after a change of `digest` itself
-            del self.differing[member]
+        if own == digest and not self.is_partial and index > self.differing.get(member, index):
+            del self.differing[member]  # as after a change of `digest` itself
         if own == digest or member in self.differing:
             return False
         self.differing[member] = index

@@ -278,6 +278,7 @@ class Driver(Duties):
             why_waiting=self.suspended or why_waiting,
             core=self.node.status(),
             events=self.leadership.events.copy(),
+            snapshot_problem=self.snapshots.problem,
         )
 
     def fits_messages(self, size: int) -> bool:
@@ -381,15 +382,18 @@ class Driver(Duties):
 
     async def snapshot(self, seconds: float) -> int:
         """As `Group.snapshot`."""
-        index = self.state.index
+        index, refusals = self.state.index, self.snapshots.refusals
 
         def is_made() -> bool:
             if self.storage.snapshot().metadata.index >= index:
                 return not self.snapshots.is_being_named
+            if self.snapshots.refusals > refusals:
+                raise NotServedError(self.snapshots.problem, may_still_happen=False)
             self.snapshots.request()
             self.wake()
             return False
 
+        self.snapshots.end_back_off()
         await self._until(is_made, self.snapshots.made, seconds, "the snapshot is not finished yet")
         return self.storage.snapshot().metadata.index
 
@@ -919,6 +923,7 @@ class Driver(Duties):
     def _digest(self) -> None:
         index = self.state.index
         digest = self.digests.own(index) or self.state.digest()
+        self.digests.is_partial = self.state.has_partial_digest
         for member in self.digests.add(index, digest):
             self._note_differing(member)
         self._network.send_digest(self.group, self.state.members.ids - {self.id}, index, digest)

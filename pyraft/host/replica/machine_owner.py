@@ -4,8 +4,8 @@
     capture    applying pauses ─> commit ─> capture ─> applying goes on
     install    the log names the snapshot ─> install ─> the node takes it, in its next turn
 
-Only a durable state machine is saved, and captured in a thread. A commit may take a second if the disk is busy.
-Meanwhile the event loop goes on: the node takes messages and ticks, and writes its log.
+Only a durable state machine is saved. It is captured in a thread, as is one that asks for that. Either may take a
+second. Meanwhile the event loop goes on: the node takes messages and ticks, and writes its log.
 """
 
 from __future__ import annotations
@@ -103,7 +103,7 @@ class MachineOwner:
         """Commit what is applied, and keep that state for another thread to write. `term` returns the term of the last
         entry that is applied. Raises what the state machine's `capture` does; OSError if the job was dropped.
         """
-        if self.state.durable is None:
+        if not self.state.captures_in_thread:
             if not self.access.admits_readers:
                 raise OSError(_UNAVAILABLE)
             return self.state.capture(term())
@@ -114,7 +114,8 @@ class MachineOwner:
                 captured.set_exception(error)
 
         async def run() -> None:
-            await self._commit()
+            if self.state.durable is not None:
+                await self._commit()
             work = partial(self.state.capture, term())
             try:
                 result = await self._scope.open("capturing its state", work, workers=self._worker)

@@ -105,6 +105,7 @@ class ReplicaState:
         self.machine = machine
         self.durable = machine if isinstance(machine, DurableStateMachine) else None
         """The state machine, if it keeps its state itself."""
+        self.captures_in_thread = self.durable is not None or getattr(machine, "captures_in_thread", False) is True
         self.saved_index = 0
         """The index up to which it has committed its state."""
         self._problem = ""
@@ -273,6 +274,17 @@ class ReplicaState:
             self.members = self.members.with_configuration(conf_state)
 
     # -- snapshots
+
+    @property
+    def snapshot_problem(self) -> str:
+        """What the state machine says against its last snapshot; empty if nothing."""
+        problem: Any = getattr(self.machine, "snapshot_problem", "")
+        return problem if isinstance(problem, str) else ""
+
+    @property
+    def has_partial_digest(self) -> bool:
+        """True if the state machine's last digest has covered only a part of its state."""
+        return getattr(self.machine, "has_partial_digest", False) is True
 
     def capture(self, term: int, with_machine: bool = True) -> Captured:
         """Keep the state as it is now, at an entry of `term`, for another thread to write. The state machine's part is

@@ -12,7 +12,9 @@ Source: pyraft.ReadyLoop.
 from __future__ import annotations
 
 import asyncio
+import decimal
 from collections.abc import Callable, Iterable
+from contextvars import copy_context
 from typing import Final, Protocol
 
 from pyraft import DrivenNode, Duties, NodeProxy, RawNode, ReadyLoop, WritableStorage
@@ -61,6 +63,9 @@ class Turns:
         self._apply_failed = apply_failed or (lambda failure: self.fail(failure.error))
         self._loop = ReadyLoop()
         self._event_loop = asyncio.get_running_loop()  # up to Python 3.11 each question for it is a system call
+        self._context = copy_context()
+        """That of all turns: `apply` must not see the context variables of whoever has asked for one."""
+        self._context.run(decimal.setcontext, decimal.getcontext().copy())
         self._marked: dict[Group, None] = {}
         self._watcher: Callable[[Iterable[Group]], None] | None = None
         self._is_due = False
@@ -95,7 +100,7 @@ class Turns:
     def ask(self) -> None:
         """Take a turn soon."""
         if not self._is_due and not self._has_ended:
-            self._event_loop.call_soon(self._turn)
+            self._event_loop.call_soon(self._turn, context=self._context)
             self._is_due = True
 
     def stop(self) -> None:
@@ -111,7 +116,7 @@ class Turns:
     def _turn(self) -> None:
         if self._pause_steps:
             self._pause_steps -= 1
-            self._event_loop.call_soon(self._turn)
+            self._event_loop.call_soon(self._turn, context=self._context)
             return
         self._is_due = False
         if self._has_ended:

@@ -41,6 +41,8 @@ _UNUSED_TICKS: Final = 2
 job it was ignored or lost on its way to the core, and the space that is reserved for its copy is released."""
 _PAUSE_TICKS: Final = 50
 """Ticks between two tries if the disk does not take a snapshot."""
+_MOST_PAUSE_TICKS: Final = 6000
+"""If the state machine refuses, the pause doubles up to this: each try holds up its requests."""
 
 
 class Log(Protocol):
@@ -83,6 +85,10 @@ class Snapshots:
         """Set whenever one is ready, or was installed; for waiting, clear it first."""
         self.is_being_named = False
         """The core has one that the log does not name yet."""
+        self.refusals = 0
+        """How many the state machine has refused to make."""
+        self._failure = ""
+        self._back_off_ticks = 0
         self._group = group
         self._state = owner.state
         self._storage = storage
@@ -108,6 +114,11 @@ class Snapshots:
         self.files = StateFiles(
             group, owner, storage, store, life, lambda: self._task is None and not self.is_installing
         )
+
+    @property
+    def problem(self) -> str:
+        """Why the last one was not made, or what the state machine says against it; empty if all is well."""
+        return self._state.snapshot_problem or self._failure
 
     @property
     def is_making(self) -> bool:
@@ -160,16 +171,48 @@ class Snapshots:
     def begin(self, ended: Callable[[], None]) -> None:
         """Make one of the state as it is now; `ended` is called when there is more to do: `end`."""
         self._restart()
-        term = self._storage.term(self._state.index)
-        try:
-            captured = self._state.capture(term, with_machine=self._state.durable is None)
-        except (Exception, asyncio.CancelledError) as raised:
-            error = as_error(raised)
-            self._add_note(error)
-            raise error from error.__cause__
-        self._task = self._scope.start(self._make(captured))
+        if self._state.durable is None and self._state.captures_in_thread:
+            self._task = self._scope.start(self._capture_and_make())
+        else:
+            try:
+                self._unwritten = self._state.capture(self._term(), with_machine=self._state.durable is None)
+            except (Exception, asyncio.CancelledError) as raised:
+                error = as_error(raised)
+                self._add_note(error)
+                raise error from error.__cause__
+            self._task = self._scope.start(self._make(self._unwritten))
         self._task.add_done_callback(lambda _: ended())
-        self._unwritten = captured
+
+    def _term(self) -> int:
+        return self._storage.term(self._state.index)
+
+    async def _capture_and_make(self) -> int:
+        try:
+            self._unwritten = captured = await self._owner.capture(self._term)
+        except OSError as error:
+            if not (self.is_installing or self._life.reason):
+                self._note_failure(self._state.index, error)
+            return 0
+        except Exception as error:
+            self._add_note(error)
+            raise
+        self._restart()
+        return await self._make(captured)
+
+    def _note_failure(self, index: int, error: OSError) -> None:
+        """Try again later."""
+        self.wanted = True
+        if str(error) == self._state.snapshot_problem:  # it has said so itself
+            self.refusals += 1
+            self._pause_ticks = self._back_off_ticks = min(2 * self._back_off_ticks or _PAUSE_TICKS, _MOST_PAUSE_TICKS)
+            return
+        logger.warning("group %s: no snapshot was made at index %d: %s", self._store.name_of(self._group), index, error)
+        self._failure, self._pause_ticks = str(error), _PAUSE_TICKS
+
+    def end_back_off(self) -> None:
+        """Let the state machine try again at once: its state may have been corrected."""
+        if self._back_off_ticks:
+            self._pause_ticks = 0
 
     def end(self) -> int:
         """Return the index of the one that was being made, if it is ready; 0 otherwise. Raises what went wrong."""
@@ -205,15 +248,12 @@ class Snapshots:
         try:
             snapshot = await self._write(captured)
         except OSError as error:
-            logger.warning(
-                "group %s: no snapshot was made at index %d: %s", self._store.name_of(self._group), index, error
-            )
-            self.wanted = True
-            self._pause_ticks = _PAUSE_TICKS
+            self._note_failure(index, error)
             return 0
         except Exception as error:
             self._add_note(error)
             raise
+        self._failure, self._back_off_ticks = "", 0
         compact_to = await self._compact_to(index)
         if self._is_overtaken(index):
             return 0
@@ -307,6 +347,7 @@ class Snapshots:
     def note_installed(self) -> None:
         """Count from a snapshot of the leader, which has become the state."""
         self.made.set()
+        self._failure = ""
         self._restart()
 
     def request(self) -> None:

@@ -1,0 +1,423 @@
+"""The level of a service, and what level 2 brings: checked snapshots, the digest's window, the logged programs."""
+
+# ruff: noqa: RUF012
+import asyncio
+import decimal
+import threading
+from contextvars import ContextVar
+from dataclasses import dataclass, field, replace
+from decimal import Decimal
+from enum import Enum
+from typing import Any
+
+import msgspec
+import pytest
+
+from pyraft.host import Request
+from pyraft.service import (
+    NewerVersionError,
+    NotServedError,
+    Service,
+    Settings,
+    State,
+    VersionError,
+    command,
+    query,
+)
+from pyraft.service import node as node_module
+from pyraft.service.levels import LEVELS
+from pyraft.service.machine import Machine, begin
+from rafttest.service import DeterminismError, run, start_cluster
+
+pytest_plugins = ["pytest_pyraft"]
+
+
+@dataclass
+class Show:
+    seats: int
+    left: int = field(init=False)
+
+    def __post_init__(self):
+        self.left = self.seats
+
+
+class Theatre(State):
+    shows: list[Show] = []
+
+    @command
+    def open(self, seats: int) -> None:
+        self.shows.append(Show(seats))
+
+    @command
+    def sell(self, count: int) -> int:
+        self.shows[0].left -= count
+        return self.shows[0].left
+
+
+def machine_of(cls, level=2):
+    machine = Machine(Service(cls).schema)
+    machine.apply([Request(1, 1, data) for data in (LEVELS.request(level), begin("c", 1, 1))])
+    return machine
+
+
+async def snapshot(node):
+    return await node.run(node.node.group.snapshot())
+
+
+async def sold(raft_cluster, **options):
+    nodes = await raft_cluster(Service(Theatre), replay=False, **options)
+    await nodes[1].call(Theatre.open, 3)
+    await nodes[1].call(Theatre.sell, 3)
+    return nodes
+
+
+# -- snapshots
+
+
+async def test_a_snapshot_that_changes_the_state_is_refused_and_nothing_is_lost(raft_cluster, caplog):
+    nodes = await sold(raft_cluster)
+    with pytest.raises(NotServedError, match=r"Theatre\.shows\[\]\.left comes back with another value"):
+        await snapshot(nodes[1])
+    await asyncio.sleep(60)
+    assert "Theatre.shows[].left" in nodes[1].node.group.status().snapshot_problem
+    assert caplog.text.count("would change the state") == 1
+    await nodes[1].restart()
+    joiner = await nodes.add()
+    assert [await node.call(Theatre.sell, 0) for node in (nodes[1], joiner)] == [0, 0]
+
+
+async def test_the_alarm_ends_when_the_value_is_corrected(raft_cluster):
+    node = (await sold(raft_cluster, size=1))[1]
+    with pytest.raises(NotServedError):
+        await snapshot(node)
+    await node.call(Theatre.sell, -3)
+    assert await snapshot(node) == node.node.group.status().applied
+    assert not node.node.group.status().snapshot_problem
+
+
+async def test_an_operator_can_accept_the_loss(raft_cluster):
+    node = (await sold(raft_cluster, size=1))[1]
+    node.settings = replace(node.settings, lossy_snapshots=True)
+    assert Settings.from_env({"PYRAFT_LOSSY_SNAPSHOTS": "yes"}).lossy_snapshots
+    await node.restart()
+    await node.call(Theatre.sell, 0)
+    await snapshot(node)
+    assert "the last snapshot changes the state: Theatre.shows[].left" in node.node.group.status().snapshot_problem
+
+
+def test_level_1_makes_the_snapshot_and_raises_the_alarm():
+    machine = machine_of(Theatre, level=1)
+    machine.states[""].shows.append(Show(3))
+    machine.states[""].shows[0].left = 0
+    assert machine.capture()()
+    assert "Theatre.shows[].left" in machine.snapshot_problem
+
+
+def test_the_fixture_fails_at_the_first_loss():
+    async def main():
+        node = (await start_cluster(Service(Theatre), 1))[1]
+        await node.call(Theatre.open, 3)
+        await node.call(Theatre.sell, 1)
+        await node.call(Theatre.sell, -1)
+
+    with pytest.raises(DeterminismError, match=r"Theatre\.sell\(1\).*Theatre\.shows\[\]\.left"):
+        run(main())
+
+
+def test_what_can_be_seen_in_the_class_is_said_when_the_service_is_made(caplog):
+    @dataclass
+    class Payment:
+        cents: int
+
+        def __post_init__(self):
+            self.cents = abs(self.cents)
+
+    till = msgspec.defstruct("Till", [("payments", list[Payment], [])], bases=(State,))
+    Service(till)
+    assert not caplog.text
+
+    class Refund(Payment):
+        pass
+
+    Service(till)
+    Service(Theatre)
+    assert "Refund derives from Payment" in caplog.text
+    assert "Show.left is set by __post_init__" in caplog.text
+
+
+class Linked(State, dict=True):
+    """Has attributes beside its fields, with a cycle among them."""
+
+    names: list[str] = []
+
+    def __post_init__(self):
+        self.itself, self.lock, self.index = self, threading.Lock(), dict.fromkeys(self.names, 0)
+
+
+def test_an_attribute_that_is_no_field_counts():
+    machine = machine_of(Linked)
+    state = machine.states[""]
+    state.names.append("a")
+    state.index["a"] = 0
+    assert machine.capture()()
+    state.index["a"] = 1
+    with pytest.raises(OSError, match=r"Linked\.index\[\] comes back with another value"):
+        machine.capture()()
+
+
+class Forgetful(State):
+    seen: set[int] = set()
+    total: int = 0
+
+    def capture(self):
+        return msgspec.json.encode(sorted(self.seen)).strip
+
+    @classmethod
+    def from_snapshot(cls, data):
+        return cls(set(msgspec.json.decode(data)))
+
+
+class ForgetfulWithDigest(Forgetful):
+    def digest(self):
+        return b"%d" % self.total
+
+
+@pytest.mark.parametrize(("cls", "name"), [(Forgetful, "total"), (ForgetfulWithDigest, "digest")])
+def test_a_snapshot_that_the_state_makes_itself_is_checked(cls, name):
+    machine = machine_of(cls)
+    machine.states[""].seen.update((8, 0, 16))
+    assert machine.capture()()
+    machine.states[""].total = 1
+    with pytest.raises(OSError, match=rf"{cls.__name__}\.{name}"):
+        machine.capture()()
+
+
+class Large(State):
+    rows: dict[int, Any] = {}
+    line: list[int] = []
+
+
+@pytest.mark.parametrize("count", [513, 1024, 1030, 70_000])
+def test_slices_make_up_the_bytes_of_the_whole_and_each_is_checked(count):
+    machine = machine_of(Large)
+    state = machine.states[""]
+    state.rows, state.line = dict.fromkeys(range(count), "a"), [*range(count)]
+    assert msgspec.msgpack.encode(state) in machine.capture()()
+    state.rows[count - 1] = Decimal("1.5")
+    with pytest.raises(OSError, match=r"Large\.rows\[\] has the type Decimal, and comes back as str"):
+        machine.capture()()
+
+
+# -- the digest
+
+
+@pytest.mark.parametrize("place", [(0, 0), (0, 1023), (600, 5), (1023, 1)])
+def test_the_window_of_the_digest_reaches_every_value(place):
+    one, other = machine_of(Large), machine_of(Large)
+    for machine in (one, other):
+        machine.states[""].rows = {key: [0] * (1024 if key == 0 else 6) for key in range(1024)}
+    other.states[""].rows[place[0]][place[1]] = 1
+    differ = []
+    for turn in range(20):
+        for machine in (one, other):
+            machine.apply([Request(1024 * turn, 1, begin("c", 1, 1))])
+        differ.append(one.digest() != other.digest())
+    assert (any(differ), all(differ), one.has_partial_digest) == (True, False, True)
+
+
+class Rows(State):
+    rows: list[int] = []
+
+    @command
+    def fill(self, count: int) -> None:
+        self.rows += range(count)
+
+
+def test_a_difference_is_not_forgotten_when_the_window_moves_on():
+    async def main():
+        nodes = await start_cluster(Service(Rows), replay=False)
+        await nodes[1].call(Rows.fill, 2000)
+        await asyncio.sleep(1)
+        nodes[3].state(Rows).rows[0] = -1
+        await nodes.until(lambda: 3 in nodes[1].node.group.status().differing)
+        leader = await nodes.leader()
+        while leader.node.group.status().applied < 1100:
+            await leader.call(Rows.fill, 0)
+        await asyncio.sleep(10)
+
+    with pytest.raises(AssertionError, match=r"node 1 differs from that of the nodes \[3\]"):
+        run(main())
+
+
+def test_a_new_field_and_a_renamed_class_change_no_digest_at_level_2():
+    def holding(name, *more):
+        row = msgspec.defstruct(name, [("price", float), *more])
+        machine = machine_of(msgspec.defstruct("Desk", [("rows", list[row], []), *more], bases=(State,)))
+        machine.states[""].rows += [row(3 if more else 3.0)] * 600
+        return machine
+
+    old, new = holding("Row"), holding("Line", ("a_note", list[str], []), ("tax", float, 0))
+    assert old.digest() == new.digest()
+    new.states[""].tax = 1
+    assert old.digest() != new.digest()
+
+
+# -- the level
+
+
+@pytest.fixture
+def old_cluster(monkeypatch):
+    """Start clusters at level 1, as those of release 0.3 are."""
+
+    async def stay(group):
+        return True
+
+    async def start(service):
+        monkeypatch.setattr(node_module, "raise_at_founding", stay)
+        monkeypatch.setattr("rafttest.service.cluster.LEVELS", replace(LEVELS, newest=1), raising=False)
+        return await start_cluster(service, replay=False)
+
+    return start
+
+
+async def test_an_upgrade_raises_the_level_once_all_members_have_announced_it(raft_cluster, old_cluster):
+    nodes = await old_cluster(Service(Rows))
+    await nodes[1].call(Rows.fill, 3)
+    nodes[3].kill()
+    await nodes[1].restart()
+    await nodes.leader()
+    assert (await nodes[1].upgrade(), nodes[1].node.level) == (1, 1)
+    await nodes[3].restart()
+    await nodes.until(lambda: nodes[1].node.group.supported(LEVELS.name))
+    assert (await nodes[1].upgrade(1), nodes[1].node.level) == (1, 1)
+    assert (await nodes[1].upgrade(), nodes[1].node.level) == (1, 2)
+    await snapshot(nodes[1])
+    await nodes[1].restart()
+    assert (nodes[1].node.level, nodes[1].state(Rows).rows) == (2, [0, 1, 2])
+
+
+def test_a_later_level_stops_this_release():
+    machine = machine_of(Rows)
+    with pytest.raises(NewerVersionError, match="level 2 or before, got 3"):
+        machine.apply([Request(1, 1, LEVELS.request(3))])
+    later = machine.capture()().replace(b"\x93\x02\x01\x92", b"\x93\x03\x01\x92")
+    with pytest.raises(NewerVersionError, match="level 2 or before, got 3"):
+        machine.install(later)
+
+
+# -- the programs
+
+
+def with_codes(count):
+    code = Enum("Code", {f"C{number}": f"c{number}" for number in range(count)})
+
+    class Post(State):
+        calls: int = 0
+
+        @command
+        def ship(self, to: code) -> None:
+            self.calls += 1
+
+    return Service(Post), Post.ship, [*code]
+
+
+async def test_no_new_value_of_a_large_enum_passes_also_while_an_old_member_is_down(raft_cluster):
+    (old, _, _), (new, ship, codes) = with_codes(1500), with_codes(1510)
+    nodes = await raft_cluster(old, replay=False)
+    await asyncio.sleep(1)
+    nodes[3].kill()
+    for id in (1, 2):
+        await nodes[id].restart(new)
+    await nodes.leader()
+    for caller in (nodes[1], nodes.client(new)):
+        await caller.call(ship, codes[0])
+        for code in codes[1500:]:
+            with pytest.raises(VersionError, match=f"does not take '{code.value}'"):
+                await caller.call(ship, code)
+    await nodes.remove(3)
+    await nodes[1].call(ship, codes[-1])
+
+
+async def test_a_member_that_goes_back_closes_the_gate_again(raft_cluster):
+    (old, _, _), (new, ship, codes) = with_codes(2), with_codes(3)
+    nodes = await raft_cluster(new, replay=False)
+    await nodes[1].call(ship, codes[0])
+    await nodes[3].restart(old)
+    await asyncio.sleep(3)
+    with pytest.raises(VersionError, match="member 3"):
+        await nodes[1].call(ship, codes[2])
+
+
+def with_parameters(signature):
+    namespace = {"State": State, "command": command}
+    text = f"""class Till(State):
+        total: int = 0
+        @command
+        def add(self, {signature}) -> int:
+            self.total += 10 * count + price
+            return self.total"""
+    exec(text, namespace)
+    return Service(namespace["Till"]), namespace["Till"].add
+
+
+FIRST = "count: int, price: int = 1"
+
+
+@pytest.mark.parametrize(
+    ("signature", "text"),
+    [("count: int, price: int = 2", "another default for price"), ("price: int, count: int = 1", "another order")],
+)
+async def test_a_program_does_not_replay_a_call_with_another_meaning(raft_cluster, signature, text):
+    (old, add), (new, new_add) = with_parameters(FIRST), with_parameters(signature)
+    node = (await raft_cluster(old, size=1, replay=False))[1]
+    assert await node.call(add, 3) == 31
+    await node.stop()
+    with pytest.raises(NewerVersionError, match=text):
+        await node.restart(new)
+    await node.restart(old)
+    await snapshot(node)
+    await node.restart(new)
+    assert await node.call(new_add, count=0, price=0) == 31
+    assert await node.call(new_add, 0) > 31
+
+
+async def test_a_call_waits_while_members_disagree_about_its_default(raft_cluster):
+    (old, add), (new, _) = with_parameters(FIRST), with_parameters("count: int, price: int = 2, note: str = ''")
+    nodes = await raft_cluster(old, replay=False)
+    await nodes[1].call(add, 1, 1)
+    await nodes[3].restart(new)
+    await asyncio.sleep(3)
+    assert await nodes[1].call(add, 1, 1) == 22
+    with pytest.raises(VersionError, match=r"member 3 .* another default for price"):
+        await nodes[1].call(add, 1)
+
+
+# -- the context
+
+USER = ContextVar("user", default="nobody")
+
+
+class Bank(State):
+    seen: list[str] = []
+
+    @command
+    def look(self) -> None:
+        self.seen.append(f"{USER.get()} {Decimal(1) / 3:.6f}")
+        USER.set("the command")
+        decimal.getcontext().prec = 2
+
+    @query
+    def all(self) -> list[str]:
+        return self.seen
+
+
+async def test_a_command_sees_neither_the_context_of_its_caller_nor_that_of_an_earlier_command(raft_cluster):
+    node = (await raft_cluster(Service(Bank), size=1))[1]
+
+    async def as_somebody():
+        USER.set("the caller")
+        decimal.getcontext().prec = 3
+        await asyncio.gather(node.node.call(Bank.look), node.node.call(Bank.look))
+
+    await node.run(as_somebody())
+    assert await node.call(Bank.all) == ["nobody 0.333333"] * 2
