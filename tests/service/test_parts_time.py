@@ -165,7 +165,8 @@ def test_many_keys_expire_in_slices_and_locks_do_not_wait_for_them(monkeypatch):
     for number in range(100):
         parts.put(str(number), b"", 1000, None)
     token, _ = parts.enqueue("lock", 2000, True)
-    step(parts, 0)
+    for _ in range(11):
+        step(parts, 0)
     step(parts, 2000)
     assert (len(parts.scan("")[1]), parts.place("lock", token)) == (90, Place.GONE)
     for number in range(45):  # writes go on with the work, however long the next step takes
@@ -295,7 +296,7 @@ def test_a_suspend_brings_the_renewal_forward_and_a_long_one_ends_it(suspend):
         await renewal
         assert not held.is_held
 
-    asyncio.run(asyncio.wait_for(main(), 20))
+    asyncio.run(asyncio.wait_for(main(), 10))
 
 
 def test_virtual_time_knows_no_suspend(suspend):
