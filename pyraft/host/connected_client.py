@@ -148,8 +148,7 @@ class _Request:
 
     def set_result(self, result: bytes, /) -> None:
         """See Waiter."""
-        self.code = Code.DONE
-        self.data = result
+        self.code, self.data = _bounded(result, APPLIED_BUT)
         self._client.answer(self)
 
     def set_exception(self, exception: Exception, /) -> None:
@@ -348,14 +347,8 @@ class ConnectedClient:
         size = freed = 0
         while self._answers and len(taken) < FRAME_REQUESTS and size < BATCH_BYTES:
             request = self._answers.popleft()
-            code = request.code
-            assert code is not None
-            if len(request.data) > MAX_ANSWER_BYTES:
-                code = Code.REFUSED  # another attempt would get the same answer
-                done = APPLIED_BUT if request.pending is not None else b""
-                length = len(request.data)
-                request.data = done + b"its answer has %d bytes; the limit is %d" % (length, MAX_ANSWER_BYTES)
-            taken.append(Numbered(request.number, code, request.data))
+            assert request.code is not None
+            taken.append(Numbered(request.number, request.code, request.data))
             self._requests.discard(request)
             size += len(request.data)
             freed += request.size
@@ -376,7 +369,7 @@ class ConnectedClient:
             answer = self._query(query)
             if not isinstance(answer, bytes):
                 raise TypeError(f"expected bytes as an answer, got {type(answer).__name__}")
-            return Code.DONE, answer
+            return _bounded(answer, b"")
         except ValueError as error:
             return _describe(error)
         except (Exception, asyncio.CancelledError) as error:  # bytes of a stranger must not end the node
@@ -400,6 +393,13 @@ class ConnectedClient:
         self._requests.clear()
         self._reads.clear()
         self._answers.clear()
+
+
+def _bounded(answer: bytes, done: bytes) -> tuple[Code, bytes]:
+    """Return an answer, or the refusal of one that is too long: another attempt would get the same."""
+    if len(answer) > MAX_ANSWER_BYTES:
+        return Code.REFUSED, done + b"its answer has %d bytes; the limit is %d" % (len(answer), MAX_ANSWER_BYTES)
+    return Code.DONE, answer
 
 
 def _describe(error: Exception) -> tuple[Code, bytes]:
