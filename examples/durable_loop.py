@@ -34,7 +34,7 @@ class Words(Duties):
 
     def apply(self, entries: list[Entry]) -> None:
         """Add the words. A new leader begins with an empty entry."""
-        self.words += [entry.data.decode() for entry in entries if entry.data]
+        self.words += [entry.data.decode(errors="replace") for entry in entries if entry.data]
 
 
 def read_log(path: Path) -> MemoryStorage:

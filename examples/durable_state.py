@@ -23,7 +23,7 @@ class Accounts(SqliteStateMachine):
         """Move an amount if it is there."""
         self.applied += 1
         words = request.data.decode(errors="replace").split()
-        if len(words) != 3 or not words[2].isdigit() or len(words[2]) > 12:
+        if len(words) != 3 or not words[2].isdecimal() or len(words[2]) > 12:
             return b"expected FROM TO AMOUNT"
         source, target, amount = words[0], words[1], int(words[2])
         if source != "bank" and self.amount(source) < amount:

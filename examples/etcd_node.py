@@ -93,7 +93,7 @@ class Server:
     def apply(self, entry: Entry) -> None:
         """Change the state: keep the word."""
         if entry.data:  # a new leader begins with an empty entry
-            self.applied.put_nowait(entry.data.decode())
+            self.applied.put_nowait(entry.data.decode(errors="replace"))
 
 
 async def until_stopped(work: Awaitable[None]) -> None:

@@ -56,7 +56,7 @@ class Loop:
         if entry.type is not EntryType.EntryNormal:
             self.change_members(entry)
         elif entry.data:  # a new leader begins with an empty entry
-            self.state.append(entry.data.decode())
+            self.state.append(entry.data.decode(errors="replace"))
 
     def change_members(self, entry: Entry) -> None:
         """Keep the configuration that follows, for the next snapshot."""

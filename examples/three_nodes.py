@@ -13,7 +13,7 @@ def main() -> None:
 
     def apply(id: int, entry: Entry) -> None:
         if entry.data:
-            applied[id].append(entry.data.decode())
+            applied[id].append(entry.data.decode(errors="replace"))
 
     cluster = Cluster(3, apply)
 

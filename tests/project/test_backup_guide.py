@@ -28,7 +28,7 @@ def test_the_commands_do_what_the_guide_says(tmp_path: Path) -> None:
     (tmp_path / "sums.py").write_text(program[1])
     environment = {**os.environ, "PYTHONPATH": str(ROOT), "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
     commands = [part for block in CONSOLE.findall(page) for part in re.split(r"^\$ ", block, flags=re.MULTILINE)[1:]]
-    assert len(commands) == 6
+    assert len(commands) == 7
     for command in commands:
         line, _, expected = command.partition("\n")
         line = re.sub(r"^pyraft ", "python -m pyraft ", line)

@@ -17,6 +17,7 @@ from virtual_time import run
 
 import pyraft
 from pyraft import Config, EncodeError, MemoryStorage, NullLogger, Peer, RawNode
+from pyraft.host import Host, HostOptions
 from pyraft.processes import free_ports
 from raftpb.codec import encode_message
 from raftpb.confchange import ConfChange
@@ -106,6 +107,66 @@ def test_the_code_of_a_guide_is_one_program(path: Path, tmp_path: Path, monkeypa
 
     run(program())
     assert given, "a guide without code"
+
+
+MISTYPED = [
+    *(b"", b" ", b"5x", b"-", b"--1", b"1.5", b"\xff", "a b \N{SUPERSCRIPT TWO}".encode(), b"9" * 5000, b"a", b"a 5x"),
+    *(b"a " + b"9" * 20, b"a \xff", b"5", b"[1]", b"[[], 1]", b'["a", "b"', b"[" * 100_000),
+]
+MACHINES = [
+    (path.stem, one.name)
+    for path in (ROOT / "README.md", DOCS / "host.md", *sorted((DOCS / "guide").glob("*.md")))
+    for text in BLOCK.findall(path.read_text())
+    for one in ast.parse(text if "\nclass " in f"\n{text}" else "").body
+    if isinstance(one, ast.ClassDef) and re.search(r"def (apply|apply_request|add)\(", ast.unparse(one))
+    if path.stem != "first-service"  # its server checks the input, and test_first_service.py tries that
+]
+
+
+def _defined_in(page: Path) -> dict[str, Any]:
+    """Run the imports and the classes of a page, and nothing else."""
+    given: dict[str, Any] = {}
+    for text in BLOCK.findall(page.read_text()):
+        kept = [one for one in ast.parse(text).body if isinstance(one, ast.Import | ast.ImportFrom | ast.ClassDef)]
+        exec(compile(ast.Module(list(kept), []), page.name, "exec"), given)
+    return given
+
+
+@pytest.mark.parametrize(
+    ("source", "name"),
+    [
+        *MACHINES,
+        ("examples.counter.server", "Counter"),
+        ("examples.durable_state", "Accounts"),
+        ("examples.durable_rocksdb", "Words"),
+        ("examples.large_state", "Words"),
+    ],
+)
+def test_a_state_machine_of_the_manual_survives_mistyped_requests(source: str, name: str, tmp_path: Path) -> None:
+    if "rocksdb" in source:
+        pytest.importorskip("rocksdict", reason="the extra rocksdb is not installed")
+    if source.startswith("examples."):
+        cls = getattr(importlib.import_module(source), name)
+    else:
+        cls = _defined_in(ROOT / "README.md" if source == "README" else next(DOCS.rglob(f"{source}.md")))[name]
+    is_durable = hasattr(cls, "apply_request")
+    machine = cls(tmp_path / "state") if is_durable else cls()
+    options = HostOptions(
+        cluster="typos", node=1, founders={1: "127.0.0.1:1"}, listen="127.0.0.1:0", data_dir=tmp_path / "data"
+    )
+
+    async def main() -> None:
+        async with await Host.open(options) as host:
+            group = await host.open_group("typos", machine)
+            for request in MISTYPED:
+                assert isinstance(await group.propose(request), bytes)
+            assert await group.snapshot() > len(MISTYPED)
+
+    try:
+        run(main())
+    finally:
+        if is_durable:
+            machine.close()
 
 
 def test_the_table_of_knobs_is_that_of_config() -> None:

@@ -94,6 +94,11 @@ def test_ten_thousand_increments_are_ten_thousand_although_the_leader_is_killed(
     with ExitStack() as terminals:
         nodes = [reader.start(command, terminals) for command in servers]
         leader = int(read_until(nodes[0], r"group counter: node (\d) leads term \d+"))
+        assert reader.value() == "ok 0\n"
+        with socket.create_connection(("127.0.0.1", reader.base + 1)) as connection, connection.makefile() as answers:
+            for mistyped in (b"add 1 1 5x\n", b"add 1 x 5\n", b"add 5\n", b"\xff\n"):
+                connection.sendall(mistyped)
+                assert answers.readline().startswith("no ")
         adding = reader.start(load, terminals)
         while (before := reader.value()) == "ok 0\n" and adding.poll() is None:
             time.sleep(0.05)
