@@ -12,10 +12,10 @@ from __future__ import annotations
 import dataclasses
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
-from datetime import date, time, timedelta
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from functools import cached_property
+from functools import cached_property, lru_cache
 from itertools import chain, islice, repeat
 from operator import methodcaller
 from typing import Any, Final, NamedTuple
@@ -29,10 +29,12 @@ from pyraft.service.value_types import NOT_ENCODED, default_of, records_in
 PLAIN: Final = frozenset((type(None), bool, int, float, str, bytes))
 """Values of exactly these types cannot lose anything."""
 
+_COMPARED: Final = PLAIN | {Decimal, date, datetime, time, timedelta, UUID}
 _IMMUTABLE: Final = (int, float, str, bytes, Decimal, Enum)
 _ENCODED: Final = (date, time, timedelta, UUID, bytearray, memoryview, Ext, msgspec.Raw)
 _GROUPS: Final[dict[type, tuple[type, ...]]] = {list: (list, tuple, deque), dict: (dict,), set: (set, frozenset)}
 
+_CLASSES: Final = 4096
 _WINDOW: Final = 512
 _WINDOW_COLUMNS: Final = 200
 _WINDOW_LENGTH: Final = 2048
@@ -119,6 +121,25 @@ def differences(before: Fingerprint, after: Fingerprint, path: str, is_field: bo
         for step in filter(None, was | now):
             name, is_within = (step, is_field) if isinstance(step, str) else (step[0], False)
             yield from differences(was.get(step, absent), now.get(step, absent), path + name, is_within)
+
+
+def is_surely_same(one: Any, other: Any) -> bool:
+    """Return True if two values would have the same fingerprint; False if they may not. For the few values of a call
+    this is many times quicker than making columns.
+    """
+    kind = type(one)
+    if kind is not type(other):
+        return False
+    if kind in _COMPARED or isinstance(one, Enum):
+        return (kind is not Decimal or one.is_finite()) and bool(one == other)
+    if kind is dict:
+        one, other = [*one, *one.values()], [*other, *other.values()]
+    elif not isinstance(one, list | tuple):
+        names = _fields_of(kind)
+        if names is None or _slots_of(kind) or not {*getattr(one, "__dict__", ())}.issubset(names):
+            return False
+        one, other = ([getattr(value, name, _ABSENT) for name in names] for value in (one, other))
+    return len(one) == len(other) and all(map(is_surely_same, one, other))
 
 
 def not_encoded(named: Iterable[tuple[str, object]]) -> list[str]:
@@ -306,6 +327,7 @@ def _whole(value: Any) -> Any:
     return int(value) if is_whole and -(2**63) <= value < 2**64 else value
 
 
+@lru_cache(_CLASSES)
 def _group(kind: type) -> type:
     """Return the class whose values those of `kind` are walked with."""
     if kind in PLAIN or issubclass(kind, Enum):
@@ -313,6 +335,7 @@ def _group(kind: type) -> type:
     return next((group for group, kinds in _GROUPS.items() if issubclass(kind, kinds)), kind)
 
 
+@lru_cache(_CLASSES)
 def _fields_of(kind: type) -> Sequence[str] | None:
     """Return the names of the fields of a struct, a dataclass or a class of attrs; None for any other."""
     if issubclass(kind, msgspec.Struct):
@@ -323,15 +346,20 @@ def _fields_of(kind: type) -> Sequence[str] | None:
     return None if attributes is None else [one.name for one in attributes]
 
 
-def _other_attributes(kind: type, fields: Sequence[str], values: list[Any]) -> list[str]:
-    """Return the attributes that some values have beside their fields. A cached property is made again when needed."""
+@lru_cache(_CLASSES)
+def _slots_of(kind: type) -> frozenset[str]:
+    """Return the slots of a record that are no fields. Those of attrs are caches."""
     names: set[str] = set()
-    if hasattr(values[0], "__dict__"):
-        names.update(*map(vars, values))
     for base in () if issubclass(kind, msgspec.Struct) else kind.__mro__:
-        if "__attrs_attrs__" not in vars(base):  # its other slots are caches
+        if "__attrs_attrs__" not in vars(base):
             slots = vars(base).get("__slots__", ())
             names.update([slots] if isinstance(slots, str) else slots)
+    return frozenset(names.difference(_fields_of(kind) or (), ("__dict__", "__weakref__")))
+
+
+def _other_attributes(kind: type, fields: Sequence[str], values: list[Any]) -> list[str]:
+    """Return the attributes that some values have beside their fields. A cached property is made again when needed."""
+    names = _slots_of(kind).union(*map(vars, values) if hasattr(values[0], "__dict__") else ())
     own = (name for name in names.difference(fields) if not name.startswith(("__", "_attrs_")))
     return sorted(name for name in own if not isinstance(getattr(kind, name, None), cached_property))
 

@@ -24,7 +24,7 @@ from msgspec.msgpack import Decoder, Encoder
 from pyraft.host import NewerVersionError
 from pyraft.service.argument_types import ArgumentTypes
 from pyraft.service.errors import ArgumentError, ResultError
-from pyraft.service.fingerprint import PLAIN, Digester, differences, fingerprint, not_encoded
+from pyraft.service.fingerprint import PLAIN, Digester, differences, fingerprint, is_surely_same, not_encoded
 from pyraft.service.lost_fields import Loss, LostFields
 from pyraft.service.raised import decode_raised, encode_raised
 from pyraft.service.state import Mark
@@ -146,6 +146,8 @@ class Method:
         """Return what a value loses on its way; empty if nothing. A conversion, as of a tuple to a list, is only
         logged, once for each place. So is a result of a subclass: its annotation may be meant to hide fields.
         """
+        if is_surely_same(given, arrived):
+            return ""
         for one in differences(fingerprint(given), fingerprint(arrived), name):
             if one.is_field and (one.is_overwritten or (one.is_subclass and not is_result)):
                 return str(one)
