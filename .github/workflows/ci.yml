@@ -34,7 +34,7 @@ jobs:
       fail-fast: false
       matrix:
         os: [ubuntu-latest, macos-latest, windows-latest]
-        python: ["3.11", "3.12", "3.13"]
+        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
         compile: ["0", "1"]
     runs-on: ${{ matrix.os }}
     timeout-minutes: 60
@@ -49,7 +49,7 @@ jobs:
       - run: python -m pip install .
         env:
           PYRAFT_COMPILE: ${{ matrix.compile }}
-      - run: python -m pip install -r requirements-dev.txt
+      - run: python -m pip install --constraint requirements-dev.txt -r requirements.txt hypothesis pytest
       - name: the core's tests and the traces, away from the source
         run: |
           mkdir ../away

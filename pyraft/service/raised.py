@@ -74,5 +74,5 @@ def _hints(cls: type[Exception]) -> dict[str, Any]:
 def _typed(value: object, annotation: Any) -> object:
     try:
         return decode(_encode(value), type=annotation)
-    except NOT_ENCODED:
+    except (NameError, *NOT_ENCODED):  # a `type` alias is evaluated only now
         return value

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Mapping
+import sys
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final, cast
 
 import msgspec
@@ -12,6 +13,7 @@ from pyraft.host import NewerVersionError, Versions
 from pyraft.service.method import FORMAT, Method
 from pyraft.service.state import State, mark_of
 from pyraft.service.value_types import NOT_ENCODED, check_type
+from pyraft.signatures import signature_of
 
 GROUP: Final = "service"
 """The name of a service's group."""
@@ -45,7 +47,7 @@ class Schema:
             if (mark := mark_of(functions[0])) is None:
                 raise TypeError(f"{cls.__name__}.{name} must be a plain method with @{next(filter(None, marks)).kind}")
             if mark.kind == "migration":
-                if len(inspect.signature(functions[0]).parameters) != 1:
+                if len(signature_of(functions[0]).parameters) != 1:
                     raise TypeError(f"{cls.__name__}.{name} is a migration, which takes no arguments")
                 self.migrations.append((mark.since, functions[0]))
                 continue
@@ -116,6 +118,15 @@ def _check_own_snapshot(cls: Any) -> None:
         raise TypeError(f"{name}.from_snapshot must return a {name}, not {type(loaded).__name__}")
 
 
+def _annotated_in(cls: type) -> Collection[str]:
+    """Return the names that have an annotation in the body of a class."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format, get_annotations
+
+        return get_annotations(cls, format=Format.FORWARDREF)
+    return inspect.get_annotations(cls)
+
+
 def _check_fields(cls: type[State]) -> None:
     try:
         fields = msgspec.structs.fields(cls)
@@ -127,7 +138,7 @@ def _check_fields(cls: type[State]) -> None:
         check_type(field.type, f"the field {cls.__name__}.{field.name}")
     for name in dir(cls):
         if isinstance(getattr(cls, name, None), list | dict | set) and not name.startswith("__"):
-            if not any(name in vars(base).get("__annotations__", ()) for base in cls.__mro__):
+            if not any(name in _annotated_in(base) for base in cls.__mro__):
                 raise TypeError(f"{cls.__name__}.{name} would not be replicated: annotate it, as a field or a ClassVar")
     first = cls()
     try:

@@ -28,6 +28,11 @@ def check_type(annotation: object, what: str, *, may_have_sets: bool = False) ->
         msgspec.msgpack.Decoder(annotation)
     except (TypeError, NameError) as error:
         raise TypeError(f"{what} cannot be encoded: {error}") from None
+    except RecursionError:
+        raise TypeError(
+            f"{what} has a type alias that contains itself, which cannot be decoded; let a dataclass or a "
+            "msgspec.Struct contain itself, or use Any"
+        ) from None
     for part in parts:
         if isinstance(part, info.SetType | info.FrozenSetType) and not may_have_sets:
             raise TypeError(f"{what} has a set, whose order differs between processes; use a list, or dict[T, None]")

@@ -52,7 +52,7 @@ LAYERS: Final[tuple[frozenset[str], ...]] = tuple(
 OUTER: Final = ("pyraft.aio", "pyraft.host", "pyraft.blocks", "pyraft.admin", "pyraft.service")
 """Packages above the core, from the lowest up. Each may import those before it, by their public names."""
 
-BESIDE: Final = ("pyraft.command", "pyraft.user_input", "pyraft.pem_files", "pyraft.processes")
+BESIDE: Final = ("pyraft.command", "pyraft.user_input", "pyraft.pem_files", "pyraft.processes", "pyraft.signatures")
 """For commands and their input. The core knows nothing of them; what is above it may use them."""
 
 RUN: Final = ("pyraft.__main__", "pyraft.serve_command", "pyraft.examples")
@@ -60,6 +60,9 @@ RUN: Final = ("pyraft.__main__", "pyraft.serve_command", "pyraft.examples")
 
 OPEN_MODULES: Final = ("pyraft.host.backup", "pyraft.host.support")
 """Public modules within these packages, which those above may import too."""
+
+STANDARD: Final = sys.stdlib_module_names | {"annotationlib"}
+"""What comes with Python; the last with 3.14."""
 
 EXTRAS: Final = {
     "pyraft.admin": {"aiohttp", "msgspec", "prometheus_client"},
@@ -194,7 +197,7 @@ def test_importing_the_core_loads_nothing_that_stands_above_it() -> None:
 
 @pytest.mark.parametrize("module", BESIDE)
 def test_what_is_beside_the_core_needs_only_the_standard_library(module: str) -> None:
-    assert {imported.split(".")[0] for imported in set(imports(HOUSE[module])) - set(BESIDE)} <= sys.stdlib_module_names
+    assert {imported.split(".")[0] for imported in set(imports(HOUSE[module])) - set(BESIDE)} <= STANDARD
 
 
 def public_names(package: str) -> frozenset[str]:
@@ -217,7 +220,7 @@ def test_what_stands_above_the_core_sees_of_it_what_users_see(module: str) -> No
         if package in open_packages:
             if name not in public_names(package):
                 wrong.append(f"{package}.{name}")
-        elif package.split(".")[0] not in sys.stdlib_module_names | extras | {"mypy_extensions", "librt"}:
+        elif package.split(".")[0] not in STANDARD | extras | {"mypy_extensions", "librt"}:
             wrong.append(package)
     assert wrong == []
 
