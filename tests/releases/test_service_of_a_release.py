@@ -46,7 +46,7 @@ class ShopNodes(Nodes):
                 status = await client.status()
             except UnavailableError:
                 return None
-            assert not [one for one in status.problems if re.search("differs|snapshot|failed|stopped", one)]
+            assert [one for one in status.problems if re.search("differs|snapshot|failed|stopped", one)] == []
             answer = [node.id for node in status.nodes if node.admin] == self.running()
             return answer and all(" is down" in one for one in status.problems) and status
 
@@ -183,7 +183,7 @@ async def upgrade(nodes, load):
     await nodes.end("stop", 3)
     said = run(THIRD, *nodes.arguments(3), code=1)
     assert re.search("use a newer (version|pyraft)", said), said
-    assert "Traceback" not in said
+    assert "Traceback" not in said, said
     nodes.run(TODAY, 3)
     await nodes.status(3)
     await lead(3)
