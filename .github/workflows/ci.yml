@@ -49,7 +49,7 @@ jobs:
       - run: python -m pip install .
         env:
           PYRAFT_COMPILE: ${{ matrix.compile }}
-      - run: python -m pip install --constraint requirements-dev.txt -r requirements.txt hypothesis pytest
+      - run: python -m pip install --constraint requirements-dev.txt -r requirements.txt hypothesis pytest setuptools
       - name: the core's tests and the traces, away from the source
         run: |
           mkdir ../away
