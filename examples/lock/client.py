@@ -8,8 +8,7 @@ from contextlib import asynccontextmanager, suppress
 
 from examples.counter.client import Client, RefusedError
 from pyraft.blocks import Held as Lock
-from pyraft.blocks import keep_renewed, now
-from pyraft.blocks.holding import suspended
+from pyraft.blocks import keep_renewed, now, suspended
 
 __all__ = ["Lock", "LockClient"]
 

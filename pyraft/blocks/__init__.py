@@ -12,7 +12,7 @@ The keys, locks and jobs of `pyraft.service` are made of them, and so are raftex
 from __future__ import annotations
 
 from pyraft.blocks.history import Event, History, HistoryLostError
-from pyraft.blocks.holding import Held, LockLostError, keep_renewed, now
+from pyraft.blocks.holding import Held, LockLostError, keep_renewed, now, suspended
 from pyraft.blocks.keyspace import Keyspace
 from pyraft.blocks.leading import WhileLeading
 from pyraft.blocks.leases import Leases
@@ -28,4 +28,5 @@ __all__ = [
     "WhileLeading",
     "keep_renewed",
     "now",
+    "suspended",
 ]

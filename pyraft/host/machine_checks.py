@@ -11,6 +11,7 @@ from typing import Final
 
 from pyraft.host.machine import DurableStateMachine, FileStateMachine, HasDigest, Listener, StateMachine
 from pyraft.host.versions import Versions
+from pyraft.signatures import signature_of
 
 _ARGUMENTS: Final = {
     "apply": ("requests",),
@@ -71,7 +72,7 @@ def _check_method(machine: object, name: str) -> None:
         raise TypeError(f"the state machine {kind} has no method {wanted}")
     check_plain(method, f"{kind}.{name}")
     try:
-        signature = inspect.signature(method, follow_wrapped=False)
+        signature = signature_of(method, follow_wrapped=False)
     except (TypeError, ValueError):  # it is not written in Python
         return
     try:

@@ -9,6 +9,7 @@ HELLO_BYTES, decode_hello, split_frame, Kind, Lane    what nodes send each other
 from pyraft.host.base.figures import LATE_MILLISECONDS
 from pyraft.host.base.workers import outlive
 from pyraft.host.log.directory import has_log, kind_of, refuse_traces, sync_directory
+from pyraft.host.net.client_frames import MAX_ANSWER_BYTES
 from pyraft.host.net.frames import HELLO_BYTES, Kind, Lane, decode_hello, split_frame
 from pyraft.host.net.problems import report_crash
 from pyraft.host.net.quiet_log import QuietLog
@@ -17,6 +18,7 @@ from pyraft.host.net.tcp import abort
 __all__ = [
     "HELLO_BYTES",
     "LATE_MILLISECONDS",
+    "MAX_ANSWER_BYTES",
     "Kind",
     "Lane",
     "QuietLog",

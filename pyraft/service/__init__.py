@@ -40,7 +40,7 @@ except ModuleNotFoundError as error:
 from pyraft.service.clients import AsyncClient, BlockingClient, connect
 from pyraft.service.errors import ArgumentError, ResultError, SettingsError
 from pyraft.service.node import Node
-from pyraft.service.parts.errors import ConflictError, KeysFullError, LockTimeoutError
+from pyraft.service.parts.errors import ConflictError, KeysFullError, LocksFullError, LockTimeoutError
 from pyraft.service.parts.jobs import Turn
 from pyraft.service.parts.keys import Change, Item, Items, Keys, TooManyItemsError, Watch
 from pyraft.service.service import Service
@@ -65,6 +65,7 @@ __all__ = [
     "KeysFullError",
     "LockLostError",
     "LockTimeoutError",
+    "LocksFullError",
     "NewerVersionError",
     "Node",
     "NotServedError",

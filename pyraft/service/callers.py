@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import inspect
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 from pyraft.host import Group, Host
 from pyraft.service.state import State
+from pyraft.signatures import signature_of
 
 if TYPE_CHECKING:
     from pyraft.service.parts.waiters import Waiters
@@ -117,7 +117,7 @@ class Tasks:
 
 def _checked(task: Callable[..., Awaitable[object]], *parameters: str) -> Callable[..., Awaitable[object]]:
     try:
-        inspect.signature(task).bind(*parameters)
+        signature_of(task).bind(*parameters)
     except TypeError as error:
         raise TypeError(f"expected `async def task({', '.join(parameters)})`, got {task!r}: {error}") from None
     return task

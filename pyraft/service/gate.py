@@ -12,7 +12,7 @@ import asyncio
 import logging
 from typing import Final
 
-from pyraft.host import Group, Host, HostError, RemovedError, VersionError
+from pyraft.host import Group, Host, HostError, NotServedError, RemovedError, VersionError
 from pyraft.service.first_level import Filter, make_filter
 from pyraft.service.machine import Machine
 from pyraft.service.method import Method
@@ -61,6 +61,8 @@ class Gate:
                 request = self._machine.program.request(self._host.node, alike, self._group.members.removed)
                 try:
                     await self._group.propose(request)
+                except NotServedError as error:  # the call that waits for this was not sent
+                    raise NotServedError(error.reason, may_still_happen=False) from error.__cause__
                 except ValueError as error:
                     self._is_too_large = True
                     logger.warning("the commands cannot be logged (%s), so give each change of them since=", error)

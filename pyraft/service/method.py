@@ -36,6 +36,7 @@ from pyraft.service.value_types import (
     has_floats,
     has_varying_defaults,
 )
+from pyraft.signatures import signature_of
 from pyraft.user_input import quoted
 
 logger = logging.getLogger(__name__)
@@ -62,7 +63,7 @@ class Method:
     def __init__(self, part: str, name: str, function: Callable[..., Any], mark: Mark, owner: type) -> None:
         self.part = part
         self.name = f"{part}.{name}" if part else name
-        self.title = title = f"{owner.__name__}.{name}"
+        self.title = title = self.name if part else f"{owner.__name__}.{name}"
         self.since = mark.since
         self.level = mark.level
         self.is_query = mark.kind == "query"
@@ -74,7 +75,7 @@ class Method:
         self._start = len(self.head)
         self._function = function
         self._raises = mark.raises
-        parameters = list(inspect.signature(function).parameters.values())[1:]
+        parameters = list(signature_of(function).parameters.values())[1:]
         self._signature = inspect.Signature(parameters)
         self.parameters = [one.name for one in parameters]
         types, result = _annotations(function, parameters, title, owner)

@@ -14,6 +14,7 @@ from typing import Any, Concatenate, Final
 
 from pyraft.host import (
     ClientLimits,
+    ClientServer,
     Group,
     Host,
     HostError,
@@ -24,7 +25,6 @@ from pyraft.host import (
     VersionError,
     cluster_id,
 )
-from pyraft.host.clients import ClientServer
 from pyraft.service.callers import P, R, S, Tasks
 from pyraft.service.errors import SettingsError
 from pyraft.service.gate import Gate
@@ -169,6 +169,8 @@ class Node(AsyncParts):
         self._check_loop()
         if method.since > self._version:
             await self._look_up_version()
+        if not (method.is_query or method.part or self._gate.is_logged):
+            await self._gate.log_program()
         try:
             self._gate.check(method, request)
         except VersionError:

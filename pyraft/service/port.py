@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final, cast
 
 from pyraft.host import Group, HostError, NewerVersionError, NotServedError, VersionError
-from pyraft.host.net.client_frames import MAX_ANSWER_BYTES
+from pyraft.host.support import MAX_ANSWER_BYTES
 from pyraft.service.errors import ArgumentError, ResultError
 from pyraft.service.gate import Gate
 from pyraft.service.machine import Machine
@@ -60,7 +60,7 @@ class Port:
         """Raise ValueError for a command that must not reach the log; NotServedError while that cannot be known."""
         if self._group.leader != self._node:  # the client is sent to the leader, whose program may be newer
             return
-        if not self._is_ready():
+        if not (self._is_ready() and self._gate.is_logged):
             raise NotServedError("this node has only just begun to lead", may_still_happen=False)
         method = self._method_of(request)
         if method.is_query or method.is_internal:

@@ -1,4 +1,4 @@
-"""Which types can be replicated, and the form in which members compare values of them."""
+"""Which types can be replicated."""
 
 from __future__ import annotations
 
@@ -101,43 +101,6 @@ def _parts(kind: info.Type, seen: set[int]) -> Iterator[info.Type]:
             inner = one.type if isinstance(one, info.Field) else one
             if isinstance(inner, info.Type):
                 yield from _parts(inner, seen)
-
-
-class Comparable:
-    """Turns a state into values whose encoding members compare. Fields that have their default are left out, at every
-    depth: so a field that a newer program has added makes no difference until it is used.
-    """
-
-    def __init__(self, cls: type) -> None:
-        records = records_in(cls)
-        self._fields = {
-            kind: [
-                (field.name, field.encode_name, default_of(field))
-                for field in sorted(record.fields, key=lambda field: field.encode_name)
-            ]
-            for kind, record in records.items()
-        }
-        self._cls = cls
-        self._flat = {
-            field.name
-            for field in next(iter(records.values())).fields
-            if not any(isinstance(part, _RECORDS) for part in _parts(field.type, set()))
-        }
-        """Fields of the state without records in them, which need not be walked."""
-
-    def of(self, value: Any) -> Any:
-        """Return the comparable form of a decoded value."""
-        kind = type(value)
-        if (fields := self._fields.get(kind)) is not None:
-            flat = self._flat if kind is self._cls else ()
-            return {
-                key: inner if name in flat else self.of(inner)
-                for name, key, default in fields
-                if (inner := getattr(value, name)) != default
-            }
-        if kind is dict:
-            return [(self.of(key), self.of(inner)) for key, inner in value.items()]
-        return [self.of(inner) for inner in value] if isinstance(value, list | tuple) else value
 
 
 def default_of(field: info.Field) -> object:

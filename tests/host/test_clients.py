@@ -572,6 +572,8 @@ def test_a_query_that_fails_is_an_answer_and_a_line_in_the_log(caplog: pytest.Lo
             await until(lambda: len(group.readers) == 1)
             group.readers[0].set_result(None)
             answers = await client.answers()
+            while len(answers) < 4:
+                answers += await client.answers()
             assert {answer.kind for answer in answers} == {Code.REFUSED}
             assert [answer.data for answer in answers] == [
                 b"its answer has 16777217 bytes; the limit is 16777216",

@@ -47,6 +47,8 @@ FILES: Final = (
     "stored.toml",
     "calls.toml",
     "service.toml",
+    "parts_time.toml",
+    "watches.toml",
 )
 
 

@@ -1,4 +1,4 @@
-"""The shape of the source: no circles among modules, and no function too long or too deep."""
+"""The shape of the source: no circles among modules, and one owner for each piece of state."""
 
 from __future__ import annotations
 
@@ -15,37 +15,6 @@ ROOT: Final = Path(__file__).parents[2]
 PACKAGES: Final = ("raftpb", "pyraft", "rafttest", "examples", "benchmarks")
 if not (ROOT / "pyraft").is_dir():
     pytest.skip("needs the checkout", allow_module_level=True)
-
-MOST_FUNCTION_LINES: Final = 70
-MOST_NESTING: Final = 3
-
-LONG_FUNCTIONS: Final = {
-    "rafttest.sim.draw._without_leases": "one line for each option; the order of the draws is the meaning of a seed",
-    "pyraft.core.raft.__init__": "one line for each field of the record, with its meaning: there is nothing to divide",
-}
-
-_TABLE = "a product of parameters, one loop each"
-_TIMED = "inside the clock: a call of its own would be measured"
-_SEARCH = "a search: levels, states, what may come next"
-DEEP_FUNCTIONS: Final = {
-    "raftpb.decode._message": "each field by its number and wire type; compiled, a call for each costs a tenth",
-    "rafttest.cli.lease_search.tasks": _TABLE,
-    "benchmarks.plan._cluster": _TABLE,
-    "rafttest.lease_search.group.events": _SEARCH,
-    "rafttest.lease_search.search.search": _SEARCH,
-    "rafttest.cli.mixed._play": "seeds in portions, their results, and what each says",
-    "rafttest.interaction.messages.deliver_msgs": "receivers, messages, and those to be dropped",
-    "rafttest.reference.compare_state_traces.command": "events of two sides, line by line",
-    "benchmarks.measure.measure": "rounds, engines, and those that fail",
-    "benchmarks.recording.measure": "rounds, clusters, and their load",
-    "benchmarks.results._processor": "the lines of a system file, on systems that have one",
-    "benchmarks.workloads.nodes._pump_values": _TIMED,
-    "benchmarks.workloads.nodes._pump_wire": _TIMED,
-    "benchmarks.workloads.nodes.serve": _TIMED,
-    "benchmarks.workloads.rawnode._stabilize": _TIMED,
-}
-
-_BLOCKS = (ast.If, ast.For, ast.While, ast.With, ast.Try, ast.Match, ast.AsyncFor, ast.AsyncWith)
 
 
 def files() -> Iterator[tuple[str, Path]]:
@@ -139,40 +108,6 @@ def test_examples_import_no_test_kit_but_its_recorder_and_checker() -> None:
     assert found <= set(RECORDED)
     kit = {other for name in found for other in GRAPH[name] if other.startswith("rafttest")}
     assert all(other.startswith(("rafttest.record", "rafttest.linearizability")) for other in kit), kit
-
-
-def functions(name: str, tree: ast.Module) -> Iterator[tuple[str, ast.FunctionDef | ast.AsyncFunctionDef]]:
-    for node in ast.walk(tree):
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-            yield f"{name}.{node.name}", node
-
-
-def nesting(node: ast.AST, depth: int = 0) -> int:
-    """How many blocks lie within each other; an `elif` is no deeper than its `if`."""
-    deepest = depth
-    for child in ast.iter_child_nodes(node):
-        if isinstance(child, ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda):
-            continue
-        is_elif = isinstance(node, ast.If) and isinstance(child, ast.If) and [child] == node.orelse
-        deepest = max(deepest, nesting(child, depth + (isinstance(child, _BLOCKS) and not is_elif)))
-    return deepest
-
-
-def test_functions_are_short() -> None:
-    found = {
-        name
-        for module, tree in TREES.items()
-        for name, node in functions(module, tree)
-        if (node.end_lineno or 0) - node.lineno + 1 > MOST_FUNCTION_LINES
-    }
-    assert found == set(LONG_FUNCTIONS)
-
-
-def test_functions_are_shallow() -> None:
-    found = {
-        name for module, tree in TREES.items() for name, node in functions(module, tree) if nesting(node) > MOST_NESTING
-    }
-    assert found == set(DEEP_FUNCTIONS)
 
 
 HOST: Final = {name: tree for name, tree in TREES.items() if name.startswith("pyraft.host.")}

@@ -27,7 +27,7 @@ class Digests:
         """The index and the digest that were computed last."""
         self.differing: dict[int, int] = {}
         """By member, the first index at which its state was seen to differ from this node's."""
-        self.is_partial = False
+        self._is_partial = False
         """Digests cover a part of the state, so equal ones do not show that a difference is gone."""
         self._own: dict[int, bytes] = {}
         self._early: dict[int, tuple[int, bytes]] = {}
@@ -48,9 +48,9 @@ class Digests:
         self._quiet_ticks = 0
         return True
 
-    def add(self, index: int, digest: bytes) -> list[int]:
+    def add(self, index: int, digest: bytes, is_partial: bool = False) -> list[int]:
         """Take this node's digest; return the members that are now known to differ."""
-        self.last = (index, digest)
+        self.last, self._is_partial = (index, digest), is_partial
         self._own[index] = digest
         if len(self._own) > _KEPT:
             del self._own[next(iter(self._own))]
@@ -65,7 +65,7 @@ class Digests:
                 self._early[member] = (index, digest)
             return False
         self._early.pop(member, None)
-        if own == digest and not self.is_partial and index > self.differing.get(member, index):
+        if own == digest and not self._is_partial and index > self.differing.get(member, index):
             del self.differing[member]  # as after a change of `digest` itself
         if own == digest or member in self.differing:
             return False

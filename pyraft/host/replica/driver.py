@@ -923,8 +923,7 @@ class Driver(Duties):
     def _digest(self) -> None:
         index = self.state.index
         digest = self.digests.own(index) or self.state.digest()
-        self.digests.is_partial = self.state.has_partial_digest
-        for member in self.digests.add(index, digest):
+        for member in self.digests.add(index, digest, self.state.has_partial_digest):
             self._note_differing(member)
         self._network.send_digest(self.group, self.state.members.ids - {self.id}, index, digest)
 

@@ -24,7 +24,7 @@ from pyraft.service.parts.jobs import Job, Turn, name_job, run_job, take_turn
 from pyraft.service.parts.keys import Keys
 from pyraft.service.parts.locks import LEAST_TTL, Locks, UsedOnce
 from pyraft.service.parts.state import PartsState
-from pyraft.service.parts.timing import keep_time, milliseconds
+from pyraft.service.parts.timing import keep_time, milliseconds, share_time
 from pyraft.service.state import State
 
 J = TypeVar("J", bound=Job)
@@ -97,6 +97,7 @@ class ServiceParts(AsyncParts, Tasks):
         super().__init__()
         self._jobs: set[str] = set()
         self.while_leading(keep_time)
+        self.while_running(share_time)
 
     @overload
     def singleton(self, job: J) -> J: ...

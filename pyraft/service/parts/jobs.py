@@ -21,6 +21,7 @@ from pyraft.service.parts.locks import LEAST_TTL, Locks
 from pyraft.service.parts.state import PartsState
 from pyraft.service.parts.timing import milliseconds
 from pyraft.service.parts.waiting import wait_for
+from pyraft.signatures import signature_of
 
 logger = logging.getLogger(__name__)
 
@@ -52,7 +53,7 @@ def name_job(job: Job, name: str) -> str:
     if not inspect.iscoroutinefunction(job):
         raise TypeError(f"expected a job as `async def`, which can be cancelled; got {job!r}")
     try:
-        inspect.signature(job).bind(None)
+        signature_of(job).bind(None)
     except TypeError:
         raise TypeError(f"expected a job with one parameter, the turn; got {job!r}") from None
     name = name or getattr(job, "__name__", "")

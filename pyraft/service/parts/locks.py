@@ -13,7 +13,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontext
 from dataclasses import dataclass, field
 from typing import Any, Final, Generic, TypeVar
 
-from pyraft.blocks import Held, LockLostError, keep_renewed, now
+from pyraft.blocks import Held, LockLostError, keep_renewed, now, suspended
 from pyraft.host import HostError, NotServedError
 from pyraft.service.callers import Caller
 from pyraft.service.parts.errors import LockTimeoutError
@@ -144,7 +144,7 @@ class Locks:
         """Release the lock at the end of its block. A holder that has lost it does not wait for the answer."""
         if renewal.get_loop().is_closed():  # the block's coroutine is being destroyed
             return
-        patience = _RELEASE_SECONDS if renewal.cancelled() else min(_RELEASE_SECONDS, held.until - now())
+        patience = _RELEASE_SECONDS if renewal.cancelled() else min(_RELEASE_SECONDS, held.seconds_left)
         release = self._give_up(held, renewal)
         if patience > 0:
             await asyncio.wait([release], timeout=patience)
@@ -171,11 +171,11 @@ class Locks:
         """Return the lock, and the task that renews it. Raises TimeoutError unless it `waits`."""
         has_warned = False
         while True:
-            asked_at = now()
+            slept, asked_at = suspended(), now()
             token, place = await self._enqueue(name, ttl, waits)
             if place is Place.GONE:
                 raise TimeoutError
-            held = Held(name, token, asked_at + RELIED_ON * ttl)
+            held = Held(name, token, asked_at + RELIED_ON * ttl, slept=slept)
             renewal = self._start(self._renew(held, ttl))
             try:
                 if await self._becomes_first(held, place):
@@ -201,7 +201,7 @@ class Locks:
         """Wait in the queue; return False if the token's lease ends first."""
         while place is Place.WAITING and held.is_held:
             with suppress(TimeoutError):
-                async with asyncio.timeout(held.until - now()):
+                async with asyncio.timeout(held.seconds_left):
                     place = await wait_for(self.caller, Place.WAITING.__ne__, PartsState.place, held.name, held.token)
         return place is Place.FIRST and held.is_held
 
