@@ -127,7 +127,7 @@ def is_surely_same(one: Any, other: Any) -> bool:
     """Return True if two values would have the same fingerprint; False if they may not. For the few values of a call
     this is many times quicker than making columns.
     """
-    kind = type(one)
+    kind: type = type(one)
     if kind is not type(other):
         return False
     if kind in _COMPARED or isinstance(one, Enum):
@@ -175,6 +175,7 @@ class _Walk:
         return Fingerprint(kinds, contents)
 
     def _contents(self, kind: type, values: list[Any], turn: int, above: tuple[type, ...] | None) -> Any:
+        names = _fields_of(kind)
         if issubclass(kind, _IMMUTABLE):
             return values
         if issubclass(kind, _ENCODED):
@@ -183,7 +184,6 @@ class _Walk:
             return list(map(frozenset, values))
         if kind in (list, dict):
             return self._containers(kind, values, turn, above)
-        names = _fields_of(kind)
         if names is None or (above is not None and kind in above):
             return None
         return self._records(kind, names, values, turn, above)
