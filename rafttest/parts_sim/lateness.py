@@ -3,7 +3,8 @@
     allowed = the length, by the slowest clock + half a second + some ways through the network + excused time
 
 Time is excused at level 1, without a leader, and while a member is down, paused, cut off or changed; so are the next
-few ticks and ways, in which the members find each other again. Nothing depends on the number of writes.
+few ticks and ways, in which the members find each other again. Nothing depends on the number of writes. If all
+members are gone at once, as in a restore, nobody knows the time since the last step, and leases are timed anew.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from pyraft.service import Change, Held, Turn
+from pyraft.service import Change, Held, Node, Turn
 from pyraft.service.parts.state import PartsState
 from rafttest.host_sim.system.process import Process
 from rafttest.parts_sim.cluster import SimulatedCluster
@@ -64,6 +65,8 @@ class Deadlines:
         self._leases: list[_Deadline] = []
         self._turns: dict[str, tuple[_Deadline, float, Held, Process]] = {}
         """By job: its next turn, its period, and the lock and the process of the last turn."""
+        self._running: list[Node] = []
+        """The members that were up at the last look."""
         self._dead: set[int] = set()
         """The tokens of dead holders that have a deadline."""
 
@@ -105,8 +108,9 @@ class Deadlines:
             for held, process in self._judge.holders.values():
                 if held.until and not process.is_alive and held.token not in self._dead:
                     self._note_death(held)
+            self._note_running([one.node for one in cluster.members if one.is_up])
             leader = cluster.undisturbed_leader()
-            seen = leader and leader.node.level > 1 and (leader.node.group.term, [one.node for one in cluster.members])
+            seen = leader and leader.node.level > 1 and (leader.node.group.term, self._running)
             if not seen or seen != last_seen:
                 recovered_at = loop.now + _RECOVERY_TICKS * tick + _RECOVERY_WAYS * self._way
             last_seen = seen
@@ -129,6 +133,12 @@ class Deadlines:
         while self._latencies[0][0] < now:
             self._latencies.popleft()
         self._way = max(one for _, one in self._latencies) + 2 * self._options.thread_seconds
+
+    def _note_running(self, running: list[Node]) -> None:
+        if not any(node in self._running for node in running):
+            for deadline in self._leases:
+                deadline.begin, deadline.excused = virtual_loop().now, 0.0
+        self._running = running
 
     def _put_off_turns(self, is_excused: bool) -> None:
         """A turn waits for the end of the last one. After a fault, or if the network is too slow for the ttl of the

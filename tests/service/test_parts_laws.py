@@ -1,5 +1,6 @@
 """`rafttest sim-host --parts`: its laws hold, and each of them fails for a planted bug."""
 
+import asyncio
 import subprocess
 import sys
 from contextlib import nullcontext
@@ -7,11 +8,13 @@ from itertools import count, islice
 
 import pytest
 
-from pyraft.blocks import History, Leases
+from pyraft.blocks import History, Keyspace, Leases, now
 from pyraft.service.machine import Machine
-from pyraft.service.parts import locks
+from pyraft.service.parts import jobs, locks
+from pyraft.service.parts.feeds import Feeds
 from pyraft.service.parts.state import PartsState
-from rafttest.parts_sim.laws import LAWS
+from pyraft.service.parts.timing import milliseconds
+from rafttest.parts_sim.laws import LAWS, Judge
 from rafttest.parts_sim.run import PartsRun, simulate
 
 
@@ -74,35 +77,130 @@ def lock_raises_another_error(patch):
     patch.setattr(locks, "LockTimeoutError", KeyError)
 
 
+def renewal_counts_from_its_answer(patch):
+    keep_renewed = locks.keep_renewed
+
+    def renewing(held, renew, seconds, no_answer):
+        def extend():
+            if held.is_held:
+                held.until = now() + seconds
+
+        async def answered():
+            if is_renewed := await renew():
+                asyncio.get_running_loop().call_soon(extend)
+            return is_renewed
+
+        return keep_renewed(held, answered, seconds, no_answer)
+
+    patch.setattr(locks, "keep_renewed", renewing)
+
+
+def commits_of_steps_count_for_nothing(patch):
+    patch.setattr(Leases, "make_up", lambda self, uncounted: None)
+
+
+def pause_of_a_job_is_too_long(patch):
+    patch.setattr(jobs, "milliseconds", lambda *arguments: 3 * milliseconds(*arguments))
+
+
+def lease_of_a_lock_is_too_long(patch):
+    patch.setattr(locks, "milliseconds", lambda *arguments: 4 * milliseconds(*arguments))
+
+
+def restore_skips_no_tokens(patch):
+    begin_epoch = PartsState.begin_epoch
+
+    def beginning(self, epoch):
+        token = self.token
+        begin_epoch(self, epoch)
+        self.token = token
+
+    patch.setattr(PartsState, "begin_epoch", beginning)
+
+
+def restore_skips_no_revisions(patch):
+    patch.setattr(Keyspace, "advance", lambda self, to: None)
+
+
+def watch_goes_on_after_a_restore(patch):
+    patch.setattr(Feeds, "_may_have_forgotten", lambda *_: False)
+
+
+def snapshot_is_captured_when_it_is_encoded(patch):
+    capture = Machine.capture
+    patch.setattr(Machine, "capture", lambda self: lambda: capture(self)())  # noqa: PLW0108
+
+
+def sound_snapshot_raises_an_alarm(patch):
+    patch.setattr(Machine, "_judge", lambda *_: "the last snapshot changes the state")
+
+
+def has(options, *faults):
+    return set(faults) <= set(options.faults)
+
+
 def with_snapshots(options):
-    return options.snapshot_entries < 100 and {"crash", "stop"} <= set(options.faults)
+    return options.snapshot_entries < 100 and has(options, "crash", "stop")
 
 
-BUGS = {
-    "P1": (holder_relies_on_more_than_its_lease, lambda options: options.ttl < 1),
-    "P2": (newest_waiter_is_served_first, lambda options: options.nodes + options.clients > 3),
-    "P3": (first_step_after_a_grant_counts, lambda options: options.ttl > 2 and options.every > 1),
-    "P4": (snapshot_forgets_the_turns, lambda options: with_snapshots(options) and options.nodes == 1),
-    "P5": (watch_skips_a_revision, lambda options: options.clients),
-    "P6": (
-        new_program_migrates_when_it_loads,
-        lambda options: with_snapshots(options) and "rollback" in options.faults,
+def is_timed(options):
+    """Nothing excuses lateness."""
+    return set(options.faults) <= {"snapshot", "clients", "clocks", "upgrade", "rollback"}
+
+
+def restores(options):
+    return has(options, "restore") and options.clients and not options.long_lease
+
+
+BUGS = [
+    ("P1", holder_relies_on_more_than_its_lease, lambda options: options.ttl < 1),
+    (
+        "P1",
+        renewal_counts_from_its_answer,
+        lambda options: options.ttl > 2 and options.clients and has(options, "late"),
     ),
-    "P7": (
-        holder_is_not_interrupted,
-        lambda options: options.ttl < 1 and options.nodes > 1 and "cut" in options.faults,
+    ("P2", newest_waiter_is_served_first, lambda options: options.nodes + options.clients > 3),
+    ("P2", restore_skips_no_tokens, restores),
+    ("P3", first_step_after_a_grant_counts, lambda options: options.ttl > 2 and options.every > 1),
+    ("P4", snapshot_forgets_the_turns, lambda options: with_snapshots(options) and options.nodes == 1),
+    ("P5", watch_skips_a_revision, lambda options: options.clients),
+    ("P6", new_program_migrates_when_it_loads, lambda options: with_snapshots(options) and has(options, "rollback")),
+    ("P7", holder_is_not_interrupted, lambda options: options.ttl < 1 and options.nodes > 1 and has(options, "cut")),
+    ("P8", leader_counts_no_time, lambda options: options.nodes == 1 and not options.clients),
+    ("P9", lock_raises_another_error, lambda options: True),
+    (
+        "P10",
+        commits_of_steps_count_for_nothing,
+        lambda options: is_timed(options) and options.long_lease and options.nodes > 1 and options.latency > 0.01,
     ),
-    "P8": (leader_counts_no_time, lambda options: options.nodes == 1 and not options.clients),
-    "P9": (lock_raises_another_error, lambda options: True),
-}
-"""By law: a bug, and the seeds in which it shows soonest."""
+    ("P11", pause_of_a_job_is_too_long, lambda options: is_timed(options) and options.every > options.pace),
+    (
+        "P12",
+        lease_of_a_lock_is_too_long,
+        lambda options: is_timed(options) and options.clients and has(options, "clients") and not options.long_lease,
+    ),
+    ("P13", restore_skips_no_revisions, restores),
+    ("P13", watch_goes_on_after_a_restore, restores),
+    (
+        "P14",
+        snapshot_is_captured_when_it_is_encoded,
+        lambda options: options.snapshot_entries < 100 and options.thread_seconds > 0.01,
+    ),
+    ("P14", sound_snapshot_raises_an_alarm, lambda options: options.snapshot_entries < 100),
+]
+"""A law, a bug that breaks it, and the seeds in which that shows soonest."""
+
+
+def test_each_law_has_a_planted_bug():
+    assert {law for law, _, _ in BUGS} == LAWS.keys()
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("law", LAWS)
-def test_a_law_fails_for_a_planted_bug(law, monkeypatch):
-    plant, suits = BUGS[law]
+@pytest.mark.parametrize(("law", "plant", "suits"), BUGS, ids=[f"{law}-{plant.__name__}" for law, plant, _ in BUGS])
+def test_a_law_fails_for_a_planted_bug(law, plant, suits, monkeypatch):
     plant(monkeypatch)
+    report = Judge.report  # another law may see the bug sooner
+    monkeypatch.setattr(Judge, "report", lambda self, broken, detail: broken == law and report(self, broken, detail))
     runs = islice((one for one in map(PartsRun, count(1)) if suits(one.options())), 40)
     assert any(found is not None and found.law == law for found in (simulate(one).violation for one in runs))
 
