@@ -213,15 +213,17 @@ class Nemesis:
         if not (holders := self._holders()):
             return
         machine = self._random.choice(holders).machine
-        delay = cluster.late[machine] = ttl * self._random.uniform(0.25, 0.5)
+        delay = cluster.late[machine] = ttl * self._random.uniform(0.3, 0.5)
+        self._workload.staying.add(machine)
         self._judge.note(f"late {machine} {delay:.3f}", "late answers to a holder")
-        await asyncio.sleep(ttl * self._random.uniform(0.2, 0.8))
+        await asyncio.sleep(ttl * self._random.uniform(0.3, 0.8))
         if self._random.random() < 0.7:
             self._judge.note(f"silent {machine}")
             ways = {(machine, node.id) for node in cluster.members}
             cluster.network.cut |= ways
             await asyncio.sleep(1.3 * ttl)
             cluster.network.open(ways)
+        self._workload.staying.remove(machine)
         cluster.late[machine] = 0.0
         await asyncio.sleep(delay)  # what was delayed is still under way
         del cluster.late[machine]

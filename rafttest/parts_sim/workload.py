@@ -74,6 +74,8 @@ class Workload:
         """The faults are over: nothing is written any more, and no lock is held for long."""
         self.runs_old_version: Callable[[Node], bool] = lambda _: True
         """Returns True if one of the members that a node knows has version 1."""
+        self.staying: set[int] = set()
+        """The machines whose holders do not leave their blocks by themselves."""
         self.leaving: set[int] = set()
         """The nodes whose removal was asked for."""
         self._judge = judge
@@ -147,10 +149,9 @@ class Workload:
 
     async def _stay(self, held: Held, may_run: Callable[[], bool] = lambda: True) -> None:
         """Stay in a block for a while, as code does that relies on being interrupted."""
-        late = 0
-        for _ in range(self._random.choice((0, 1, 5, round(self._random.uniform(1, 3) * self._ttl / self._look)))):
-            if self.is_calm:
-                return
+        late, looks = 0, self._random.choice((0, 1, 5, round(self._random.uniform(1, 3) * self._ttl / self._look)))
+        while (looks > 0 and not self.is_calm) or running_process().machine in self.staying:
+            looks -= 1
             await asyncio.sleep(self._look)
             late += not (held.is_held and may_run())
             if late == _MOST_LOOKS:
