@@ -127,7 +127,7 @@ def is_surely_same(one: Any, other: Any) -> bool:
     """Return True if two values would have the same fingerprint; False if they may not. For the few values of a call
     this is many times quicker than making columns.
     """
-    kind: type = type(one)
+    kind: Any = type(one)
     if kind is not type(other):
         return False
     if kind in _COMPARED or isinstance(one, Enum):
@@ -135,8 +135,8 @@ def is_surely_same(one: Any, other: Any) -> bool:
     if kind is dict:
         one, other = [*one, *one.values()], [*other, *other.values()]
     elif not isinstance(one, list | tuple):
-        names = _fields_of(kind)
-        if names is None or _slots_of(kind) or not {*getattr(one, "__dict__", ())}.issubset(names):
+        names, slots = _fields_of(kind), _slots_of(kind)  # type: ignore[arg-type]
+        if names is None or slots or not {*getattr(one, "__dict__", ())}.issubset(names):
             return False
         one, other = ([getattr(value, name, _ABSENT) for name in names] for value in (one, other))
     return len(one) == len(other) and all(map(is_surely_same, one, other))
