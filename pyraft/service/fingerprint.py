@@ -90,10 +90,11 @@ class Difference(NamedTuple):
         if self.becomes is _Absent:
             return f"{self.path} does not come back (make it a field, or a functools.cached_property)"
         if self.is_overwritten:
-            return f"{self.path} comes back with another value (does a __post_init__ or from_snapshot set it?)"
-        was, becomes = (kind.__name__.removeprefix("_") for kind in (self.was, self.becomes))
-        way_out = "a union of msgspec.Struct classes with tag=True" if self.is_subclass else "its type, or convert it"
-        return f"{self.path} has the type {was}, and comes back as {becomes} (annotate {way_out})"
+            return f"{self.path} comes back with another value (loading sets it, or its annotation cannot hold it)"
+        was = "is a whole number" if self.was is int else f"has the type {self.was.__name__.removeprefix('_')}"
+        becomes = self.becomes.__name__.removeprefix("_")
+        way_out = f"let a field of {becomes} say what it is" if self.is_subclass else "annotate its type, or convert it"
+        return f"{self.path} {was}, and comes back as {becomes} ({way_out})"
 
 
 def fingerprint(value: object, *, may_have_cycles: bool = False) -> Fingerprint:

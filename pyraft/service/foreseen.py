@@ -26,7 +26,7 @@ def foreseen_losses(state: type[State]) -> Iterator[str]:
         if derived:
             yield (
                 f"{derived[0].__name__} derives from {cls.__name__}, and a snapshot gives it back as that. To keep "
-                f"one in {state.__name__}, annotate a union of msgspec.Struct classes with tag=True"
+                f"one in {state.__name__}, let a field of {cls.__name__} say what it is"
             )
 
 

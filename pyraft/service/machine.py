@@ -23,7 +23,7 @@ from msgspec import Raw
 from msgspec.msgpack import decode, encode
 
 from pyraft.host import NewerVersionError, Request
-from pyraft.service.fingerprint import Digester
+from pyraft.service.fingerprint import Digester, differences, fingerprint
 from pyraft.service.first_level import CopyDigester
 from pyraft.service.levels import LEVELS
 from pyraft.service.lost_fields import LostFields
@@ -32,7 +32,7 @@ from pyraft.service.programs import PROGRAM, Program, Programs
 from pyraft.service.schema import Schema, has_hook, has_own_snapshot
 from pyraft.service.snapshots import Encoded, FieldSnapshots, OwnSnapshots, UnfitError
 from pyraft.service.state import State
-from pyraft.service.value_types import NOT_ENCODED
+from pyraft.service.value_types import NOT_ENCODED, has_varying_defaults
 
 T = TypeVar("T")
 
@@ -44,6 +44,10 @@ _OWN: Final = "own"
 """The name of the user's state in a snapshot, in place of "", if its own `capture` has made the bytes."""
 _SERVICE: Final = "service"
 """The name of one more part in a snapshot from level 2 on: the level, the index of the last request, the programs."""
+_MADE_UP: Final = (
+    "%s gets another value each time that this snapshot is loaded, so members will differ: give a new field a fixed "
+    "default, and fill it in a command"
+)
 _ENTRIES_A_WINDOW: Final = 1024
 """The host takes a digest after so many."""
 
@@ -152,8 +156,10 @@ class Machine:
                 replies.append(self._isolated(self._apply_other, data))
             elif method.part:
                 replies.append(method.run(contents.states[method.part], data, contents.level))
-            else:
-                replies.append(self._isolated(method.run, contents.states[""], data, contents.level))
+            else:  # `_isolated`, likewise
+                context = self._context.copy()
+                context.run(decimal.setcontext, self._decimals.copy())
+                replies.append(context.run(method.run, contents.states[""], data, contents.level))
             contents.index = request.index
         self.on_apply()
         return replies
@@ -338,6 +344,10 @@ class Machine:
             ) from None
         if data is not None and not has_own_snapshot(cls):
             _check_fields(state, data)
+            if has_varying_defaults(cls) and encode(state) != data:
+                for one in differences(fingerprint(state), fingerprint(snapshots.load(data)), cls.__name__):
+                    if one.is_field:
+                        logger.error(_MADE_UP, one.path)
         return state
 
 

@@ -212,6 +212,18 @@ class Method:
                 raise ArgumentError(f"{self.title}: {error}") from None
         if self._lost.can_lose and (losses := self._lost.find(arguments, data)):
             raise self._not_taken(_lack(losses[0]))
+        if self._has_varying_defaults and (problem := self._made_up(arguments, request)):
+            raise self._not_taken(problem)
+
+    def _made_up(self, args: tuple[Any, ...], request: bytes) -> str:
+        """Return the field that a request lacks and that gets another default each time, as from `uuid4`."""
+        if _encode(args) == request[self._start :]:
+            return ""
+        for name, one, other in zip(self.parameters, args, self.arguments(request), strict=False):
+            for difference in differences(fingerprint(one), fingerprint(other), name):
+                if difference.is_field:
+                    return f"it lacks {difference.path}, whose default differs from call to call"
+        return ""
 
     def _call(self, state: object, args: tuple[Any, ...]) -> object:
         """Call the method with keywords, and with copies of its defaults: it may keep one in the state."""
@@ -238,6 +250,10 @@ class Method:
             args = self.arguments(request)
         if self._lost.can_lose:
             self._check_fields(args, request)
+            if self._has_varying_defaults and (problem := self._made_up(args, request)):
+                if level > 1:
+                    raise self._not_taken(problem)
+                self._warn(f"members may differ after a call: {problem}")
         try:
             result = self._function(state, *args) if self._is_plain else self._call(state, args)
         except self._raises as error:

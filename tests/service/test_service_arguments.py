@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, make_dataclass
 from decimal import Decimal
 from enum import Enum, Flag
 from typing import Annotated, Literal, NamedTuple, TypedDict
+from uuid import UUID, uuid4
 
 import pytest
 from msgspec import Meta, Struct, defstruct
@@ -194,3 +195,20 @@ async def test_a_service_without_a_class_does_not_erase_a_state(raft_cluster):
         await node.restart(Service())
     await node.restart(Service(Bank))
     assert await node.call(Bank.tag, "a", "kept") == {"a": ["kept"]}
+
+
+async def test_a_new_field_whose_default_varies_is_not_made_up_in_silence(raft_cluster, caplog):
+    stamped = make_dataclass("Order", [("id", int), ("key", UUID, field(default_factory=uuid4))])
+    (desk, old), (new_desk, new) = program(plain := order()), program(stamped)
+    nodes = await raft_cluster(old, size=1, replay=False)
+    await nodes[1].call(desk.add, [plain(1)])
+    await nodes[1].stop()
+    with pytest.raises(NewerVersionError, match=r"lacks values\[\]\.key, whose default differs"):
+        await nodes[1].restart(new)
+    await nodes[1].restart(old)
+    await nodes[1].run(nodes[1].node.group.snapshot())
+    await nodes[1].restart(new)
+    assert "Desk.values[].key gets another value each time" in caplog.text
+    with pytest.raises(VersionError, match="whose default differs"):
+        await nodes.client(old).call(desk.add, [plain(2)])
+    assert await nodes[1].call(new_desk.add, [stamped(3)]) == 2

@@ -110,6 +110,10 @@ REASONS: Final[Mapping[str, str]] = {
     ),
     "Group.begin_request(done data client kind) Group.begin_registration(done) Group.forget_request(pending) "
     "ClientServer.refuse(connection code text)": "the port for clients calls them for each `Client`",
+    "Client.wait(query) ClientServer.add(hold) ClientServer.serve_reads(client) Group.level_status()": (
+        "a service calls them: `sim-host --parts` draws its watches and levels"
+    ),
+    "Host.release_of(id)": "all simulated hosts are of one release",
     "HostOptions(cluster node founders join listen advertise client_address)": "they say which node it is, and where",
     "HostOptions(data_dir log tls)": "real disks and TLS: the world of real hosts draws them",
     "HostOptions(limits) ClientLimits(network)": "each of their fields is drawn",
