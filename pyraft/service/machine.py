@@ -13,7 +13,7 @@ from __future__ import annotations
 import decimal
 import logging
 from collections.abc import Callable, Sequence
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from dataclasses import dataclass, field, replace
 from functools import partial
 from hashlib import blake2b
@@ -90,8 +90,7 @@ class Machine:
         """Called after requests were applied."""
         self.on_programs: Callable[[], None] = lambda: None
         """Called after a request has changed the level, the version or the programs."""
-        self._context = copy_context()
-        self._decimals = decimal.getcontext().copy()
+        self._new_context = _context_maker()
         self._snapshots = {
             name: OwnSnapshots(cls, is_checked=not name) if has_own_snapshot(cls) else FieldSnapshots(cls)
             for name, cls in schema.classes.items()
@@ -133,12 +132,7 @@ class Machine:
         return self._contents.programs
 
     def _isolated(self, work: Callable[..., T], *arguments: object) -> T:
-        """Run the application's code in a copy of the context that the service has started in, so that neither a caller
-        nor an earlier command has a say. The precision of `decimal` is an object in it that can change.
-        """
-        context = self._context.copy()
-        context.run(decimal.setcontext, self._decimals.copy())
-        return context.run(work, *arguments)
+        return self._new_context().run(work, *arguments)
 
     # -- requests
 
@@ -156,10 +150,8 @@ class Machine:
                 replies.append(self._isolated(self._apply_other, data))
             elif method.part:
                 replies.append(method.run(contents.states[method.part], data, contents.level))
-            else:  # `_isolated`, likewise
-                context = self._context.copy()
-                context.run(decimal.setcontext, self._decimals.copy())
-                replies.append(context.run(method.run, contents.states[""], data, contents.level))
+            else:
+                replies.append(self._new_context().run(method.run, contents.states[""], data, contents.level))
             contents.index = request.index
         self.on_apply()
         return replies
@@ -349,6 +341,26 @@ class Machine:
                     if one.is_field:
                         logger.error(_MADE_UP, one.path)
         return state
+
+
+def _context_maker() -> Callable[[], Context]:
+    """Return a function that copies the present context. The application's code runs in such a copy each time, so that
+    neither a caller nor an earlier command has a say.
+
+    The settings of `decimal` are an object that can change, so each copy needs its own. If they are the default ones,
+    `decimal` makes that object when it is first used, and other commands do not pay for it.
+    """
+    context, decimals = Context(), decimal.getcontext().copy()
+    for variable, value in copy_context().items():
+        if not isinstance(value, decimal.Context):
+            context.run(variable.set, value)
+    decimals.clear_flags()
+
+    def with_decimals() -> Context:
+        (copy := context.copy()).run(decimal.setcontext, decimals.copy())
+        return copy
+
+    return context.copy if repr(decimals) == repr(decimal.Context()) else with_decimals
 
 
 def _read_service(data: bytes) -> tuple[int, int, Programs]:

@@ -90,6 +90,7 @@ class Method:
         self._is_plain = self._positional == len(parameters) and all(isinstance(d, _IMMUTABLE) for d in self._defaults)
         self._lost = LostFields(together := tuple.__class_getitem__(tuple(types)))
         self._types = types
+        self._plain_types = types if all(isinstance(one, type) and one in PLAIN for one in types) else None
         self._warned: set[Loss | str] = set()
         self.argument_types = ArgumentTypes(together)
         self._least = max((n for n, one in enumerate(parameters, 1) if one.default is one.empty), default=0)
@@ -132,7 +133,7 @@ class Method:
             decoded = self._decoders[data[0]](data)
             if self._lost.can_lose and (losses := self._lost.find(decoded, data)):
                 raise TypeError(_lack(losses[0]))
-            if not (self.part or (PLAIN.issuperset(map(type, args + decoded)) and args == decoded)):
+            if not (self.part or [*map(type, args)] == self._plain_types):
                 for name, given, arrived in zip(self.parameters, args, decoded, strict=False):
                     if loss := self._compare(given, arrived, name):
                         raise TypeError(loss)

@@ -421,3 +421,10 @@ async def test_a_command_sees_neither_the_context_of_its_caller_nor_that_of_an_e
 
     await node.run(as_somebody())
     assert await node.call(Bank.all) == ["nobody 0.333333"] * 2
+
+
+def test_commands_keep_the_precision_that_the_service_has_started_with():
+    with decimal.localcontext(prec=4):
+        machine = machine_of(Bank)
+    machine.apply([Request(1, 1, machine.schema.find(Bank.look).encode((), {}))] * 2)
+    assert machine.states[""].seen == ["nobody 0.333300"] * 2
