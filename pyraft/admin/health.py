@@ -17,7 +17,7 @@ _ANSWER_SECONDS: Final = 1.0
 """Load balancers do not wait for longer."""
 
 _MOST_READS: Final = 16
-"""With more groups nothing is read: each check would wake them all."""
+"""With more groups nothing is read, since each check would wake them all; `Group.why_unfit` alone decides."""
 
 
 class Health:
@@ -68,8 +68,7 @@ class Health:
         if len(groups) <= _MOST_READS:
             reasons = await asyncio.gather(*map(self._read, groups))
         else:
-            reachable = self._host.reachable()
-            reasons = [_look_at(group, reachable) async for group in in_turns(groups)]
+            reasons = [group.why_unfit() async for group in in_turns(groups)]
         problems = [f"group {group.name}: {reason}" for group, reason in zip(groups, reasons, strict=True) if reason]
         return f"{problems[0]} (and {len(problems) - 1} more groups)" if len(problems) > 1 else "".join(problems)
 
@@ -85,14 +84,4 @@ class Health:
             return f"the state here could not be confirmed: {lag.why_waiting or 'it is behind the leader'}"
         except (NotServedError, RemovedError) as error:
             return str(error)
-        return ""
-
-
-def _look_at(group: Group, reachable: set[int]) -> str:
-    """Return what is known against a group without asking anybody."""
-    voters = group.members.voters
-    if group.closed:
-        return group.closed
-    if not group.leader:
-        return "no leader is known"
-    return "" if 2 * len(voters & reachable) > len(voters) else "no quorum can be reached"
+        return group.why_unfit()

@@ -13,12 +13,14 @@ import msgspec
 from aiohttp import web
 
 from pyraft.admin.answers import HEADERS, ProblemError, answer_json
+from pyraft.admin.directory import in_turns
 from pyraft.admin.state import Change, Changed, Upgraded, describe
 from pyraft.host import ChangeRefusedError, Group, Host, Members, NotServedError, VersionStatus, normalize_address
 from pyraft.user_input import quoted
 
 _TRANSFER_SECONDS: Final = 10.0
 """A leader gives a transfer up after one election timeout; to wait much longer is of no use."""
+_POLL_SECONDS: Final = 0.2
 
 _Number = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 
@@ -122,8 +124,30 @@ class Operations:
         return answer_json({"leader": leader})
 
     async def drain(self, _: web.Request, query: Query) -> web.Response:
-        """Hand over all leaderships; answer with the groups that have no other voter."""
-        return answer_json({"kept": await self._host.drain(seconds=query.seconds)})
+        """Hand over all leaderships, and wait until the groups can do without this node; answer with those that have
+        no other voter.
+        """
+        loop = asyncio.get_running_loop()
+        end = loop.time() + query.seconds
+        kept = await self._host.drain(seconds=query.seconds)
+        while needs := [text async for one in in_turns(self._host.groups.values()) if (text := self._need(one))]:
+            if loop.time() >= end:
+                more = f" (and {len(needs) - 1} more groups)" if len(needs) > 1 else ""
+                reason = f"this node leads nothing now, but must not be stopped yet: {needs[0]}{more}"
+                raise NotServedError(reason, may_still_happen=True)
+            await asyncio.sleep(min(_POLL_SECONDS, end - loop.time()))
+        return answer_json({"kept": kept})
+
+    def _need(self, group: Group) -> str:
+        """Return why a group of three or more voters would stop without this node; empty if it would not."""
+        voters, node = group.members.voters, self._host.node
+        if len(voters) < 3 or node not in voters or group.is_removed or group.closed:
+            return ""
+        unfit = {id: reason for id in sorted(voters - {node}) if (reason := group.why_unfit(id))}
+        if 2 * (len(voters) - 1 - len(unfit)) > len(voters):
+            return ""
+        id, reason = next(iter(unfit.items()))
+        return f"group {group.name} needs it, since node {id} is not fit: {reason}"
 
     async def end_drain(self, _: web.Request, query: Query) -> web.Response:
         """Let this node lead again."""

@@ -76,6 +76,8 @@ class GroupState(msgspec.Struct, frozen=True):
     priorities: dict[int, int] = {}
     level: CodeVersions | None = None
     snapshot_problem: str = ""
+    unfit: dict[int, str] | None = None
+    """`Group.why_unfit` of the members that are not fit, this one among them; None from release 0.3."""
 
 
 class PeerState(msgspec.Struct, frozen=True):
@@ -111,7 +113,7 @@ async def describe(host: Host, names: Collection[str], problem: str = "") -> Nod
     async for group in in_turns(host.groups.values()):
         urls |= admin_urls(group)
         if not names or group.name in names:
-            groups.append(_describe_group(group))
+            groups.append(_describe_group(group, host.node))
     peers = {
         id: PeerState(
             address=peer.address,
@@ -137,7 +139,7 @@ async def describe(host: Host, names: Collection[str], problem: str = "") -> Nod
     )
 
 
-def _describe_group(group: Group) -> GroupState:
+def _describe_group(group: Group, node: int) -> GroupState:
     status = group.status()
     members, versions, levels = status.members, group.version_status(), group.level_status()
     return GroupState(
@@ -162,6 +164,7 @@ def _describe_group(group: Group) -> GroupState:
         code=CodeVersions(versions.current, versions.members) if versions else None,
         level=CodeVersions(levels.current, levels.members) if levels else None,
         snapshot_problem=status.snapshot_problem,
+        unfit={id: reason for id in sorted({node, *members.ids}) if (reason := group.why_unfit(id))},
     )
 
 

@@ -201,6 +201,8 @@ def _problems_of(group: GroupSummary, views: Mapping[int, GroupState]) -> Iterat
             yield f"stopped on node {one.node}: {view.failure}"
         elif view is not None and group.leader and not view.leader:
             yield f"node {one.node} knows no leader"
+        elif group.leader and (reason := _why_unfit(one.node, views, group.leader)):
+            yield f"node {one.node} is not fit: {reason}"
         if view is not None and view.differing:
             yield f"the state on node {one.node} differs from that on {', '.join(map(str, view.differing))}"
         if view is not None and view.snapshot_problem:
@@ -217,6 +219,16 @@ def _hints(groups: list[GroupSummary]) -> Iterator[str]:
             f"{name_groups(names)}: all members support level {level}; `pyraft upgrade` puts it into force, and then "
             "no node can go back to an older release"
         )
+
+
+def _why_unfit(node: int, views: Mapping[int, GroupState], leader: int) -> str:
+    """Return what a member says of itself, by its admin port or by way of another member."""
+    own = views.get(node)
+    if own is not None and own.unfit is None:  # of release 0.3
+        is_behind = own.applied < views.get(leader, own).snapshot_index
+        return "it has not applied what the leader has in its snapshot" if is_behind else ""
+    witness = own or views.get(leader) or next(iter(views.values()))
+    return (witness.unfit or {}).get(node, "")
 
 
 def name_groups(names: list[str]) -> str:

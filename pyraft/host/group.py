@@ -135,6 +135,24 @@ class Group:
         """Return the status. Never raises."""
         return self.driver.status()
 
+    def why_unfit(self, id: int = 0) -> str:
+        """Return why the group cannot count on member `id`, by default this node; empty if it can. It sends nothing.
+
+        A member is fit if it serves the group, knows a leader, reaches a quorum, and applies within an election timeout
+        what the leader commits. Of another member it is known whether it is connected, and what it says of itself; one
+        of release 0.3 or before says nothing.
+        """
+        driver, reachable = self.driver, self._reachable()
+        if id not in (0, driver.id):
+            if id not in reachable:
+                return "it is not connected"
+            if driver.announced(id, HOST) and not driver.announced(id):
+                return "it has not opened the group"
+            return "it has not applied what the leader has committed" if driver.is_behind(id) else ""
+        if reason := driver.why_unfit():
+            return reason
+        return "" if 2 * len(self.members.voters & reachable) > len(self.members.voters) else "no quorum can be reached"
+
     # -- requests
 
     async def propose(
@@ -473,7 +491,8 @@ class Group:
         """Transfer leadership to voter `to`; 0: to the voter with the longest log, if this node leads. Return the new
         leader.
 
-        Raises ChangeRefusedError if that is impossible, NotServedError if it has not happened after `seconds`.
+        It first waits for a voter that is catching up. Raises ChangeRefusedError if that is impossible, NotServedError
+        if it has not happened after `seconds`.
         """
         check_id("to", to or 0)
         _check_timeout(seconds)

@@ -49,6 +49,11 @@ FILES: Final = (
     "service.toml",
     "parts_time.toml",
     "watches.toml",
+    "fitness.toml",
+    "ways_out.toml",
+    "together.toml",
+    "backups.toml",
+    "durable.toml",
 )
 
 

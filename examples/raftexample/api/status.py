@@ -32,6 +32,8 @@ def describe(host: Host, group: Group, store: kv.Store, members: MembersApi, wat
         "waiting_requests": status.waiting_requests,
         "waiting_reads": status.waiting_reads,
         "why_waiting": status.why_waiting,
+        "why_unfit": group.why_unfit(),
+        "snapshot_problem": status.snapshot_problem,
         "dropped_proposals": status.dropped_proposals,
         "foreign_entries": status.foreign_entries,
         "keys": len(store),

@@ -79,6 +79,10 @@ def _problem(id: int, states: Mapping[int, State | None]) -> str:
         return "knows no leader: see its log, and whether it reaches the others"
     if not state["is_caught_up"]:
         return "has not caught up with the leader: wait, or see its log"
+    if state.get("why_unfit"):
+        return f"is not fit: {state['why_unfit']}"
+    if state.get("snapshot_problem"):
+        return f"makes no snapshots: {state['snapshot_problem']}"
     if {one["id"] for one in state["members"]} != states.keys():
         return "knows other members than the node that was asked first: ask again, or ask another node"
     return ""

@@ -27,6 +27,8 @@ REQUEST_BYTES: Final = "pyraft.request_bytes"
 """The longest request that fits into a message which the node takes."""
 ENTRY_REQUESTS: Final = "pyraft.entry_requests"
 """The requests that an entry should have at most; only of a node that applies slowly (`pyraft.host.replica.pace`)."""
+BEHIND: Final = "pyraft.behind"
+"""The node does not keep up (`pyraft.host.replica.fitness`), or does not serve the group."""
 
 HOST: Final = 0
 """No group has this number. The levels below are announced for it, and hold for the whole process."""

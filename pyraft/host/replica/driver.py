@@ -53,12 +53,22 @@ from pyraft.host.options import GroupOptions
 from pyraft.host.replica import digests
 from pyraft.host.replica.access import Mode
 from pyraft.host.replica.admission import Admission
-from pyraft.host.replica.announcements import DRAINING, ENTRY_REQUESTS, HOST, PROMISE, REQUEST_BYTES, Levels, with_level
+from pyraft.host.replica.announcements import (
+    BEHIND,
+    DRAINING,
+    ENTRY_REQUESTS,
+    HOST,
+    PROMISE,
+    REQUEST_BYTES,
+    Levels,
+    with_level,
+)
 from pyraft.host.replica.batching import Batching
 from pyraft.host.replica.commit_notices import CommitNotices
 from pyraft.host.replica.core_config import core_config
 from pyraft.host.replica.digests import Digests
 from pyraft.host.replica.election_clock import ElectionClock
+from pyraft.host.replica.fitness import Fitness
 from pyraft.host.replica.flag import Flag
 from pyraft.host.replica.group_log import GroupLog, Log
 from pyraft.host.replica.handover import Handover
@@ -171,11 +181,13 @@ class Driver(Duties):
         options, timeout = self.options, self.options.election_ticks
         self._lease_clock = LeaseClock(tick_seconds, options)
         self._promises = Promises(self.name, self.node, tick_seconds, options)
-        self._levels: Levels = {PROMISE: self._promises.own} if self._promises.own else {}
-        self._steps = Steps(self.id, options.learner_margin, timeout, self.name)
+        self._levels: Levels = {BEHIND: 1, PROMISE: self._promises.own} if self._promises.own else {BEHIND: 1}
+        self._fitness = Fitness(timeout, self._replay_to)
+        self._is_asking_leader = False
+        self._steps = Steps(self.id, options.learner_margin, timeout, self.name, self.is_behind)
         self._retries = Retries(self.node, self.outbox, self.reads, timeout, tick_seconds)
         self._admission = Admission(self.name, self.node, self.state, self.outbox, patience)
-        self._handover = Handover(self.id, self.name, self.node, timeout, tick_seconds)
+        self._handover = Handover(self.id, self.name, self.node, timeout, tick_seconds, self.is_behind)
         self._election_clock = ElectionClock(self.node, timeout)
         self._batching = Batching(self.outbox, options.batch_seconds, self.wake)
         self._probes = Probes()
@@ -245,6 +257,27 @@ class Driver(Duties):
     def is_awaited(self) -> bool:
         """True if requests or reads wait here."""
         return bool(len(self.outbox) or len(self.reads))
+
+    @property
+    def is_catching_up(self) -> bool:
+        """True from the start until this node has applied what its leader has committed."""
+        return not self._fitness.was_fit and self._fitness.is_behind(self.state.index)
+
+    def is_behind(self, id: int) -> bool:
+        """Return True if member `id` has announced that it does not keep up."""
+        return BEHIND in self.announced(id)
+
+    def why_unfit(self) -> str:
+        """Return why the others cannot count on this member; empty if they can."""
+        if reason := self.life.reason or (REMOVED if self.is_removed else self.suspended):
+            return reason
+        if not self.leadership.leader:
+            return "no leader is known"
+        if self.life.phase is _REPLAYING:
+            return "it still replays its log"
+        if self._fitness.is_behind(self.state.index):
+            return "it has not applied what the leader has committed"
+        return "its disk is slow" if self.log.ticks_under_way > self.options.election_ticks else ""
 
     def basic_status(self) -> BasicStatus:
         """Return that of the core."""
@@ -356,6 +389,11 @@ class Driver(Duties):
             return target
         if target not in self.members.voters:
             raise ChangeRefusedError(f"node {target} is not a voter, so it cannot lead")
+        if self.is_behind(target) and not self.is_behind(self.leader):
+            began, reason = self._clock(), f"node {target} has not caught up, and would keep the group from serving"
+            changed = self.leadership.changed
+            await self._until(lambda: not self.is_behind(target), changed, seconds, reason, may_still_happen=False)
+            return await self.transfer(target, seconds and seconds - (self._clock() - began))
         refusal = self.node.transfer_leader(target)
         if refusal is not None:
             raise ChangeRefusedError(refusal.value)
@@ -470,6 +508,8 @@ class Driver(Duties):
         """Take note that the group gets no ticks, so that `wake` has to ask for them, or that it does again."""
         self.is_resting = is_resting
         if is_resting:
+            self._fitness.note_commit(self.state.index)
+            self._watch_fitness(0)
             self.log.write_commit()
             self._digest()
 
@@ -552,9 +592,8 @@ class Driver(Duties):
             self._handover.on_ticks(count, self.log.ticks_under_way)
         else:
             self._handover.stop()
-        if (level := self._pace.level()) != self._levels.get(ENTRY_REQUESTS, 0):
-            self._levels = {name: one for name, one in {**self._levels, ENTRY_REQUESTS: level}.items() if one}
-            self._network.announce(self.group, self._levels)
+        self._announce_own(ENTRY_REQUESTS, self._pace.level())
+        self._watch_fitness(count)
         if self.state.members.goal is not None:
             self._do_step(count)
         self.snapshots.on_ticks(count)
@@ -567,6 +606,25 @@ class Driver(Duties):
         if self.snapshots.is_due():
             self.wake()
         self._schedule_turn()
+
+    def _announce_own(self, name: str, level: int) -> None:
+        if level != self._levels.get(name, 0):
+            self._levels = {key: one for key, one in {**self._levels, name: level}.items() if one}
+            self._network.announce(self.group, self._levels)
+
+    def _watch_fitness(self, ticks: int) -> None:
+        is_out, applied = self.is_removed or bool(self.suspended), self.state.index
+        has_to_ask = self._fitness.on_ticks(ticks, applied, self.node.basic_status().commit, self.leader != 0)
+        if has_to_ask and not (is_out or self._is_asking_leader):
+            with suppress(NotServedError):  # too many reads wait
+                self.read().add_done_callback(self._note_leader_asked)
+                self._is_asking_leader = True
+        self._announce_own(BEHIND, int(is_out or self._fitness.is_behind(applied)))
+
+    def _note_leader_asked(self, read: asyncio.Future[None]) -> None:
+        self._is_asking_leader = False
+        if read.exception() is None:
+            self._fitness.note_commit(self.state.index)
 
     def _tick_node(self, missed: int, count: int, due: float) -> None:
         if not self.leadership.leader:
@@ -588,6 +646,9 @@ class Driver(Duties):
             return True
         if message.type is MSG_APP_RESP:
             self._probes.forget(message.from_)
+        elif message.type is MSG_APP:
+            if message.term >= self.leadership.term:
+                self._fitness.note_commit(message.commit)
         elif message.type is MSG_PROP:
             self._notices.note_forwarded(message.from_)
         if self._signs.silences:
@@ -616,6 +677,7 @@ class Driver(Duties):
         self._probes.forget(id)
         if id == self.leadership.leader:
             self._retries.note_loss()
+            self._fitness.doubt(self.state.index)
 
     def check_offer(self, message: Message) -> None:
         """Raise StepError if a snapshot need not come: an old leader sends it, or the log is beyond it. Then the core
@@ -626,6 +688,7 @@ class Driver(Duties):
         if message.term < state.term or message.snapshot.metadata.index <= state.commit:
             self.step(message)
             raise StepError(f"expected a snapshot of term {state.term} or later, beyond index {state.commit}")
+        self._fitness.note_snapshot(message.snapshot.metadata.index)
 
     async def offer_files(self, to: int, index: int) -> tuple[Message, SnapshotReader]:
         """Return a snapshot at `index` or later for `to`, which has lost its state. Raises StepError, OSError."""
@@ -661,6 +724,7 @@ class Driver(Duties):
             self.is_removed = True
             logger.warning("group %s: %s; stop the node unless it has other groups", self.name, REMOVED)
             self.fail_waiters(REMOVED)
+            self._announce_own(BEHIND, 1)
 
     def suspend(self, reason: str) -> None:
         """Send nothing and serve nobody, for `reason`; go on if it is empty."""
@@ -668,6 +732,7 @@ class Driver(Duties):
         if reason:
             self._notices.discard()
             self.fail_waiters(reason)
+            self._announce_own(BEHIND, 1)
         self.wake()
 
     def announce(self, name: str, level: int) -> None:
@@ -788,6 +853,9 @@ class Driver(Duties):
         self.last_leader = soft_state.leader or self.last_leader
         if self.leadership.note(self.node.basic_status().term, soft_state):
             self._retries.note_leader()
+            self._fitness.doubt(self.state.index)
+            if self.leader == self.id:
+                self._fitness.note_commit(self.node.basic_status().last_index)
             self._election_clock.stop()
             self.snapshots.files.begun.clear()
             self.wake()
@@ -947,16 +1015,19 @@ class Driver(Duties):
             self.snapshots.begin(self.wake)
 
     def _yield_leadership(self) -> None:
-        """Let another node lead, if this removed one does. No other may win without that: logs may be short."""
+        """Let another node lead, if this removed one does. No other may win without that: logs may be short.
+        One that was removed too says that it is behind.
+        """
         target = self._best_other_voter() if self.leadership.leader == self.id else None
-        if target is not None and self.node.transfer_leader(target) is None:
+        if target is not None and not self.is_behind(target) and self.node.transfer_leader(target) is None:
             logger.warning("group %s: this node was removed; %d is to lead", self.name, target)
 
     def _best_other_voter(self) -> int | None:
         progress = self.node.status().progress
         others = progress.keys() - {self.id}
-        staying = [id for id in others if DRAINING not in self.announced(id, HOST)]
-        return best_voter(staying, progress) or best_voter(others, progress)
+        fit = [id for id in others if not self.is_behind(id)]
+        staying = [id for id in fit if DRAINING not in self.announced(id, HOST)]
+        return best_voter(staying, progress) or best_voter(fit, progress) or best_voter(others, progress)
 
     def _needed_from(self) -> int:
         """Return the lowest index that a follower which answers, or to which something is on its way, has not got."""

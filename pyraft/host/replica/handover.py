@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
+from collections.abc import Callable
 from typing import Final
 
 from pyraft import NodeLike
@@ -27,8 +28,11 @@ _UNFIT: Final = 10
 class Handover:
     """Compares the disk of a leader with those of its followers."""
 
-    def __init__(self, id: int, name: str, node: NodeLike, timeout: int, tick_seconds: float) -> None:
-        """`timeout`: the election timeout in ticks."""
+    def __init__(
+        self, id: int, name: str, node: NodeLike, timeout: int, tick_seconds: float, is_behind: Callable[[int], bool]
+    ) -> None:
+        """`timeout`: the election timeout in ticks. `is_behind` tells whether a member says that it is."""
+        self._is_behind = is_behind
         self._id = id
         self._name = name
         self._node = node
@@ -78,7 +82,9 @@ class Handover:
             return
         status = self._node.status()
         own = status.progress[self._id].match if self._id in status.progress else 0
-        target = best_voter(status.progress.keys() - {self._id}, status.progress)
+        target = best_voter(
+            [id for id in status.progress if id != self._id and not self._is_behind(id)], status.progress
+        )
         if status.commit <= own or target is None or self._node.transfer_leader(target) is not None:
             return
         timeout = self._timeout * self._tick_seconds

@@ -16,7 +16,7 @@ Source: thesis §4.2.1, §4.2.2, §4.3; braft change_peer.
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -117,10 +117,13 @@ class _Transfers:
 class Steps:
     """The leader's part in membership changes: to be asked at each tick."""
 
-    def __init__(self, node: int, margin: int, retry_ticks: int, name: str) -> None:
+    def __init__(
+        self, node: int, margin: int, retry_ticks: int, name: str, is_behind: Callable[[int], bool] = lambda _: False
+    ) -> None:
         """Let a learner become a voter when it lags by `margin` entries or fewer. Take what was proposed for lost after
-        `retry_ticks`. `name`: of the group.
+        `retry_ticks`. `name`: of the group. `is_behind` tells whether a member says that it is.
         """
+        self._is_behind = is_behind
         self._node = node
         self._margin = margin
         self._retry_ticks = retry_ticks
@@ -173,7 +176,8 @@ class Steps:
             return None
         if isinstance(step, Transfer):
             self._transfers = self._transfers or _Transfers(self._margin, self._retry_ticks)
-            return self._transfers.heir(step.heirs, status, ticks)
+            fit = frozenset(id for id in step.heirs if not self._is_behind(id))
+            return self._transfers.heir(step.heirs if self._is_behind(self._node) else fit, status, ticks)
         self._since += ticks
         if not step or (self._proposed == members.version and self._since < self._retry_ticks):
             return None

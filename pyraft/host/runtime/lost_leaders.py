@@ -3,6 +3,7 @@
 When a process ends, its connections break, and nobody listens at its address until another process does. Followers see
 this at once. So they forget the leader, which lets them vote, and campaign one after the other, in the order of their
 rank (`pyraft.host.runtime.ranking`). That order differs from group to group, so the groups spread over the survivors.
+Those that say that they are behind come last.
 If the leader still runs, a mistake does no harm: the others have heard its heartbeats, and refuse the pre-vote.
 
 A machine that has no power, or is cut off, refuses no connection. Then followers wait for the election timeout. One
@@ -98,7 +99,7 @@ class LostLeaders:
         group = self._groups.get(number)
         if group is None or group.was_told_to_campaign:
             return False
-        better = self._ranking.above(group)
+        better = [id for id in self._ranking.above(group) if not group.is_behind(id)]
         if all(id == group.last_leader or self._presence.is_absent(number, id) for id in better):
             return False
         self._delays.setdefault(number, group.options.election_ticks)
@@ -106,7 +107,7 @@ class LostLeaders:
 
     def _candidates(self, group: Driver) -> list[int]:
         """Return the voters that may be there, the best one first."""
-        order, is_absent = self._ranking.order(group), self._presence.is_absent
+        order, is_absent = sorted(self._ranking.order(group), key=group.is_behind), self._presence.is_absent
         return [id for id in order if id == group.id or not (id == group.last_leader or is_absent(group.group, id))]
 
 

@@ -8,6 +8,9 @@ Each transfer of a group to a node doubles the wait before the next one to that 
 has lost the leadership again. A transfer that fails also makes the other groups wait for that node. A node
 whose disk is slow (`pyraft.host.replica.handover`) says so, and gets groups only from one that drains.
 
+No group goes to a voter that says that it is behind (`pyraft.host.replica.fitness`). A leader that still catches up
+after its start gives way to any other.
+
 A group at rest is not woken to be watched: the members that rest with it have its whole log, and their hosts are heard.
 These are ordinary transfers, so nothing here can break more than liveness.
 """
@@ -160,6 +163,7 @@ class Placement:
         """Return the voter that is to lead now; 0 if there is none."""
         members, timeout, presence = group.members, group.options.election_ticks, self._presence
         able = [id for id in watch.since if id not in watch.misses and not presence.is_absent(number, id)]
+        able = [id for id in able if not group.is_behind(id)]
         if self._node in self._draining:  # the next leader goes on with a membership change
             staying = members.goal.voters if members.goal is not None else members.conf_state.voters
             able = [id for id in able if id in staying and self._may_retry(id, timeout)]

@@ -27,9 +27,12 @@ class Ranking:
 
     def above(self, group: Driver, by_hash: bool = False) -> list[int]:
         """Return the voters that should lead rather than this node, the best one first. None of them is draining.
-        `by_hash`: also those that only the hash puts first.
+        `by_hash`: also those that only the hash puts first. All others are better than a node that is behind; but a
+        leader that has caught up once stays, since under overload all are behind in turn.
         """
         draining = self._levels.draining
+        if group.is_catching_up or (group.leader != group.id and group.is_behind(group.id)):
+            return [id for id in self.order(group) if id != group.id and id not in draining]
         if not (by_hash or group.members.priorities or group.id in draining):
             return []
         order = self.order(group)
