@@ -11,7 +11,7 @@ from typing import Final
 
 from rafttest.sim.cluster.crash_recovery import BYTES, FILES, ORDERED
 from rafttest.sim.cluster.disk import EVERYTHING, NOTHING, SOME
-from rafttest.sim.lease_options import with_leases
+from rafttest.sim.lease_options import with_leases, with_stalls
 from rafttest.sim.options import (
     FEWEST_TICKS,
     FIGURE_8,
@@ -31,6 +31,12 @@ _SCENARIOS: Final = 0.08
 
 _LEASES: Final = 0.15
 """Share of the seeds that read by lease."""
+
+_STALLS: Final = 0.4
+"""Share of those in which nodes pause all the same."""
+
+_IN_PARTS: Final = 0.25
+"""Share of the seeds with asynchronous writes that apply in parts."""
 
 _OLDER_NODES: Final = 0.15
 """Share of the seeds in which some nodes may run without `commit_in_votes`."""
@@ -52,11 +58,15 @@ def draw(seed: int) -> Options:
         options = replace(options, older_nodes=tuple(id for id in ids if older.random() < 0.5))
     if more.random() < _SCENARIOS:
         options = _with_scenario(options, more)
+    pauses = Random(f"{seed} pauses")
+    if pauses.random() < _IN_PARTS and options.is_asynchronous:
+        options = replace(options, applies_in_parts=True)
     if more.random() >= _LEASES:
         return replace(options, ask_quorum=())
     if knobs.random() < _LEASE_KNOB_OFF:
         options = replace(options, knob_off=knobs.choice(tuple(LEASE_KNOBS_OFF)))
-    return with_leases(options, more)
+    options = with_leases(options, more)
+    return with_stalls(options) if pauses.random() < _STALLS else options
 
 
 def _without_leases(seed: int, more: Random, knobs: Random) -> Options:

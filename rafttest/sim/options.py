@@ -162,6 +162,10 @@ class Options:
     """Nodes without `commit_in_votes` until faults end, like those of the reference or of an earlier release."""
     commit_in_votes: bool = True
     """False: no node has it, also after the faults. No seed draws that, since the cluster may then stall."""
+    applies_in_parts: bool = False
+    """The apply thread stops within its work, and goes on later, as `DrivenNode.stop_applying_at` has it."""
+    stalls: bool = False
+    """With reads by lease: nodes pause with their clocks, and call `end_lease` before they go on."""
 
 
 def laws_off(options: Options) -> tuple[str, ...]:
@@ -183,6 +187,7 @@ _OFF: Final[dict[str, Callable[[Options], Options]]] = {
     "asynchronous": lambda o: replace(o, is_asynchronous=False),
     "drift": lambda o: replace(o, tick_rates=()),
     "own_knobs": lambda o: replace(o, own_knobs=()),
+    "applies_in_parts": lambda o: replace(o, applies_in_parts=False),
     "older_nodes": lambda o: replace(o, older_nodes=()),
     "never_started": lambda o: replace(o, never_started=0),
     "scenario": lambda o: replace(o, scenario=""),

@@ -34,7 +34,7 @@ class Process(Duties):
         self.writes: list[LogWrite] = []
         self.state = log.snapshot().data.split()
         self.log = log
-        applied = self.snapshot_index()
+        applied = self.index = self.snapshot_index()
         self.node = RawNode(config_of(id, log, applied=applied, async_storage_writes=group.is_async, pre_vote=True))
         self.loop = ReadyLoop()
         self.driven: DrivenNode = self.loop.add(self.node, log, self)
@@ -53,10 +53,18 @@ class Process(Duties):
 
     def restore(self, snapshot: Snapshot) -> None:
         assert not self.driven.is_paused
-        self.state = snapshot.data.split()
+        self.state, self.index = snapshot.data.split(), snapshot.metadata.index
+
+    def apply_change(self, entry: Entry, conf_state: object, error: object) -> None:
+        self.index = entry.index
 
     def apply(self, entries: list[Entry]) -> None:
         assert not self.driven.is_paused
+        assert entries[0].index == self.index + 1
+        if self.group.is_async and self.group.random.random() < 0.7:
+            entries = entries[:1]
+            self.driven.stop_applying_at(entries[0].index)
+        self.index = entries[-1].index
         self.state += [entry.data for entry in entries if entry.data]
         self.group.check(self.state)
 

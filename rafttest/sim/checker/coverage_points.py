@@ -69,6 +69,8 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "reads aborted: ROLE_CHANGED": "the leader steps down before it could answer",
     "reads answered out of order": "a later read is answered before an earlier one of the same node",
     "reads refused the lease after an invitation": "the leader has invited another one, so it asks a quorum",
+    "leases ended by a pause": "a leader whose clock has stood still calls `end_lease`",
+    "entries left for later": "the apply thread has stopped within its work",
     "reads released by a smaller quorum": "a membership change is applied while they wait",
     "ways of reading that differ": "some nodes read by lease, the others ask a quorum and keep promises",
     # crashes and disks

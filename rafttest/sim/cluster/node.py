@@ -21,7 +21,7 @@ from pyraft import (
     StepError,
 )
 from raftpb.enums import ENTRY_NORMAL, MSG_APP_RESP, MSG_PROP
-from raftpb.message import LOCAL_APPEND_THREAD, Entry, Message, Snapshot
+from raftpb.message import LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, Entry, Message, Snapshot
 from rafttest.sim.checker import oracle
 from rafttest.sim.checker.coverage import Coverage
 from rafttest.sim.checker.violation import Violation
@@ -331,6 +331,14 @@ class SimNode(ReadyDriver):
             self.later(self.duration(self.sim.options.disk_delay), self.append_next)
         else:
             self.later(self.duration(self.sim.options.apply_delay), self.apply_next)
+
+    def apply_next(self) -> None:
+        entries = [entry for entry in self.apply_work[0].entries if entry.index > self.applied]
+        if not self.sim.options.applies_in_parts or self.sim.is_calm or len(entries) < 2:
+            super().apply_next()
+        elif self._apply_all(entries[: self.random.randrange(1, len(entries))]):
+            self.sim.count("entries left for later")
+            self.wake(LOCAL_APPLY_THREAD)
 
     def hear(self, response: Message) -> None:
         self._answer(response)

@@ -189,9 +189,25 @@ class Workload:
         if (node := self._pick()) is not None:
             sim = self.sim
             ticks = sim.random.randrange(1, 4 * sim.options.election_tick)
+            if sim.options.stalls:  # the others must have time to elect a leader, and to commit
+                if any(other.is_paused() for other in sim.up()):
+                    return
+                ticks += 3 * sim.options.election_tick
             sim.note(f"pause {node.id} {ticks}")
             node.paused_until = sim.schedule.now + ticks * TICK
             sim.count("pauses")
+            if sim.options.stalls:
+                self._stall(node, ticks)
+
+    def _stall(self, node: SimNode, ticks: int) -> None:
+        """End the lease of a node that pauses. What is on its way still arrives; of a new leader it hears later."""
+        sim = self.sim
+        node.raw.end_lease()  # it does nothing until the pause is over, so this is its first call afterwards
+        links = [(id, node.id) for id in sim.nodes if id != node.id]
+        if sim.checker.lives[node.id].role is Role.StateLeader:
+            sim.count("leases ended by a pause")
+            sim.schedule.after(2 * sim.options.delay, lambda: None if sim.is_calm else sim.network.cut.update(links))
+            sim.schedule.after((ticks + 7) * TICK, lambda: sim.network.cut.difference_update(links))
 
     def partition(self) -> None:
         """Cut the network between two groups of nodes."""
