@@ -170,6 +170,17 @@ def test_a_node_is_drained_by_way_of_another(tmp_path):
     run(scenario())
 
 
+def test_a_drain_fails_while_a_group_of_three_cannot_do_without_the_node(tmp_path):
+    async def scenario():
+        async with operated(tmp_path, "main") as nodes:
+            await nodes.hosts[3].close_group("main")
+            done = await nodes.at(1, "drain", "--timeout=4")
+            assert done.code != 0
+            assert "must not be stopped yet: group main needs it, since node 3 is not fit" in done.err
+
+    run(scenario())
+
+
 class Versioned(Notebook):
     def __init__(self, newest):
         super().__init__()

@@ -31,7 +31,7 @@ async def overload_and_lose(hosts: Hosts):
     await hosts.start_all("main", options=GroupOptions(idle_ticks=2))  # as on a host with many awake groups
     await hosts.lead(1)
     group = hosts.group(2)
-    hosts.network.bytes_per_second[1] = 20_000
+    hosts.network.bytes_per_second[1] = 24_000
     load = hosts.on(2, flood(group, 2000, 150))
     await hosts.until(lambda: bool(group.driver.outbox.overload))
     await asyncio.sleep(1)

@@ -1,0 +1,139 @@
+"""One definition of a fit member serves readiness, the status, a drain and every choice of a leader."""
+
+import asyncio
+
+import pytest
+from virtual_hosts import Hosts, play
+
+from pyraft.admin import Health
+from pyraft.admin.state import describe
+from pyraft.admin.status import summarize
+from pyraft.host import GroupOptions, NotServedError
+
+NAMES = ["main", *(f"other-{number}" for number in range(20))]
+SHORT_LOG = GroupOptions(snapshot_entries=5, catch_up_entries=1)
+
+
+async def problems(hosts: Hosts, *ids: int) -> list[str]:
+    """Return what `pyraft status --check` finds if these nodes have admin ports."""
+    states = {f"http://{id}": await hosts.on(id, describe(hosts.hosts[id], ())) for id in ids or hosts.hosts}
+    return summarize(states, [1], {}).problems
+
+
+async def return_far_behind(hosts: Hosts, *names: str) -> None:
+    """Node 3 comes back, and needs a snapshot that takes some twenty seconds."""
+    await hosts.start_all(*names, options=SHORT_LOG)
+    await hosts.lead(1)
+    hosts.kill(3)
+    for _ in range(20):
+        await hosts.propose(1, bytes(100_000))
+    hosts.network.bytes_per_second[3] = 200_000
+    await hosts.start(3, *names, options=SHORT_LOG)
+    await asyncio.sleep(6)
+
+
+@pytest.mark.parametrize("count", [1, len(NAMES)])
+def test_a_node_that_lacks_what_is_committed_is_neither_ready_nor_green(count):
+    async def scenario(hosts: Hosts) -> None:
+        await return_far_behind(hosts, *NAMES[:count])
+        assert await hosts.on(3, Health(hosts.hosts[3]).problem())
+        assert not await hosts.on(2, Health(hosts.hosts[2]).problem())
+        for asked in ((1, 2, 3), (2,)):
+            assert "group main: node 3 is not fit: it has not applied" in "".join(await problems(hosts, *asked))
+        await hosts.until(lambda: len(hosts.notebooks[3, "main"].lines) == 20, 60)
+        await asyncio.sleep(2)
+        assert (await hosts.on(3, Health(hosts.hosts[3]).problem()), await problems(hosts)) == ("", [])
+
+    play(scenario)
+
+
+def test_a_transfer_waits_for_its_target_and_the_group_goes_on():
+    async def scenario(hosts: Hosts) -> None:
+        await return_far_behind(hosts, "main")
+        with pytest.raises(NotServedError, match="node 3 has not caught up") as caught:
+            await hosts.on(1, hosts.group(1).transfer(3))
+        assert not caught.value.may_still_happen
+        assert await hosts.on(1, hosts.group(1).transfer(3, seconds=60)) == 3
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("size", [1, 2, 3])
+def test_groups_of_any_size_become_green_and_a_check_wakes_none(size):
+    async def scenario(hosts: Hosts) -> None:
+        await hosts.start_all(*NAMES)
+        groups = [group for host in hosts.hosts.values() for group in host.groups.values()]
+        await hosts.until(lambda: all(group.status().is_resting for group in groups))
+        assert (await problems(hosts), await hosts.on(1, Health(hosts.hosts[1]).problem())) == ([], "")
+        assert all(group.status().is_resting for group in groups)
+
+    play(scenario, size)
+
+
+def test_a_group_that_is_opened_again_without_news_becomes_fit():
+    async def scenario(hosts: Hosts) -> None:
+        options = GroupOptions(idle_ticks=0)
+        await hosts.start_all("main", options=options)
+        await hosts.lead(1)
+        await hosts.on(3, hosts.hosts[3].close_group("main"))
+        await asyncio.sleep(0.05)
+        assert hosts.group(1).why_unfit(3) == "it has not opened the group"
+        await hosts.open_group(3, "main", options=options)
+        await hosts.until(lambda: not hosts.group(3).why_unfit() and not hosts.group(1).why_unfit(3), 1)
+        hosts.kill(3)
+        await hosts.until(lambda: hosts.group(1).why_unfit(3) == "it is not connected", 1)
+
+    play(scenario)
+
+
+def hold_up(hosts: Hosts, id: int):
+    """Let a node take entries and apply none; return what ends that."""
+    driven = hosts.group(id).driver._driven
+    driven.pause_applying()
+    return driven.resume_applying
+
+
+def test_a_node_that_has_the_log_and_has_not_applied_it_is_not_made_leader():
+    async def scenario(hosts: Hosts) -> None:
+        await hosts.start_all("main")
+        await hosts.lead(1)
+        resume = hold_up(hosts, 3)
+        await hosts.on(1, hosts.group(1).change(priorities={3: 5}))
+        await asyncio.sleep(15)
+        assert hosts.group(1).leader == 1
+        await hosts.on(1, hosts.hosts[1].drain())
+        assert hosts.group(1).leader == 2
+        resume()
+        await hosts.until(lambda: hosts.group(1).leader == 3)
+
+    play(scenario)
+
+
+@pytest.mark.parametrize(("slow", "other"), [(2, 3), (3, 2)])
+def test_a_node_that_is_behind_lets_another_follow_a_dead_leader(slow, other):
+    async def scenario(hosts: Hosts) -> None:
+        await hosts.start_all("main")
+        await hosts.lead(1)
+        hold_up(hosts, slow)
+        await hosts.propose(1)
+        await asyncio.sleep(2)
+        hosts.kill(1)
+        await hosts.until(lambda: hosts.group(other).leader not in (0, 1))
+        assert hosts.group(other).leader == other
+
+    play(scenario)
+
+
+def test_two_nodes_that_know_of_their_removal_do_not_pass_the_leadership_back_and_forth():
+    async def scenario(hosts: Hosts) -> None:
+        await hosts.start_all("main")
+        await hosts.lead(1)
+        hosts.kill(3)
+        for id in (1, 2):
+            hosts.group(id).driver.note_removal()  # as a node does that has recovered the group without them
+        await asyncio.sleep(3)
+        term = hosts.group(1).term
+        await asyncio.sleep(30)
+        assert hosts.group(1).term == term
+
+    play(scenario)
