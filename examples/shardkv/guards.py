@@ -11,7 +11,7 @@ from .survey import survey
 
 
 async def check_join(routes: Routes, groups: Sequence[Sequence[int]]) -> None:
-    """Raise RefusedError if a new group would have no quorum: it could never take its slots, nor give them back."""
+    """Raise RefusedError if a new group would have no quorum: it could never take its slots."""
     down = await _down(routes, [node for nodes in groups for node in nodes])
     for nodes in groups:
         dead = [node for node in nodes if node in down]

@@ -9,10 +9,14 @@ from virtual_time import run
 
 from examples.shardkv.meta import Meta
 from examples.shardkv.meta.cluster_map import ClusterMap, Move, ShardGroup
+from examples.shardkv.meta.machine import end_command
 from examples.shardkv.moves.mover import MOST_AT_ONCE, Mover
+from examples.shardkv.moves.plan import Next, next_step
 from examples.shardkv.routes import Routes
 from examples.shardkv.shard import Shard
+from examples.shardkv.shard.commands import GROUP_BYTES, Order, Step
 from examples.shardkv.shard.questions import answer
+from examples.shardkv.shard.slot import SlotStatus, View
 from examples.shardkv.slots import META
 from pyraft.host import NotServedError, Request
 
@@ -75,3 +79,65 @@ def test_an_error_that_ends_all_moves_is_told() -> None:
         assert [type(error) for error in errors] == [ZeroDivisionError]
 
     run(scenario())
+
+
+def leaving_without_a_quorum(owner: int) -> tuple[Meta, TwoGroups]:
+    """All slots of `owner` are on their way to group 1, which is told to leave."""
+    meta = Meta(SLOTS)
+    groups, moves = {1: ShardGroup((1,)), 2: ShardGroup((1,))}, dict.fromkeys(range(SLOTS), Move(5, 1))
+    meta.map = ClusterMap(5, 2, {1: "127.0.0.1:1"}, groups, (owner,) * SLOTS, moves)
+    meta.apply([Request(1, 1, b"0 leave 1")])
+    routes = TwoGroups(meta)
+    for slot in range(SLOTS if owner != META else 0):
+        obey(routes.shard, Order(Step.PREPARE, slot, 1))
+        obey(routes.shard, Order(Step.OWN, slot, 1, routes.shard.view(slot).total()))
+    return meta, routes
+
+
+def obey(shard: Shard, order: Order) -> None:
+    shard.apply([Request(1, 1, order.encode())])
+
+
+def freeze(shard: Shard, slot: int) -> None:
+    obey(shard, Order(Step.FREEZE, slot, 5, (1).to_bytes(GROUP_BYTES)))
+
+
+def move_for_a_while(meta: Meta, routes: TwoGroups) -> None:
+    async def scenario() -> None:
+        mover = Mover(meta, routes, pytest.fail)
+        mover.leader_started(1)
+        await asyncio.sleep(20)
+        mover.close()
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("owner", [2, META])
+def test_a_group_that_was_lost_before_it_owned_a_slot_can_leave(owner: int) -> None:
+    meta, routes = leaving_without_a_quorum(owner)
+    move_for_a_while(meta, routes)
+    assert (list(meta.map.groups), meta.map.moves, set(meta.map.owners)) == ([2], {}, {2})
+    freeze(routes.shard, 7)  # from a mover that is late
+    assert routes.shard.running() == 2**SLOTS - 1
+
+
+def test_a_frozen_slot_is_not_taken_back_without_its_receiver() -> None:
+    """The receiver may own it, and may have acknowledged writes."""
+    meta, routes = leaving_without_a_quorum(2)
+    freeze(routes.shard, 7)
+    move_for_a_while(meta, routes)
+    assert list(meta.map.moves) == [7]
+    assert routes.shard.status(7) is SlotStatus.MIGRATING
+
+
+def test_a_slot_without_an_owner_is_not_taken_back_after_one_that_the_receiver_has() -> None:
+    """It may run there, and a scan would take it for empty."""
+    meta, routes = leaving_without_a_quorum(META)
+    meta.apply([Request(1, 1, end_command(7, 5, True))])
+    move_for_a_while(meta, routes)
+    assert meta.map.owners[:9] == (*[2] * 7, 1, META)
+
+
+def test_any_mover_ends_a_move_that_was_taken_back() -> None:
+    source, receiver = View(SlotStatus.RUNNING, 6, 0, b""), View(SlotStatus.IMPORTING, 5, 0, b"")
+    assert next_step(5, True, source, receiver, 0) is Next.UNDONE

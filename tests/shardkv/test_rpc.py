@@ -20,6 +20,7 @@ from examples.shardkv.rpc import eraftkv_pb2 as pb
 from examples.shardkv.rpc.service import NAME, NOTHING_DONE, read_credentials, serve
 from examples.shardkv.slots import slot_of
 from pyraft.host import NotServedError, SessionExpiredError
+from pyraft.processes import free_ports
 
 
 class Stub:
@@ -55,6 +56,19 @@ async def served(directory: Path) -> AsyncIterator[tuple[Stub, Routes]]:
         async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
             yield Stub(channel), routes
         await server.stop(None)
+
+
+def test_a_group_on_a_node_that_is_down_is_refused(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with served(tmp_path) as (stub, routes):
+            client, peer = free_ports(2)
+            await routes.change(f"node 9 127.0.0.1:{client} 127.0.0.1:{peer}")
+            with pytest.raises(grpc.aio.AioRpcError, match="node 9 does not answer") as caught:
+                await stub.change(pb.ClusterShardGroupChangeReq(change_type=pb.ADD_SHARDGROUP, servers=[9]))
+            assert caught.value.code() is grpc.StatusCode.FAILED_PRECONDITION
+            assert not (await routes.refresh()).groups
+
+    run(scenario())
 
 
 def test_groups_join_and_keys_are_written_and_scanned(tmp_path: Path) -> None:
@@ -145,7 +159,7 @@ def test_nothing_done_is_only_said_when_it_is_known(tmp_path, monkeypatch):
 
                 with monkeypatch.context() as patch:
                     patch.setattr(routes, "_meta", SimpleNamespace(propose=propose))
-                    change = pb.ClusterShardGroupChangeReq(change_type=pb.ADD_SHARDGROUP, servers=[1])
+                    change = pb.ClusterShardGroupChangeReq(change_type=pb.REMOVE_SHARDGROUP, shardgroup_id=1)
                     assert await failure_of(stub.change(change)) == expected
                     with pytest.raises(NotServedError):
                         await routes.change("join 1")

@@ -12,7 +12,7 @@ from ..shard.questions import ask_page, ask_view
 from ..shard.records import Page
 from ..shard.slot import View
 from ..slots import META
-from .plan import Next, next_step
+from .plan import Next, is_taken_back, next_step
 
 
 class Groups(Protocol):
@@ -78,6 +78,22 @@ class Carrier:
                 break
         if found is not Next.OVER:
             await self._groups.propose(META, end_command(self._slot, move.number, found is Next.MOVED))
+
+    async def take_back(self) -> bool:
+        """Undo the move without the receiver, which has to be leaving: it keeps what it has got so far. Return False if
+        the slot is frozen: the receiver may own it, and only it can tell. Raises as `run`.
+
+        The source gets a THAW with the next number. That does nothing to a frozen slot, and a slot that runs cannot be
+        frozen for this move afterwards. No move of the slot has that number: the change that cancelled this one came
+        between them.
+        """
+        number = self._move.number
+        if self._source != META:
+            thaw = Order(Step.THAW, self._slot, number + 1).encode()
+            if not is_taken_back(number, _view(await self._groups.propose(self._source, thaw))):
+                return False
+        await self._groups.propose(META, end_command(self._slot, number, False))
+        return True
 
     def _data(self, step: Step, source: View | None, target: View) -> bytes:
         """Return what an order has besides slot and number."""

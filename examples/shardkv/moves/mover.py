@@ -79,29 +79,52 @@ class Mover(Listener):
             moves = self._meta.map.moves
             self.routes.learn(self._meta.map)
             self._failures = {slot: count for slot, count in self._failures.items() if slot in moves}
+            self.problems = {to: why for to, why in self.problems.items() if to in self._meta.map.groups}
             stuck = {slot for slot, move in moves.items() if (self._meta.map.owners[slot], move.to) in self._stuck}
             for slot, move in sorted(moves.items(), key=lambda one: self._failures.get(one[0], 0)):
                 if len(self._moving) >= MOST_AT_ONCE:
                     break
-                if slot not in self._moving and (slot not in stuck or len(stuck & self._moving.keys()) < _MOST_STUCK):
-                    self._moving[slot] = asyncio.create_task(self._carry(slot, move))
+                if slot in self._moving or (slot in stuck and len(stuck & self._moving.keys()) >= _MOST_STUCK):
+                    continue
+                if not self._waits_for_slot_before(slot, move):
+                    self._moving[slot] = asyncio.create_task(self._carry(slot, move, self._may_take_back(slot, move)))
             waiting = [*self._moving.values()]
             if waiting:
                 await asyncio.wait(waiting, timeout=_LOOK_SECONDS, return_when=asyncio.FIRST_COMPLETED)
             else:
                 await asyncio.sleep(_LOOK_SECONDS)
 
-    async def _carry(self, slot: int, move: Move) -> None:
+    def _is_given_up(self, move: Move) -> bool:
+        """Return True if the receiver is leaving, and a move to it has failed: its nodes may be lost."""
+        return move.to in self.problems and self._meta.map.groups[move.to].is_leaving
+
+    def _waits_for_slot_before(self, slot: int, move: Move) -> bool:
+        """Return True for a slot without an owner that cannot be taken back yet.
+
+        It may run at the receiver, empty. No client asks there, since the map never named that group. But a scan would
+        go on into it from the slot before, so the receiver must not get that one.
+        """
+        found = self._meta.map
+        before = found.moves.get(slot - 1)
+        return found.owners[slot] == META and self._is_given_up(move) and before is not None and before.to == move.to
+
+    def _may_take_back(self, slot: int, move: Move) -> bool:
+        owners = self._meta.map.owners
+        return self._is_given_up(move) and (owners[slot] != META or slot == 0 or owners[slot - 1] != move.to)
+
+    async def _carry(self, slot: int, move: Move, may_take_back: bool) -> None:
         def is_cancelled() -> bool:
             now = self._meta.map.moves.get(slot, move)
             return now.number == move.number and now.is_cancelled
 
         source = self._meta.map.owners[slot]
         try:
-            await Carrier(self.routes, slot, source, move).run(is_cancelled)
+            carrier = Carrier(self.routes, slot, source, move)
+            if not (may_take_back and await carrier.take_back()):
+                await carrier.run(is_cancelled)
+                self.problems.pop(move.to, None)
             self.done += 1
             self._stuck.discard((source, move.to))
-            self.problems.pop(move.to, None)
         except Exception as error:  # whatever it is, the other slots go on, and this one is tried again
             self._note_failure(slot, source, move.to, error)
             await asyncio.sleep(_PAUSE_SECONDS)

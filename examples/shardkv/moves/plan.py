@@ -10,6 +10,7 @@ move.
     UNSET         before it    THAW, so that late steps of this move find its number used up
     UNSET         MIGRATING    THAW
     UNSET         RUNNING      UNDONE: the meta group is informed
+    any           taken back   UNDONE (`Carrier.take_back`)
 
 The conditions of a step cannot change until this step is done or the move has ended. So the views may be old, and two
 movers may carry out the same move at the same time.
@@ -48,6 +49,8 @@ def next_step(number: int, is_cancelled: bool, source: View | None, target: View
     """Return what move `number` needs next. `source`: None if the slot was at no group yet; `copies`: how often it was
     copied ahead.
     """
+    if source is not None and is_taken_back(number, source):
+        return Next.UNDONE
     if target.epoch > number or (source is not None and source.epoch > number):
         return Next.OVER
     if target.epoch < number:
@@ -58,6 +61,11 @@ def next_step(number: int, is_cancelled: bool, source: View | None, target: View
         return Next.MOVED if source is None or source.status is SlotStatus.UNSET else Next.DROP
     is_back = source is None or (source.epoch == number and source.status is SlotStatus.RUNNING)
     return Next.UNDONE if is_back else Next.THAW
+
+
+def is_taken_back(number: int, source: View) -> bool:
+    """Return True if the source keeps the slot, whatever the receiver of move `number` has."""
+    return source.status is SlotStatus.RUNNING and source.epoch == number + 1
 
 
 def _fill(number: int, source: View | None, target: View, copies: int) -> Next:

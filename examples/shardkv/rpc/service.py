@@ -110,6 +110,9 @@ class Service:
         async def prepare() -> tuple[str, int]:
             if request.change_type not in commands:
                 raise RefusedError(f"expected a change_type that this node knows, got {request.change_type}")
+            if request.change_type == pb.ADD_SHARDGROUP:
+                await self._routes.refresh()
+                await guards.check_join(self._routes, [request.servers])
             return commands[request.change_type], request.config_version
 
         return _describe(await self._change(prepare, context))

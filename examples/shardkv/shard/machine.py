@@ -74,6 +74,10 @@ class BaseShard(ABC):
         """Return the part that this group has in a slot."""
         return self._slots.get(slot, _NONE).status
 
+    def running(self) -> int:
+        """Return the slots that are served here, as a bit for each."""
+        return sum(1 << number for number, slot in self._slots.items() if slot.status is SlotStatus.RUNNING)
+
     def size(self) -> int:
         """Return the bytes of all records."""
         return self._size
