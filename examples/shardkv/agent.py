@@ -222,7 +222,12 @@ class Agent:
         shard = await self._states.open(number)
         founders = found.groups[number].founders or found.groups[number].nodes
         group = await self._host.open_group(group_name(number), shard, founders=founders, options=self._options)
-        self._server.add(group, partial(answer, shard), partial(self._states.check, shard))
+
+        def check(data: bytes) -> None:
+            if group.leader == self._host.node:  # other members send the client to the leader, which may have space
+                self._states.check(shard, data)
+
+        self._server.add(group, partial(answer, shard), check)
         self.shards[number] = shard
         logger.info("group %d is open here", number)
 

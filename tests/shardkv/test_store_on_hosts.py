@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from examples.shardkv.chaos import wait_for_node
-from examples.shardkv.client import KeyValueError, ShardClient
+from examples.shardkv.client import KeyValueError, NoSpaceError, ShardClient
 from examples.shardkv.meta.cluster_map import ShardGroup
 from examples.shardkv.node import Node
 from examples.shardkv.routes import Routes
@@ -328,5 +328,23 @@ def test_the_only_member_with_another_state_directory_says_so_and_loses_nothing(
             async with await Node.open(options, servers, QUICK, slots=SLOTS) as right:
                 assert await ShardClient(routes).get(KEYS[0]) == b"x"
                 assert "not open" not in right.report().note
+
+    run(scenario())
+
+
+def test_only_a_leader_refuses_writes_for_lack_of_space(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with store(tmp_path, 2) as (nodes, routes):
+            await routes.change("join 1,2")
+            await rest(routes)
+            group, client = nodes[1].host.groups["shard-1"], ShardClient(routes)
+            await group.transfer(1, seconds=30)
+            await client.put(KEYS[0], b"x")
+            nodes[1].states.measure = lambda: None
+            nodes[1].states.shortage = "node 1 is full"
+            with pytest.raises(NoSpaceError):
+                await client.put(KEYS[0], b"y")
+            await group.transfer(2, seconds=30)
+            await client.put(KEYS[0], b"z")
 
     run(scenario())
