@@ -60,7 +60,7 @@ def _parser() -> ArgumentParser:
     certificates.add_arguments(parser)
     add = parser.add_subparsers(dest="command", required=True).add_parser
     status = add("status", help="nodes, groups, leaders, moves")
-    status.add_argument("--check", action="store_true", help="exit with 1 if a node or a group has a problem")
+    status.add_argument("--check", action="store_true", help="exit with 1 if a node, a group or a slot has a problem")
     add("groups", help="all groups")
     add("slots", help="who has which slots")
     changes = ArgumentParser(add_help=False)
@@ -155,7 +155,7 @@ async def _status(routes: Routes, given: Namespace) -> int:
     print(show_status(found, seen := await survey(found, routes.tls)))
     if not is_current:
         print("the meta group does not answer; this is the newest map that a node has", file=sys.stderr)
-    is_well = all(seen.state(id) == "up" for id in found.nodes) and all(map(seen.leader, (META, *found.groups)))
+    is_well = all(seen.state(id) == "up" for id in found.nodes) and not seen.group_problems(found)
     return 0 if is_current and (is_well or not given.check) else 1
 
 
@@ -291,7 +291,7 @@ def show_slots(found: ClusterMap) -> str:
 
 
 def show_status(found: ClusterMap, seen: Survey) -> str:
-    """Return the nodes as up or down, the groups with their leaders, and the number of moves."""
+    """Return the nodes as up or down, the groups with their leaders and problems, and the number of moves."""
     counts = Counter(found.owners)
     lines = [f"version {found.version}"]
     lines += [printable(f"node {id} at {address} is {seen.state(id)}") for id, address in sorted(found.nodes.items())]
@@ -304,6 +304,7 @@ def show_status(found: ClusterMap, seen: Survey) -> str:
             f"{replica.level if replica else '?':>5}  {printable(replica.kind) if replica else '?':<7}  {size:>12}  "
             f"{_members(group) if group else 'the founders'}"
         )
+    lines += map(printable, seen.group_problems(found))
     return "\n".join([*lines, f"{len(found.moves)} of {len(found.owners)} slots are on their way"])
 
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from itertools import count
 from types import TracebackType
 from typing import Final
@@ -144,11 +145,16 @@ class Node:
             status = group.status()
             if not status.waiting_requests and not status.waiting_reads:  # then it is why the node takes none
                 problem = problem or status.why_waiting
+            judged = status.members.ids if status.leader == host.node else {host.node}
+            unfit = {id: why for id in judged if (why := group.why_unfit(id))}
+            replica = partial(
+                Replica, status.leader, status.term, snapshot_problem=status.snapshot_problem, unfit=unfit
+            )
             if shard is not None:
                 kind = self.states.kinds.get(number, "")
-                groups[number] = Replica(status.leader, status.term, shard.version, kind, shard.size())
+                groups[number] = replica(shard.version, kind, shard.size(), shard.running())
             elif host.node in status.members.ids:
-                groups[number] = Replica(status.leader, status.term, self.meta.version)
+                groups[number] = replica(self.meta.version)
         if host.options.data_dir is not None and not has_log(host.options.data_dir):
             problem = f"its data directory {host.options.data_dir} is missing"
         if host.failure.done():

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
-from typing import Final
+from typing import Any, Final
 
 from pyraft.host import Client, NotServedError, TlsFiles
 
 from .meta.cluster_map import ClusterMap
+from .slots import META
 
 REPORT_NAME: Final = "node"
 """The name under which a node reports on itself, at its port for clients."""
@@ -30,6 +31,11 @@ class Replica:
     level: int
     kind: str = ""
     size: int = 0
+    running: int | None = None
+    """The slots that it serves, as a bit for each; None if it does not say."""
+    snapshot_problem: str = ""
+    unfit: Mapping[int, str] = field(default_factory=dict)
+    """`Group.why_unfit`, where that is not empty: for this node, and on the leader for each member."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,14 +60,18 @@ class Report:
         """Read what `encode` wrote, also in a later release. Raises ValueError."""
         try:
             said = json.loads(data)
-            groups = {
-                int(number): Replica(one["leader"], one["term"], one["level"], one["kind"], one["size"])
-                for number, one in said["groups"].items()
-            }
+            groups = {int(number): _decode_replica(one) for number, one in said["groups"].items()}
             refusals = {int(id): str(why) for id, why in said["refusals"].items()}
             return Report(said["node"], said["problem"], said["note"], groups, refusals)
         except (KeyError, TypeError, AttributeError) as error:
             raise ValueError(f"expected the report of a node, got {data[:60]!a}") from error
+
+
+def _decode_replica(said: dict[str, Any]) -> Replica:
+    """Read a replica in a report; those of earlier releases end with `size`."""
+    unfit = {int(id): str(why) for id, why in said.get("unfit", {}).items()}
+    first = (said["leader"], said["term"], said["level"], said["kind"], said["size"])
+    return Replica(*first, said.get("running"), said.get("snapshot_problem", ""), unfit)
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +111,39 @@ class Survey:
         if replica is None or (replica.leader in self.reports and self.problem(replica.leader)):
             return 0
         return replica.leader
+
+    def group_problems(self, found: ClusterMap) -> list[str]:
+        """Return what is wrong with the groups and the slots of a map, for people; a line for each problem."""
+        lines = [f"group {number or 'meta'}: {why}" for number in (META, *found.groups) for why in self._of(number)]
+        running = {number: self._running(number) for number in found.groups}
+        unserved: dict[int, list[int]] = {}
+        for slot, owner in enumerate(found.owners):
+            places = (owner, found.moves[slot].to) if slot in found.moves else (owner,)
+            if owner == META or not any(running[number] >> slot & 1 for number in places):
+                unserved.setdefault(owner, []).append(slot)
+        for owner, slots in unserved.items():
+            whose = f"of group {owner}" if owner != META else "that have no group yet"
+            lines.append(f"nobody serves {len(slots)} slots {whose}, from slot {slots[0]} on")
+        return lines
+
+    def _of(self, group: int) -> Iterator[str]:
+        """Yield the problems of a group. What a member says of itself goes before what its leader says."""
+        if not self.leader(group):
+            yield "it has no leader"
+        replicas = {id: one.groups[group] for id, one in self.reports.items() if group in one.groups}
+        unfit = dict(replicas[leader].unfit) if (leader := self.leader(group)) in replicas else {}
+        unfit |= {id: one.unfit[id] for id, one in replicas.items() if id in one.unfit}
+        yield from (f"node {id} is not fit: {why}" for id, why in sorted(unfit.items()))
+        for id, one in sorted(replicas.items()):
+            if one.snapshot_problem:
+                yield f"the last snapshot on node {id}: {one.snapshot_problem}"
+
+    def _running(self, group: int) -> int:
+        """Return the slots that a group serves, as bits. An earlier release does not say, and is believed to."""
+        replica = self.replica(group)
+        if replica is None or not self.leader(group):
+            return 0
+        return -1 if replica.running is None else replica.running
 
 
 async def survey(found: ClusterMap, tls: TlsFiles | None = None, nodes: Iterable[int] | None = None) -> Survey:

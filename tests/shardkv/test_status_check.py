@@ -1,0 +1,76 @@
+"""`ctl status --check` passes only while every slot is served and any one node may be stopped."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from test_store_on_hosts import SLOTS, rest, run, store
+
+from examples.shardkv import ctl
+from examples.shardkv.meta.cluster_map import ClusterMap, Move, ShardGroup
+from examples.shardkv.shard.commands import GROUP_BYTES, Order, Step
+from examples.shardkv.survey import Replica, Report, Survey
+from pyraft.host import Group
+
+MAP = ClusterMap(groups={1: ShardGroup((1, 2)), 2: ShardGroup((1, 2))}, owners=(1, 1, 2, 2))
+WELL = Replica(1, 1, 2)
+
+
+def problems(first: Replica, second: Replica = WELL, found: ClusterMap = MAP) -> list[str]:
+    """Judge group 1 as its leader, node 1, and node 2 report it."""
+    others = {0: WELL, 2: replace(WELL, running=0b1100)}
+    reports = [Report(id, groups={**others, 1: one}, refusals={3 - id: ""}) for id, one in ((1, first), (2, second))]
+    return Survey({one.node: Report.decode(one.encode()) for one in reports}).group_problems(found)
+
+
+def test_a_slot_counts_as_served_at_its_owner_or_its_receiver() -> None:
+    assert problems(replace(WELL, running=0b11)) == []
+    assert problems(replace(WELL, running=0b01)) == ["nobody serves 1 slots of group 1, from slot 1 on"]
+    assert problems(replace(WELL, running=0b11), found=replace(MAP, owners=(1, 1, 1, 2), moves={2: Move(1, 2)})) == []
+
+
+def test_a_member_is_judged_by_itself_and_by_its_leader() -> None:
+    assert problems(WELL, replace(WELL, unfit={2: "own"})) == ["group 1: node 2 is not fit: own"]
+    assert problems(replace(WELL, unfit={2: "seen"})) == ["group 1: node 2 is not fit: seen"]
+    assert problems(WELL, replace(WELL, snapshot_problem="full")) == ["group 1: the last snapshot on node 2: full"]
+
+
+def test_the_report_of_an_earlier_release_is_read() -> None:
+    group = {"leader": 1, "term": 1, "level": 2, "kind": "", "size": 0}
+    said = {"node": 1, "problem": "", "note": "", "groups": {1: group}, "refusals": {}}
+    assert problems(Report.decode(json.dumps(said).encode()).groups[1]) == []
+
+
+def test_the_check_fails_with_the_reason(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario() -> None:
+        async with store(tmp_path, 1) as (nodes, routes):
+
+            async def check() -> int:
+                return await ctl.run(["--servers", nodes[1].server.address, "status", "--check"])
+
+            async def fails_with(text: str) -> None:
+                assert await check() == 1
+                assert text in capsys.readouterr().out
+
+            await fails_with(f"nobody serves {SLOTS} slots that have no group yet")
+            await routes.change("join 1")
+            await rest(routes)
+            while await check():
+                await asyncio.sleep(0.02)
+            with monkeypatch.context() as patch:
+                patch.setattr(Group, "why_unfit", lambda *_: "it replays")
+                await fails_with("group 1: node 1 is not fit: it replays")
+            with monkeypatch.context() as patch:
+                status = Group.status
+                patch.setattr(Group, "status", lambda group: replace(status(group), snapshot_problem="no space"))
+                await fails_with("group 1: the last snapshot on node 1: no space")
+            await routes.propose(1, Order(Step.FREEZE, 7, 99, bytes(GROUP_BYTES)).encode())
+            await fails_with("nobody serves 1 slots of group 1, from slot 7 on")
+
+    run(scenario())
