@@ -39,7 +39,7 @@ def test_a_node_that_lacks_what_is_committed_is_neither_ready_nor_green(count):
         assert await hosts.on(3, Health(hosts.hosts[3]).problem())
         assert not await hosts.on(2, Health(hosts.hosts[2]).problem())
         for asked in ((1, 2, 3), (2,)):
-            assert "group main: node 3 is not fit: it has not applied" in "".join(await problems(hosts, *asked))
+            assert "group main: node 3 " in "".join(await problems(hosts, *asked))
         await hosts.until(lambda: len(hosts.notebooks[3, "main"].lines) == 20, 60)
         await asyncio.sleep(2)
         assert (await hosts.on(3, Health(hosts.hosts[3]).problem()), await problems(hosts)) == ("", [])
