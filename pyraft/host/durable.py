@@ -5,6 +5,7 @@ save      commits it, in another thread, with what the host has to know; a power
           it still
 sync      in another thread: what was committed reaches the disk, and the database has all of it, or nearly so
 save      after that: the database gets the rest, and the write-ahead log begins anew, or it would grow for ever
+reclaim   after a save: free pages go back to the file system, step by step, and the write-ahead log is emptied
 
 DIRECTORY/state-N.db     the highest N counts: a snapshot of the leader becomes the next one, by a renaming
 """
@@ -13,6 +14,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import sqlite3
 import struct
 import threading
@@ -47,6 +49,13 @@ _FEW_PAGES: Final = 1024
 _MOST_TIMES: Final = 16
 """The group waits while the log begins anew, so no more pages should be left to copy than _FEW_PAGES, 4 MiB. While
 much is written, there are more; then the log may become _MOST_TIMES as long first."""
+_SPARE_BYTES: Final = 2 << 20
+_SPARE_SHARE: Final = 8
+"""A write-ahead log of _SPARE_BYTES may stay, and as much in free pages, or this part of the database."""
+_QUIET_PAGES: Final = 256
+"""While commits write more, requests wait for no checkpoint, unless the log is too long for the disk."""
+_DISK_SHARE: Final = 8
+"""It is too long if it has more than this part of the disk's free space."""
 _INDEX: Final = struct.Struct("=16xI76xI")
 """The beginning of the index of a write-ahead log: the last page in the log, and the last that the database has.
 
@@ -134,6 +143,22 @@ class SqliteStateMachine(ABC):
             # requests come without a pause, that can be between two transactions alone, which is here.
             self._is_long = False
             self._database.checkpoint(self.connection, wait=False)
+
+    def reclaim_space(self) -> bool:
+        """As in DurableStateMachine."""
+        forks.check(self)
+        self._close(self._unused)
+        self._close(self._replaced)
+        try:
+            return self._database.reclaim_space()
+        except sqlite3.OperationalError as error:  # these leave the state as it was
+            if error.sqlite_errorcode & 0xFF not in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
+                raise
+            return True
+
+    def reusable_bytes(self) -> int:
+        """Return how much of the database's file was free at the last commit. New rows go there first."""
+        return self._database.reusable_bytes
 
     def sync(self) -> None:
         """As in DurableStateMachine."""
@@ -227,13 +252,19 @@ class _Database:
         self.path = path
         self._checkpointing = threading.Lock()
         self._index = -1
+        self.reusable_bytes = 0
+        self._written = 0
+        """The pages in the write-ahead log at the last `reclaim_space`."""
         self._keeps_wal = holds_data(path.with_name(f"{path.name}-wal"))
         """The write-ahead log is that of an earlier process, and nothing was saved since."""
         self._watch = Watch(path.parent, state_error)
         self.connection = connection = _connect(path, "rwc", StateConnection)
         try:
             self._watch.add(path.name)
+            if not holds_data(path):  # later it has no effect
+                connection.execute("PRAGMA auto_vacuum=INCREMENTAL")
             connection.execute("PRAGMA journal_mode=WAL")
+            connection.execute("PRAGMA secure_delete=FAST")  # some builds write zeros for each freed page
             connection.execute("PRAGMA synchronous=NORMAL")
             connection.execute("PRAGMA wal_autocheckpoint=0")
             connection.execute(_SAVED)
@@ -262,6 +293,41 @@ class _Database:
         self.check_files()
         self._keeps_wal = False
         self.connection.save(saved)
+
+    def reclaim_space(self) -> bool:
+        """Give some space back to the file system, between two transactions; return whether there may be more."""
+        self.check_files()
+        size, pages, free = map(self.connection.number, ("page_size", "page_count", "freelist_count"))
+        self.reusable_bytes = free * size
+        before, self._written = self._written, self._pages()[0]
+        can_shrink = self.connection.number("auto_vacuum") != 0  # earlier releases made databases without
+        shrinks = can_shrink and free > max(_SPARE_BYTES // size, pages // _SPARE_SHARE)
+        if not shrinks and os.stat(f"{self.path}-wal").st_size <= _SPARE_BYTES:
+            return False
+        room = shutil.disk_usage(self.path).free // _DISK_SHARE // size
+        is_too_long = self._written > min(room, _MOST_TIMES * max(_LONG_PAGES, pages // _LONG_SHARE))
+        if (is_too_long or 0 <= self._written - before <= _QUIET_PAGES) and self._empty_wal() and shrinks:
+            self.connection.shrink(max(1, min(room, _FEW_PAGES)))
+            self.reusable_bytes = self.connection.number("freelist_count") * size
+            self._empty_wal()  # only then does the file become shorter
+        return True
+
+    def _empty_wal(self) -> bool:
+        """Copy all pages, and cut the write-ahead log; return False if somebody reads it, or is at a checkpoint."""
+        if not self._checkpointing.acquire(blocking=False):
+            return False
+        try:
+            self._keeps_wal = False
+            with closing(_connect(self.path, "rw", sqlite3.Connection)) as connection:
+                connection.execute("PRAGMA busy_timeout=0")
+                is_busy, self._written, _ = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
+            return not is_busy
+        except sqlite3.OperationalError as error:
+            if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_CANTOPEN:  # perhaps there is no file descriptor left
+                raise
+            return False
+        finally:
+            self._checkpointing.release()
 
     def pages_left(self) -> int:
         """Return how many pages of the write-ahead log the database has not got."""

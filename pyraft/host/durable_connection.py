@@ -111,6 +111,16 @@ class StateConnection(sqlite3.Connection):
             raise
         self._is_saving = False
 
+    def number(self, pragma: str) -> int:
+        """Return the value of a pragma, whatever the application's `row_factory` is."""
+        cursor = sqlite3.Cursor(self)
+        return int(cursor.execute(f"PRAGMA {pragma}").fetchall()[0][0])
+
+    def shrink(self, pages: int) -> None:
+        """Take so many free pages off the end of the database, after `save`."""
+        if not self.in_transaction:
+            sqlite3.Cursor(self).executescript(f"PRAGMA incremental_vacuum({pages})")
+
     def check(self) -> None:
         """Raise RuntimeError, from then on always, if the tables may differ from what the applied requests make."""
         forks.check(self)

@@ -7,6 +7,7 @@ save      writes the changes in one batch, in another thread, with what the host
 capture   a checkpoint, which copies nothing: its files are those of the database. Another thread makes it, and what is
           saved meanwhile waits in memory (`Pairs`)
 sync      in another thread: what was saved reaches the disk
+reclaim   after many deletions: they are written to a table, which RocksDB then compacts in its own threads
 
 DIRECTORY/state-N/     the highest N counts: a snapshot of the leader becomes the next one, by a renaming
 
@@ -50,6 +51,9 @@ _PAIR: Final = b"p"
 """Stands before the keys of the state machine."""
 _MEMTABLE_BYTES: Final = 16 << 20
 _BATCH_BYTES: Final = 1 << 20
+_SPARE_BYTES: Final = 2 << 20
+_SPARE_SHARE: Final = 8
+"""Deleted pairs may take _SPARE_BYTES, or this part of the tables, before a compaction is brought about."""
 
 
 class RocksStateMachine(ABC):
@@ -107,6 +111,13 @@ class RocksStateMachine(ABC):
         self.pairs.save(saved)
         while self._replaced:
             self._unused.append(self._replaced.pop())
+
+    def reclaim_space(self) -> bool:
+        """As in DurableStateMachine."""
+        forks.check(self)
+        self._remove(self._unused)
+        self._remove(self._replaced)
+        return self.pairs.reclaim_space()
 
     def sync(self) -> None:
         """As in DurableStateMachine."""
@@ -204,6 +215,9 @@ class Pairs:
         self._saved: bytes | None = None
         """The last argument of `save`; None if there was none."""
         self._steps: deque[dict[bytes, bytes | None] | _Capture] = deque()
+        self._deleted_bytes = 0
+        """The size of the pairs that were deleted since the last flush."""
+        self._has_flushed = False
         self._working = threading.Lock()
         """Held by whoever does the steps."""
 
@@ -285,6 +299,27 @@ class Pairs:
             self._files.sync()
             self.check_files()  # the log is shortened next
 
+    def reclaim_space(self) -> bool:
+        """Have deleted pairs removed from the disk, if they are many; return whether there is more to do.
+
+        `compact_range` would keep the GIL to its end. So this only begins a flush, and `_open` has asked RocksDB to
+        compact the tables that have many deletions.
+        """
+        if not self._working.acquire(blocking=False):
+            return True
+        try:
+            if self._has_flushed:  # a write finds the next write-ahead log, and a sync closes the last one
+                self._write({_SAVED: self._database.get(_SAVED)})
+                self._files.sync()
+            tables = self._database.property_int_value("rocksdb.live-sst-files-size") or 0
+            self._has_flushed = self._deleted_bytes > max(_SPARE_BYTES, tables // _SPARE_SHARE)
+            if self._has_flushed:
+                self._deleted_bytes = 0
+                self._writable().flush(wait=False)
+            return self._has_flushed
+        finally:
+            self._working.release()
+
     def capture(self, path: Path) -> _Capture:
         """Keep what was saved, for a checkpoint at `path`."""
         captured = _Capture(self, path)
@@ -346,6 +381,7 @@ class Pairs:
         batch = WriteBatch(raw_mode=True)
         for key, value in changes.items():
             if value is None:
+                self._deleted_bytes += len(key) + len(self._database.get(key) or b"")
                 batch.delete(key)
             else:
                 batch.put(key, value)
@@ -450,6 +486,10 @@ def _open(path: Path, is_writable: bool) -> Rdict:
     options.set_paranoid_checks(True)
     options.set_compression_type(DBCompressionType.none())
     options.set_write_buffer_size(_MEMTABLE_BYTES)
+    options.set_target_file_size_base(_MEMTABLE_BYTES)  # a compaction needs space for all that it writes
+    options.set_max_bytes_for_level_base(4 * _MEMTABLE_BYTES)
+    options.set_max_compaction_bytes(4 * _MEMTABLE_BYTES)
+    options.add_compact_on_deletion_collector_factory(1024, 512, 0.25)  # half of 1024 keys in a row, or a quarter
     options.set_keep_log_file_num(2)
     try:
         return Rdict(str(path), options, access_type=AccessType.read_write() if is_writable else AccessType.read_only())

@@ -99,6 +99,9 @@ class DurableStateMachine(FileStateMachine, Protocol):
     `apply` writes within a transaction that stays open; `save` ends it. What is not saved after a crash is applied
     again, from the log. `capture` keeps what was saved last; it is called in another thread, while nothing is applied.
     `install_files` keeps `SnapshotReader.saved` in the same transaction as the new state.
+
+    It may also have a method `reclaim_space() -> bool`, which gives some unused space back to the file system. That is
+    called like `save`: after each one, after an installation, and in an idle group for as long as it returns True.
     """
 
     def saved(self) -> bytes:

@@ -64,9 +64,10 @@ class MachineOwner:
 
     @property
     def is_settled(self) -> bool:
-        """True if no job runs, and a durable state machine has committed all that is applied."""
+        """True if no job runs, and a durable state machine has committed all that is applied and reclaimed its space."""
         state = self.state
-        return self.access.mode is Mode.APPLYING and (state.durable is None or state.saved_index == state.index)
+        is_saved = state.durable is None or state.saved_index == state.index
+        return self.access.mode is Mode.APPLYING and is_saved and not state.may_reclaim
 
     # -- saving and capturing
 
@@ -76,7 +77,7 @@ class MachineOwner:
             return
         self._ticks += ticks
         entries = self.state.index - self.state.saved_index
-        if entries >= _ENTRIES or (entries > 0 and self._ticks >= _TICKS):
+        if entries >= _ENTRIES or (self._ticks >= _TICKS if entries else self.state.may_reclaim):
             self._ticks = 0
             self.save()
 
@@ -89,7 +90,7 @@ class MachineOwner:
                 saved.set_result(is_saved)
 
         async def run() -> None:
-            await self._commit()
+            await self._commit(reclaims=True)
             answer(True)
             self._follow(self.access.finish())
 
@@ -128,10 +129,16 @@ class MachineOwner:
         self._follow(self.access.request(Mode.CAPTURING, Job(run, lambda: refuse(OSError(_UNAVAILABLE)))))
         return await or_close(captured)
 
-    async def _commit(self) -> None:
+    async def _commit(self, *, reclaims: bool = False) -> None:
         """Raises RuntimeError if the disk does not take it: the state on the disk is unknown then."""
+
+        def work() -> None:
+            self.state.save()
+            if reclaims:
+                self.state.reclaim_space()
+
         try:
-            await self._scope.run("saving its state", self.state.save, workers=self._worker)
+            await self._scope.run("saving its state", work, workers=self._worker)
         except OSError as error:
             raise RuntimeError(
                 f"a commit has failed, and the state machine's state could not be saved: {error}"

@@ -31,6 +31,10 @@ class OwnedState:
         self.machine = machine
         self._owner = owner
 
+    def __getattr__(self, name: str) -> object:
+        """Return an attribute that a state machine need not have, such as `versions` or `has_partial_digest`."""
+        return getattr(self.machine, name)
+
     def is_foreign(self, saved: bytes) -> bool:
         """Tell whether `saved` is known to be of another data directory or group."""
         return owner_of(saved) not in ("", self._owner)

@@ -108,6 +108,9 @@ class ReplicaState:
         self.captures_in_thread = self.durable is not None or getattr(machine, "captures_in_thread", False) is True
         self.saved_index = 0
         """The index up to which it has committed its state."""
+        self._reclaim_space: Any = getattr(self.durable, "reclaim_space", None)
+        self.may_reclaim = False
+        """It may have space to give back, at the next `save`."""
         self._problem = ""
         """The reason why the state must not be committed: it may lack what was applied, or have a part of it."""
         self._machine = machine if isinstance(machine, FileStateMachine) else OnePiece(machine)
@@ -311,6 +314,11 @@ class ReplicaState:
                 raise
             self.saved_index = self.index
 
+    def reclaim_space(self) -> None:
+        """After `save`, in its thread: let the state machine give some space back. Raises what that raises."""
+        if self._reclaim_space is not None:
+            self.may_reclaim = bool(self._reclaim_space())
+
     def restore(self, reader: SnapshotReader) -> SavedState:
         """Put the state machine into the state of a snapshot; `install_snapshot` does the rest. Takes its time, and may
         run in another thread while nothing is applied.
@@ -329,6 +337,7 @@ class ReplicaState:
         self.processes = restored.processes
         self.clients = restored.clients
         self.index = self.saved_index = restored.index
+        self.may_reclaim = self._reclaim_space is not None
 
     def digest(self) -> bytes:
         """Return the same bytes on all members that are at the same index, unless their states differ."""

@@ -114,6 +114,20 @@ class Snapshots:
         self.files = StateFiles(
             group, owner, storage, store, life, lambda: self._task is None and not self.is_installing
         )
+        self._uncounted = range(storage.snapshot().metadata.index + 1, self._state.index + 1)
+        """Entries since the last one that a durable state machine had applied before this start."""
+        if self._uncounted:
+            self._scope.spawn(self._count_earlier())
+
+    async def _count_earlier(self) -> None:
+        """Count the entries that are not applied again, page by page."""
+        while (left := self._uncounted) and not (self.is_installing or self.is_due()):
+            entries = self._storage.entries(left.start, min(left.stop, left.start + _MOST_PAGE), _PAGE_BYTES)
+            for entry in entries:
+                self.note_applied(entry)
+            self._uncounted = left[len(entries) :]
+            await asyncio.sleep(0)
+        self._wake()
 
     @property
     def problem(self) -> str:
@@ -236,6 +250,7 @@ class Snapshots:
             self._timer.cancel()
             self._timer = None
         self.wanted = False
+        self._uncounted = range(0)
         self._entries = 0
         self._bytes = 0
 
