@@ -16,11 +16,21 @@ from typing import Final
 
 from rafttest.cli.campaign import Campaign, Known, Simulator, add_arguments, names, positive
 from rafttest.host_sim.checker.coverage_points import COVERAGE_POINTS
+from rafttest.host_sim.checker.meetings import PAIRS, matrix
 from rafttest.host_sim.corpus import HOST_CORPUS
 from rafttest.host_sim.seeded_run import SeededRun, load_application, shrink, simulate
 
 _SHOWN: Final = ("crashes", "elections", "requests acknowledged", "reads checked")
 _ENOUGH: Final = 1000
+
+
+class _HostCampaign(Campaign[SeededRun]):
+    """A campaign whose summary begins with the pairs that have met."""
+
+    def _summarise(self) -> int:
+        print("\n".join(matrix(self.counts)))
+        self.counts = {name: number for name, number in self.counts.items() if name not in PAIRS}
+        return super()._summarise()
 
 
 def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -42,7 +52,7 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
     what.add_argument(
         "--slow",
         action="store_true",
-        help="slow disks, links and state machines instead of faults; with --minutes, every tenth seed has them",
+        help="more slow disks, links and state machines; with --minutes, every tenth seed has them",
     )
     what.add_argument(
         "--machine",
@@ -60,13 +70,11 @@ def run_command(options: argparse.Namespace) -> int:
         return _run_parts(options)
     _check_faults(options, SeededRun(0, options.without).options)
     is_plain = not (options.without or options.until or options.machine)
-    if options.slow and not is_plain:
-        options.error("argument --slow: these runs have no faults, so --without and --until mean nothing")
     simulator = Simulator(
         command="python -m rafttest sim-host",
         simulate=simulate,
         shrink=shrink,
-        coverage_points={} if options.slow else COVERAGE_POINTS,
+        coverage_points=COVERAGE_POINTS,
         shown=_SHOWN,
         corpus=[Known(case.run, case.law, case.scenario) for case in HOST_CORPUS if not options.slow],
         enough=_ENOUGH,
@@ -74,7 +82,7 @@ def run_command(options: argparse.Namespace) -> int:
     pattern = SeededRun(0, options.without, options.until, options.machine)
     first: int = options.seed if options.seed is not None else 1
     is_mixed = is_plain and options.minutes is not None
-    return Campaign(simulator, options).run(
+    return _HostCampaign(simulator, options).run(
         replace(pattern, seed=one, is_slow=options.slow or (is_mixed and one % 10 == 0)) for one in count(first)
     )
 

@@ -45,11 +45,20 @@ FAULTS: Final[Mapping[str, tuple[float, float]]] = {
     "threads": (1.0, 0.3),
     "raise": (5.0, 0.2),
     "minority": (1.0, 0.6),
+    "slow-apply": (2.5, 0.4),
+    "latency": (4.0, 0.3),
+    "burst": (4.0, 0.2),
+    "priority": (3.0, 0.3),
+    "drain": (4.0, 0.25),
+    "versions": (2.0, 0.3),
+    "balance": (1.0, 0.2),
+    "many": (1.0, 0.15),
+    "check": (1.0, 0.3),
 }
 """By name: seconds between two of a kind, on average, and the share of the seeds that have them.
 
-`change`, `transfer`, `snapshot`, `group` and `stop` are kinds of rows in the table of calls. These hold for a whole
-run, or not at all:
+`change`, `priority`, `transfer`, `drain`, `snapshot`, `group` and `stop` are kinds of rows in the table of calls. These
+hold for a whole run, or not at all:
 
     mistake    founders get different lists
     durable    state machines are durable
@@ -62,15 +71,26 @@ run, or not at all:
     options    each process has options of its own
     threads    some jobs of threads take long
     minority   some nodes stay down when the other faults end
+    balance    all hosts balance their leaders
+    many       there are 4 or 18 groups from the start
+    check      when the other faults end, nodes are restarted, each as soon as `status --check` passes
 """
 _THEMES: Final = (
     ("timings", "cut", "transfer"),
     ("notes", "silence", "minority"),
     ("change", "aim", "slow-disk"),
     ("group", "stop", "cancel", "threads", "durable", "aim"),
+    ("slow-apply", "burst", "crash", "cut"),
+    ("slow-apply", "burst", "priority", "drain", "check"),
+    ("versions", "durable", "snapshot"),
 )
-"""Faults that work on one part of the host. Half of all seeds have those of one theme, twice as often, and few others:
-among all faults together, a cluster seldom lasts long enough to get into a rare state."""
+"""Faults that work on one part of the host. Most seeds have those of one theme, twice as often, and few others: among
+all faults together, a cluster seldom lasts long enough to get into a rare state."""
+_WITHOUT_THEME: Final = 6
+"""Seeds that follow those with the themes."""
+_SLOW: Final = ("slow-apply", "slow-disk", "latency", "burst")
+NEWEST_VERSION: Final = 3
+"""That of the newest program."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -102,8 +122,8 @@ class Options:
     limits: Limits
 
 
-def draw(seed: int) -> Options:
-    """Return the options of `seed`. The order of the draws is the meaning of a seed."""
+def draw(seed: int, *, is_slow: bool = False) -> Options:
+    """Return the options of `seed`; `is_slow` adds slowness. The order of the draws is the meaning of a seed."""
     random = Random(f"{seed} options")
     chance = random.random
     faults = {}
@@ -111,14 +131,17 @@ def draw(seed: int) -> Options:
         own = Random(f"{seed} {name}")  # a new kind of fault leaves the others as they are
         if own.random() < likely:
             faults[name] = seconds * own.uniform(0.5, 2.0)
-    if theme := (*_THEMES, *[()] * len(_THEMES))[seed % (2 * len(_THEMES))]:
+    if theme := (*_THEMES, *[()] * _WITHOUT_THEME)[seed % (len(_THEMES) + _WITHOUT_THEME)]:
         faults = {name: mean for name, mean in faults.items() if chance() < 0.15}
         faults |= {name: FAULTS[name][0] / 2 for name in theme}
-    is_tiny = chance() < 0.5
+    if is_slow:
+        faults |= {name: FAULTS[name][0] / 2 for name in Random(f"{seed} slow").sample(_SLOW, 3)}
+    is_tiny = chance() < (0.2 if "check" in theme else 0.9 if "burst" in theme else 0.5)  # a long log is long to replay
+    is_patient = "latency" in faults and chance() < 0.7  # otherwise connections end before late data arrives
     leases = chance() < 0.15
     return Options(
         seed=seed,
-        founders=max(random.choice((1, 2, 3, 3, 3, 3, 3, 4, 5)), 3 if {"timings", "notes"} & {*theme} else 1),
+        founders=max(random.choice((1, 2, 3, 3, 3, 3, 3, 4, 5)), 3 if {"timings", "notes", "burst"} & {*theme} else 1),
         seconds=random.uniform(4.0, 9.0),
         latency=random.choice((0.0005, 0.002, 0.02)),
         jitter=random.choice((0.2, 1.0, 5.0)),
@@ -142,9 +165,9 @@ def draw(seed: int) -> Options:
             idle_ticks=Random(f"{seed} idle").choice((2, 10)) if "silence" in faults else 0,
         ),
         limits=Limits(
-            handshake_seconds=0.5,
-            write_seconds=1.0,
-            ping_seconds=1.0,
+            handshake_seconds=5.0 if is_patient else 0.5,
+            write_seconds=5.0 if is_patient else 1.0,
+            ping_seconds=5.0 if is_patient else 1.0,
             first_retry_seconds=0.05,
             last_retry_seconds=0.4,
             refused_retry_seconds=0.5,
@@ -172,7 +195,8 @@ def draw_timing(options: Options, node: int, life: int) -> tuple[float, GroupOpt
 def settings_of(options: Options, node: int, life: int, must_work: bool) -> Settings:
     """Return all options of one process."""
     tick_seconds, group = draw_timing(options, node, life)
-    settings = Settings(tick_seconds=tick_seconds, group=group, limits=options.limits)
+    balances = "balance" in options.faults
+    settings = Settings(tick_seconds=tick_seconds, balance_leaders=balances, group=group, limits=options.limits)
     if "options" in options.faults:
         choose = Choices.of(Random(f"{options.seed} settings {node} {life}"))
         settings = draw_settings(choose, settings, must_work=must_work)

@@ -14,6 +14,7 @@ from typing import Final, Protocol
 from pyraft.host import Request
 from rafttest.determinism import DeterminismError, NotImportableError, check_replay
 from rafttest.host_sim.application import Application, Ledger
+from rafttest.host_sim.checker.meetings import SLOT_SECONDS
 from rafttest.host_sim.cluster.cluster import Cluster
 from rafttest.host_sim.load.clients import Clients
 from rafttest.host_sim.load.liveness_phase import LivenessPhase
@@ -104,6 +105,8 @@ def _run(options: Options, application: Application, keeps_all: bool, observer: 
         sim.count("reads checked", history.reads)
         if sim.violation is None and (problem := sim.application.judge(history.calls())):
             sim.report("H11", f"group {name}: {problem}")
+    for pair in sim.meetings.pairs():
+        sim.count(pair)
     if sim.violation is None and type(application) is not Ledger:
         _replay_elsewhere(sim)
     counts = {name: count for name, count in sorted(sim.counts.items()) if count}
@@ -135,6 +138,7 @@ async def _play(cluster: Cluster) -> None:
         sim.later(sim.soon(0.05), node.start)
     clients.begin()
     sim.begin(_look_on(cluster))
+    sim.begin(_note_states(cluster))
     Nemesis(cluster, operator).begin()
     await asyncio.sleep(sim.options.seconds)
     await LivenessPhase(cluster, clients, operator).run()
@@ -153,6 +157,12 @@ async def _look_on(cluster: Cluster) -> None:
         await asyncio.sleep(_LOOK_SECONDS)
         for node in cluster.up():
             node.check()
+
+
+async def _note_states(cluster: Cluster) -> None:
+    while True:
+        await asyncio.sleep(SLOT_SECONDS)
+        cluster.note_states()
 
 
 @contextmanager

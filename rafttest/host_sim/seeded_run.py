@@ -16,6 +16,8 @@ from rafttest.sim.reduce import Reducer
 
 _MOST_RUNS: Final = 60
 _LEAST_TICKS: Final = 5
+_ONLY_SLOW: Final = 4
+"""One of so many slow seeds has no faults."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,11 +32,16 @@ class SeededRun:
     machine: str = ""
     """The application, as `module:name`; empty: `Ledger`."""
     is_slow: bool = False
-    """The seed draws what is slow instead of faults; the other fields mean nothing then."""
+    """The seed has more that is slow."""
+
+    @property
+    def is_only_slow(self) -> bool:
+        """True if nothing fails in it, so that the laws of `rafttest.host_sim.slow` hold."""
+        return self.is_slow and self.seed % _ONLY_SLOW == 0 and not (self.without or self.until or self.machine)
 
     def options(self) -> Options:
         """Return the options of the run. Raises ValueError for an unknown name."""
-        options = without(draw(self.seed), self.without)
+        options = without(draw(self.seed, is_slow=self.is_slow), self.without)
         if self.until is not None:
             options = replace(options, seconds=min(options.seconds, self.until * TICK_SECONDS))
         return options
@@ -63,7 +70,7 @@ class SeededRun:
 
 def simulate(one: SeededRun, keeps_all: bool = False) -> HostResult:
     """Run it."""
-    if one.is_slow:
+    if one.is_only_slow:
         return run_slow(one.seed)
     return run(one.seed, options=one.options(), application=load_application(one.machine), keeps_all=keeps_all)
 
@@ -84,7 +91,7 @@ def load_application(name: str) -> Application:
 
 def shrink(one: SeededRun, law: str) -> SeededRun:
     """Return the smallest run that breaks `law` as this one does, as far as a few attempts show."""
-    if one.is_slow:
+    if one.is_only_slow:
         return one
 
     def law_of(other: SeededRun) -> str:

@@ -9,14 +9,15 @@ from contextvars import Context
 from random import Random
 from typing import Any, Final
 
-from pyraft.host import Members
+from pyraft.host import Group, GroupOptions, Members
 from rafttest.host_sim.application import Application
 from rafttest.host_sim.calls.world import OWN_TASK
 from rafttest.host_sim.checker.history import History
 from rafttest.host_sim.checker.logs import Logs
+from rafttest.host_sim.checker.meetings import Meetings
 from rafttest.host_sim.observer import HostObserver
 from rafttest.host_sim.options import Options
-from rafttest.host_sim.system.loop import VirtualLoop
+from rafttest.host_sim.slow.system import BusyLoop
 from rafttest.host_sim.system.network import VirtualNetwork
 from rafttest.host_sim.system.process import Process
 from rafttest.sim.checker.violation import Violation
@@ -35,7 +36,7 @@ class Simulation:
         self.options = options
         self.application = application
         self.random = Random(f"{options.seed} events")
-        self.loop = VirtualLoop(self._thread_seconds)
+        self.loop = BusyLoop(self._thread_seconds)
         self.loop.runs_jobs_in_parallel = True
         self.violation: Violation | None = None
         self.ended: asyncio.Future[None] = self.loop.create_future()
@@ -47,6 +48,17 @@ class Simulation:
         self.observer: HostObserver | None = None
         self.logs = Logs(self.report)
         self.histories: dict[str, History] = {}
+        self.meetings = Meetings()
+        self.applied_at: dict[str, list[float]] = {}
+        """By group, when each request of its history was first applied."""
+        self.used: set[GroupOptions] = set()
+        """The options that any process has had."""
+        self.election_seconds = 0.0
+        """The longest election timeout of a process with workable options."""
+        self.far: dict[int, float] = {}
+        """By machine, the seconds that its data takes besides, each way."""
+        self.late_until = 0.0
+        """Until then data, a write or a job that a fault has delayed may be under way."""
         self.members = Members()
         """The members of the main group, as the node knows that has applied most."""
         self.is_calm = False
@@ -63,6 +75,8 @@ class Simulation:
         """The number of the last request."""
         self.on_event: Callable[[int, str, str], None] = lambda *_: None
         """Is called with node, group and name of each event of a listener; faults aim at them."""
+        self.on_transfer: Callable[[Group, int], None] = lambda *_: None
+        """Is called with a member that begins a transfer of the leadership, and the target."""
         self._hash = hashlib.blake2b(digest_size=16)
         self._delays = Random(f"{options.seed} delays")
         self._outside = Context()
@@ -76,11 +90,16 @@ class Simulation:
         if sender == to:
             return 0.0
         options = self.options
-        return options.latency * (1.0 + options.jitter * self._delays.random())
+        seconds = options.latency * (1.0 + options.jitter * self._delays.random())
+        if self.far and (more := max(self.far.get(sender, 0.0), self.far.get(to, 0.0))):
+            seconds += more
+            self.note_delay(seconds)
+        return seconds
 
     def _thread_seconds(self) -> float:
         if "threads" in self.options.faults and not self.is_calm and self._delays.random() < 0.02:
             self.count("jobs of threads that took long")
+            self.note_delay(_LONG_JOB_SECONDS)
             return _LONG_JOB_SECONDS * self._delays.random()
         return self.options.thread_seconds * self._delays.random()
 
@@ -100,6 +119,14 @@ class Simulation:
     def count(self, what: str, many: int = 1) -> None:
         """Count a coverage point."""
         self.counts[what] = self.counts.get(what, 0) + many
+
+    def meet(self, kind: str, group: str) -> None:
+        """Take note that something of `meetings.KINDS` happens in a group."""
+        self.meetings.note(kind, group, self.loop.now)
+
+    def note_delay(self, seconds: float) -> None:
+        """Take note that a fault delays something by up to so long."""
+        self.late_until = max(self.late_until, self.loop.now + seconds)
 
     def report(self, law: str, detail: str) -> None:
         """End the run: a law is broken."""

@@ -81,12 +81,27 @@ def _draw_wish(turn: Turn) -> tuple[dict[int, str], dict[int, str], list[int]]:
     return add, learners, remove + [_STRANGER] * choose.chance(0.03)
 
 
+async def prefer(turn: Turn) -> None:
+    """Give one voter a higher priority than the others."""
+    group, facts = turn.group, turn.facts
+    if not turn.world.allows_changes or not (voters := sorted(facts.members.voters)):
+        return
+    priorities = dict.fromkeys(voters, 0) | {turn.choose.pick(voters): 1}
+    turn.world.note(f"prefer {priorities} group={turn.name}")
+    await turn.call(lambda: group.change(priorities=priorities, seconds=3.0), _REFUSED, 3.0 + 5 * turn.request_seconds)
+    turn.world.count("priorities set")
+
+
 async def transfer(turn: Turn) -> None:
     """Make another node the leader."""
     group, choose = turn.group, turn.choose
     to = choose.rarely(choose.pick(sorted(turn.facts.members.ids) or [0]), 0, 0, _STRANGER)
     seconds = choose.rarely(2.0, 0.0, 0.05)
-    leader = await turn.call(lambda: group.transfer(to, seconds=seconds), _REFUSED, seconds)
+    turn.facts.transfers += 1
+    try:
+        leader = await turn.call(lambda: group.transfer(to, seconds=seconds), _REFUSED, seconds)
+    finally:
+        turn.facts.transfers -= 1
     if to not in (0, leader):
         turn.report("H4", f"node {to} was to lead, and the answer is {leader}")
     turn.world.count("leadership transferred")

@@ -106,6 +106,8 @@ async def read(turn: Turn) -> bool:
     if seen is not None and not max_age:
         query.take(turn.site.id, *seen)
         turn.world.count("reads by lease", int(group.options.lease_reads))
+        if group.options.lease_reads:
+            turn.world.meet("lease reads", turn.name)
     return seen is not None
 
 

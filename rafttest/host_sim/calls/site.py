@@ -82,6 +82,10 @@ class Site(ABC):
         """Return True if a fault of this process's disk explains `error`."""
         return False
 
+    def is_expected(self, error: BaseException) -> bool:
+        """Return True if a fault of this process explains `error`."""
+        return self.is_disk_failure(error)
+
     def heard(self, name: str, event: str, *arguments: Any) -> None:
         """Take an event of a group's listener."""
         if event == "members_changed" and arguments[0].version > self.world.groups[name].members.version:
@@ -110,7 +114,7 @@ class Site(ABC):
                 if "was destroyed here" in str(error):
                     self.kept_closed.add(name)
             except Exception as error:
-                if not self.is_disk_failure(error):
+                if not self.is_expected(error):
                     raise
         if not self.is_listening:
             await self.listen()
@@ -242,7 +246,7 @@ class Site(ABC):
         except TimeoutError:
             return False
         except Exception as error:
-            if not self.is_disk_failure(error):
+            if not self.is_expected(error):
                 raise
         return True
 

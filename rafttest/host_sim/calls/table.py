@@ -77,6 +77,7 @@ ROWS: Final = (
         8,
         "Group.change(add learners remove priorities version force catch_up_seconds wait seconds)",
     ),
+    Row(operating.prefer, "priority", 1, "Group.change(priorities)"),
     Row(operating.add_node, "change", 1, "Host.add_node(id address) Host.watch_joiners(asked)"),
     Row(
         operating.upgrade,
@@ -86,7 +87,7 @@ ROWS: Final = (
     ),
     Row(operating.transfer, "transfer", 4, "Group.transfer(to seconds)"),
     Row(operating.campaign, "transfer", 1, "Group.campaign(seconds)"),
-    Row(operating.drain, "transfer", 1, "Host.drain(seconds) Host.end_drain() Host.is_draining()"),
+    Row(operating.drain, "drain", 1, "Host.drain(seconds) Host.end_drain() Host.is_draining()"),
     Row(operating.snapshot, "snapshot", 1, "Group.snapshot(seconds)"),
     Row(operating.backup, "snapshot", 1, "Group.backup(max_age)"),
     Row(lifecycle.found_group, "group", 3, "Host.open_group(name machine founders options listener) Host.groups()"),

@@ -133,7 +133,7 @@ class Turn:
         """Check an error of a call, and return what the row gets for it."""
         if isinstance(error, CallFailedError):
             return error
-        if not isinstance(error, raises) and not self.site.is_disk_failure(error):
+        if not isinstance(error, raises) and not self.site.is_expected(error):
             self.report("H15", f"it raises {error!r}, which it does not document")
         elif isinstance(error, NotServedError) and not error.reason.strip():
             self.report("H9", "it is not served, and gives no reason")

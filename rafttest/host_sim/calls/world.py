@@ -30,6 +30,8 @@ class GroupFacts:
         """Nodes on which somebody has begun to destroy it."""
         self.changes = 0
         """Calls of `change` that are under way."""
+        self.transfers = 0
+        """Calls of `transfer` that are under way."""
         self.unsure_version = -1
         """A change of unknown outcome may still follow this version of the members."""
 
@@ -84,6 +86,9 @@ class World(ABC):
 
     def count(self, what: str, many: int = 1) -> None:  # noqa: B027
         """Count a coverage point."""
+
+    def meet(self, kind: str, group: str) -> None:  # noqa: B027
+        """Take note that something of `meetings.KINDS` happens in a group."""
 
     def note(self, text: str) -> None:  # noqa: B027
         """Add an event to the trace."""

@@ -32,4 +32,9 @@ LAWS: Final[Mapping[str, str]] = {
     "H17": "nothing uses the state machine of a closed group",
     "H18": "after `close` no task, thread, lock or port is left, and no file is used",
     "H19": "`leader_started` and `leader_stopped` alternate, and a group that has stopped does not lead",
+    "H23": "if `status --check` passes, any one node may be stopped, and every group of three or more voters serves",
+    "H24": "`status --check` passes for healthy groups of any size",
+    "H25": "logs, snapshots, sessions and queues stay within the options, across restarts and on idle nodes",
+    "H26": "a host hands leadership to no node that still replays or lags",
+    "H27": "no program serves a state of a version that it does not know",
 }

@@ -37,6 +37,9 @@ class Watched:
         self.version = 1
         self.on_use: Callable[[str], None] = lambda _: None
         """Is called with the name of each call of the host."""
+        self.on_applied: Callable[[int], None] = lambda _: None
+        """Is called with the number of requests that the application has just applied."""
+        self.on_upgrade: Callable[[], None] = lambda: None
         self._history = history
         self._process = process
 
@@ -44,7 +47,9 @@ class Watched:
         """As StateMachine."""
         self.on_use("apply")
         raised = [self.versions.requested(request.data) for request in requests]
-        self.version = max([self.version, *filter(None, raised)])
+        if (version := max(filter(None, raised), default=0)) > self.version:
+            self.version = version
+            self.on_upgrade()
         replies = iter(self._apply([one for one, to in zip(requests, raised, strict=True) if to is None]))
         return [next(replies) if to is None else b"" for to in raised]
 
@@ -57,6 +62,7 @@ class Watched:
         if self._process.is_alive:
             self._history.apply(self._process.machine, self.place, list(zip(numbers, bare, strict=True)), replies)
         self.place += len(requests)
+        self.on_applied(len(requests))
         return replies
 
     def keep(self) -> Callable[[], bytes]:
@@ -87,11 +93,12 @@ class WatchedMachine(Watched):
     def install(self, data: bytes) -> None:
         """As StateMachine."""
         self.on_use("install")
+        self.versions.check(data[_NUMBER])
         self.take(data)
 
 
 class DurableWatchedMachine(Watched):
-    """A DurableStateMachine, whose state is in `database`."""
+    """A DurableStateMachine, whose state is in `database`. It leaves the check of its version to the host."""
 
     def __init__(self, inner: StateMachine, history: History, process: Process, database: Database) -> None:
         super().__init__(inner, history, process)

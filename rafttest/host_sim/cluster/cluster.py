@@ -8,6 +8,7 @@ from contextlib import suppress
 from random import Random
 from typing import Final, TypeVar
 
+from pyraft.host import Group
 from rafttest.host_sim.calls import ROWS, Choices, SiteEndedError, World, play
 from rafttest.host_sim.cluster.node import Node, Start
 from rafttest.host_sim.cluster.program import Program, leftovers, run_in
@@ -18,6 +19,10 @@ T = TypeVar("T")
 
 _OUTSIDE: Final = 1000
 """The number of the machine that has clients and no node."""
+_LONG_SECONDS: Final = 0.2
+"""A latency is long from here on: a round trip takes about an election timeout."""
+_LAG_TIMEOUTS: Final = 3
+"""A node lags if it is so many election timeouts behind, and needs as long to catch up."""
 
 
 class Cluster(World):
@@ -32,7 +37,9 @@ class Cluster(World):
         self.histories = sim.histories
         self.cancel_share = 0.3 if "cancel" in sim.options.faults else 0.0
         self.staying = {1} if "move" in sim.options.faults else set()  # so that all find each other
-        self._playing: dict[asyncio.Future[None], None] = {}
+        self._playing: dict[asyncio.Future[None], str] = {}
+        """The rows that are under way, with their kinds."""
+        sim.on_transfer = self._note_transfer
         for id, address in founders.items():
             self.nodes[id] = Node(sim, self, id, Start(address=address, founders=founders))
 
@@ -78,9 +85,71 @@ class Cluster(World):
             del self._playing[ended]
             ended.set_result(None)
 
-        self._playing[ended] = None
+        self._playing[ended] = kind
         sim.begin(run())
         return ended
+
+    async def wait_for_operators(self) -> None:
+        """Return once the rows have ended that are not the load of an application."""
+        for ended in [ended for ended, kind in self._playing.items() if kind not in ("load", "client")]:
+            await ended
+
+    def _note_transfer(self, group: Group, to: int) -> None:
+        """Check a leader that a host has chosen. A caller may name any, and a leader that leaves needs some."""
+        sim, name, target = self.sim, group.name, self.nodes[to]
+        sim.meet("transfer", name)
+        if self.groups[name].transfers or group.is_removed or group.members.goal is not None:
+            return
+        sim.note(f"hand {group.leader} to={to} group={name}")
+        sim.count("leadership handed over by a host")
+        if target.program is None or target.is_mistaken:
+            return
+        lacking = target.program.lacking(name)
+        # The leader knows what the target has said, which takes time; and what is quickly made up for is no lag.
+        known_since = max(lacking[0], sim.late_until) if lacking else sim.loop.now
+        if min(sim.loop.now - known_since, len(lacking) * target.apply_seconds) > _LAG_TIMEOUTS * sim.election_seconds:
+            self.report(
+                "H26",
+                f"node {group.leader} hands group {name} to node {to}, which is {sim.loop.now - lacking[0]:.1f} s "
+                f"behind, and has to apply {len(lacking)} requests of {target.apply_seconds:g} s each",
+            )
+
+    def note_states(self) -> None:
+        """Take note of those `meetings.KINDS` that last for a while."""
+        sim = self.sim
+        for node in self.up():
+            if node.disk.slow_seconds:
+                node.meet("slow disk")
+            if sim.far.get(node.id, 0.0) >= _LONG_SECONDS:
+                node.meet("long latency")
+            if node.host is not None and node.host.is_draining:
+                node.meet("drain")
+            for name, group in node.host.groups.items() if node.host is not None else ():
+                if group.driver.is_resting:
+                    sim.meet("rest", name)
+                if any(group.members.priorities.values()):
+                    sim.meet("priority", name)
+                if group.driver.state.durable is not None:
+                    sim.meet("durable state", name)
+
+    def describe(self, name: str) -> str:
+        """Say where the nodes are, for people."""
+        parts = [f"{len(self.sim.history(name).applied)} requests applied, {self.groups[name].members}"]
+        for node in self.nodes.values():
+            if node.host is None or name not in node.host.groups:
+                parts.append(
+                    f"node {node.id}: {'retired' if node.is_retired else 'down' if node.is_held else 'closed'}"
+                )
+                continue
+            status = node.host.groups[name].status()
+            peers = {id: peer.problem for id, peer in node.host.peers().items() if peer.problem}
+            parts.append(
+                f"node {node.id}: leader {status.leader}, term {status.term}, applied {status.applied}, "
+                f"commit {status.core.hard_state.commit}, members of version {status.members.version}, "
+                f"{'removed, ' * status.is_removed}{'at rest, ' * status.is_resting}"
+                f"waits because {status.why_waiting!r}, peers {peers}"
+            )
+        return "\n    ".join(parts)
 
     async def close(self) -> None:
         """Wait for the calls that are under way, and close all hosts."""
@@ -123,6 +192,10 @@ class Cluster(World):
     def count(self, what: str, many: int = 1) -> None:
         """As World."""
         self.sim.count(what, many)
+
+    def meet(self, kind: str, group: str) -> None:
+        """As World."""
+        self.sim.meet(kind, group)
 
     def note(self, text: str) -> None:
         """As World."""

@@ -17,12 +17,13 @@ from pyraft.host.runtime.rest import BEAT, WAKE
 from pyraft.host.snapshots.files import Files
 from raftpb import Message
 from rafttest.host_sim.calls import Settings, SiteEndedError, World
+from rafttest.host_sim.checker.bounds import find_excess, find_long_queue
 from rafttest.host_sim.checker.snapshots import find_damage, interrupted
 from rafttest.host_sim.checker.watched_machine import Watched
 from rafttest.host_sim.cluster.program import Program
 from rafttest.host_sim.cluster.watched_core import watch_core
 from rafttest.host_sim.observer import HostObserver
-from rafttest.host_sim.options import settings_of
+from rafttest.host_sim.options import NEWEST_VERSION, settings_of
 from rafttest.host_sim.simulation import GROUP, Simulation
 from rafttest.host_sim.system.disk import VirtualDisk
 from rafttest.host_sim.system.files import FilesOfProcess
@@ -71,6 +72,10 @@ class Node:
         None: it has its own.
         """
         self.lives = 0
+        self.apply_seconds = 0.0
+        """The time that its state machines take for a request."""
+        self.newest = 1 if "versions" in sim.options.faults and not sim.is_calm else NEWEST_VERSION
+        """The newest version that the program of its next process knows."""
         self._random = Random(f"{sim.options.seed} node {id}")
         has_own_clock = "clocks" in sim.options.faults
         self._clock_rate = Random(f"{sim.options.seed} clock {id}").uniform(0.91, 1.09) if has_own_clock else 1.0
@@ -128,6 +133,10 @@ class Node:
         process.when_dead(lambda: self._die(process))
         settings = settings_of(self.sim.options, self.id, self.lives, must_work=self.sim.is_calm)
         self.has_workable_options = settings.is_workable
+        self.sim.used.add(settings.group)
+        if settings.is_workable:
+            timeout = settings.tick_seconds * settings.group.election_ticks
+            self.sim.election_seconds = max(self.sim.election_seconds, timeout)
         self.sim.begin(self._live(process, settings), process)
 
     async def _live(self, process: Process, settings: Settings) -> None:
@@ -156,7 +165,9 @@ class Node:
             self._watch_messages(host, sim.observer)
         if "notes" in sim.options.faults:
             self._lose_notes(host)
-        self.program = Program(sim, self.world, host, settings, process, self.disk, self.files)
+        self.program = Program(
+            sim, self.world, host, settings, process, self.disk, self.files, self.newest, lambda: self.apply_seconds
+        )
         await self.program.live()
 
     def _make_core(self, config: Config) -> NodeProxy:
@@ -167,7 +178,12 @@ class Node:
             if observer is not None and main is not None and main.driver.node is core:
                 observer.received(self.id, message)
 
-        core = watch_core(config, self.sim.ask_to_read, None if observer is None else show)
+        def note_transfer(to: int) -> None:
+            for group in self.host.groups.values() if self.host is not None and not self.is_mistaken else ():
+                if group.driver.node is core:
+                    self.sim.on_transfer(group, to)
+
+        core = watch_core(config, self.sim.ask_to_read, note_transfer, None if observer is None else show)
         return core
 
     def _watch_messages(self, host: Host, observer: HostObserver) -> None:
@@ -225,6 +241,7 @@ class Node:
         sim = self.sim
         sim.note(f"crash {self.id}{' with the power' if process.loses_power else ''}")
         sim.count("crashes")
+        self.meet("crash")
         sim.count("crashes before the groups were open", int(not self.is_ready))
         if self.host is not None and not self.is_mistaken:
             for name, group in self.host.groups.items():
@@ -247,6 +264,20 @@ class Node:
         """Return the state machine of a group that is open here."""
         return self.program.machine(group) if self.program is not None else None
 
+    def meet(self, kind: str) -> None:
+        """Take note that something of `meetings.KINDS` happens in each group of which it is a member."""
+        for name, facts in self.world.groups.items():
+            if self.id in facts.members.ids:
+                self.sim.meet(kind, name)
+
+    def find_excess(self, name: str) -> str:
+        """Return what it keeps of an idle group beyond its bounds; empty if nothing."""
+        group = self.host.groups.get(name) if self.host is not None else None
+        if group is None or group.closed or self.disk.has_failed:
+            return ""
+        number = group_number(name)
+        return find_excess(group, self.disk.read(number), self.disk.files.names(str(number)), self.sim.used)
+
     def check(self) -> None:
         """Look at what the node says of its groups and of the others."""
         if self.host is None or self.is_mistaken:
@@ -257,6 +288,8 @@ class Node:
                 self.sim.report("H7", f"node {self.id} sees other states in group {name}: {status.differing}")
             if (status.waiting_requests or status.waiting_reads) and not status.why_waiting:
                 self.sim.report("H9", f"requests wait on node {self.id}, and it does not say why")
+            if queue := find_long_queue(group):
+                self.sim.report("H25", f"in group {name} on node {self.id}, {queue}")
             self.sim.count("groups at rest", int(group.driver.is_resting))
         for id, peer in self.host.peers().items():
             if not peer.connected and not peer.problem:

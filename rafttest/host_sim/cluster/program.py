@@ -7,12 +7,13 @@ from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from pyraft.host import Host, LogError, Members
+from pyraft.host import Host, LogError, Members, NewerVersionError, Versions
 from rafttest.host_sim.calls import Settings, Site, SiteEndedError, World
 from rafttest.host_sim.calls.lifecycle import DrawnFailureError
 from rafttest.host_sim.calls.world import OWN_TASK
 from rafttest.host_sim.checker.history import History
 from rafttest.host_sim.checker.watched_machine import Watched, watch
+from rafttest.host_sim.options import NEWEST_VERSION
 from rafttest.host_sim.simulation import GROUP, Simulation
 from rafttest.host_sim.system.database import Database
 from rafttest.host_sim.system.disk import VirtualDisk
@@ -41,6 +42,8 @@ class Program(Site):
         process: Process,
         disk: VirtualDisk,
         files: FilesOfProcess,
+        newest: int,
+        apply_seconds: Callable[[], float],
     ) -> None:
         super().__init__(world, host, settings, host.options.client_address)
         self.is_ready = False
@@ -48,6 +51,9 @@ class Program(Site):
         self.raises_in_apply = False
         """The next `apply` raises."""
         self.process = process
+        self.newest = newest
+        """The newest version of the state machines that it knows."""
+        self._apply_seconds = apply_seconds
         self._sim = sim
         self._disk = disk
         self._files = files
@@ -71,7 +77,7 @@ class Program(Site):
             await self.reopen()
 
     def _fail(self, error: BaseException) -> None:
-        if not isinstance(error, DrawnFailureError):
+        if not isinstance(error, DrawnFailureError) and not self._is_too_old(error):
             if not self.is_disk_failure(error):
                 self._sim.report("H8", f"node {self.id} has failed, and its disk has not: {error!r}")
             self._sim.count("hosts that failed with their disk")
@@ -82,6 +88,15 @@ class Program(Site):
         """As Site."""
         is_broken = self._disk.has_failed or self._disk.has_refused
         return is_broken and isinstance(error, LogError | OSError | RuntimeError)
+
+    def is_expected(self, error: BaseException) -> bool:
+        """As Site."""
+        return self.is_disk_failure(error) or self._is_too_old(error)
+
+    def _is_too_old(self, error: BaseException) -> bool:
+        is_newer = isinstance(error, NewerVersionError) or isinstance(error.__cause__, NewerVersionError)
+        self._sim.count("old programs that stopped", int(is_newer))
+        return is_newer and self.newest < NEWEST_VERSION
 
     def founders_of(self, name: str) -> Collection[int] | None:
         """As Site; a founder with a wrong list believes it."""
@@ -108,8 +123,29 @@ class Program(Site):
             database = Database(self._disk, name, self.process, partial(self._report, "H14"))
         machine = watch(sim.application.make_machine(), history, self.process, database)
         machine.on_use = partial(self._note_use, machine, name)
+        machine.on_applied = partial(self._note_applied, machine, name)
+        machine.on_upgrade = partial(sim.meet, "upgrade", name)
+        machine.versions = Versions(newest=self.newest)
         self._jobs[machine] = []
         return machine
+
+    def _note_applied(self, machine: Watched, name: str, requests: int) -> None:
+        sim = self._sim
+        self._check_version(machine, "applies requests to")
+        times = sim.applied_at.setdefault(name, [])
+        times += [sim.loop.now] * (len(sim.history(name).applied) - len(times))
+        if seconds := self._apply_seconds():
+            sim.meet("slow apply", name)
+            sim.loop.work(requests * seconds)
+
+    def lacking(self, name: str) -> list[float]:
+        """Return when each request was first applied that a group here has yet to apply, also while it is opened."""
+        machine = self._machines.get(name)
+        return self._sim.applied_at.get(name, [])[machine.place :] if machine is not None else []
+
+    def _check_version(self, machine: Watched, does: str) -> None:
+        if machine.version > self.newest:
+            self._report("H27", f"its program knows version {self.newest}, and {does} a state of {machine.version}")
 
     def _note_use(self, machine: Watched, name: str, call: str) -> None:
         if machine not in self._jobs:
@@ -128,6 +164,7 @@ class Program(Site):
 
     def look(self, machine: Watched, query: bytes) -> tuple[int, bytes]:
         """As Site."""
+        self._check_version(machine, "answers from")
         return machine.place, self._sim.application.answer(machine.inner, query)
 
     def release(self, machine: Watched) -> None:
@@ -156,6 +193,8 @@ class Program(Site):
             self._note_members(name, *arguments)
         sim.count("snapshots made", int(event == "snapshot_made"))
         sim.count("snapshots installed", int(event == "snapshot_installed"))
+        if event in ("snapshot_made", "snapshot_installed"):
+            sim.meet(event.replace("_", " "), name)
         super().heard(name, event, *arguments)
         sim.on_event(self.id, name, event)
 
@@ -166,14 +205,19 @@ class Program(Site):
             sim.report("H12", f"node {self.id} follows node {leader}; there by mistake: {sorted(sim.mistaken)}")
         if not self._is_mistaken:
             sim.note(f"follow {self.id} leader={leader} term={term} group={group}")
+            if is_news and any(name == group for name, _ in sim.leaders):
+                sim.meet("election", group)
             sim.lead(group, term, leader)
             sim.count("elections", int(leader == self.id))
 
     def _note_members(self, group: str, members: Members) -> None:
         sim = self._sim
         sim.count("joint configurations", int(members.is_joint))
-        if members.version > self.world.groups[group].members.version:
+        facts = self.world.groups[group]
+        if members.version > facts.members.version:
             state = members.conf_state
+            if members.version > len(facts.founders) and state != facts.members.conf_state:
+                sim.meet("membership change", group)
             sim.note(
                 f"members {sorted(state.voters)} outgoing={sorted(state.voters_outgoing)} "
                 f"learners={sorted(members.learners)} version={members.version} group={group}"

@@ -21,9 +21,14 @@ class _WatchedCore:
 
 
 def watch_core(
-    config: Config, asks: Callable[[bytes], None], steps: Callable[[Message], None] | None = None
+    config: Config,
+    asks: Callable[[bytes], None],
+    transfers: Callable[[int], None],
+    steps: Callable[[Message], None] | None = None,
 ) -> NodeProxy:
-    """Return a core. `asks` is given the context of each read that it asks for, `steps` each message that it takes."""
+    """Return a core. `asks` is given the context of each read that it asks for, `transfers` the target of each
+    transfer that it begins, `steps` each message that it takes.
+    """
     raw = RawNode(config)
     core: Any = _WatchedCore(raw)
 
@@ -31,7 +36,12 @@ def watch_core(
         asks(context)
         raw.read_index(context)
 
-    core.read_index = read_index
+    def transfer_leader(to: int) -> object:
+        if (refusal := raw.transfer_leader(to)) is None:
+            transfers(to)
+        return refusal
+
+    core.read_index, core.transfer_leader = read_index, transfer_leader
     if steps is not None:
 
         def step(message: Message) -> None:

@@ -1,7 +1,9 @@
 """Liveness phase: the faults end, and each group of which a quorum runs must serve.
 
-    a minority stays down ─> check ─> all nodes start ─> check ─> all members have the same state
+    in some seeds a rolling restart (`status_check`), then:
+    a minority stays down ─> check ─> all nodes start ─> check ─> all members have the same state ─> idle
     check:   a leader, though nobody asks ─> a write and a read through a Client ─> the same on each member
+    idle:    `status --check` passes ─> each member keeps no more than its options allow
 
 The order matters, because a local call wakes a group that rests, and so may hide that it would never wake by itself.
 """
@@ -17,13 +19,16 @@ from pyraft.host import HasDigest, Members
 from rafttest.host_sim.calls import serves
 from rafttest.host_sim.cluster.cluster import Cluster
 from rafttest.host_sim.cluster.node import Node
+from rafttest.host_sim.load import status_check
 from rafttest.host_sim.load.clients import Clients
 from rafttest.host_sim.load.operator import Operator
+from rafttest.host_sim.options import NEWEST_VERSION
 from rafttest.host_sim.simulation import GROUP
 
 _SECONDS: Final = 40.0
 """The time that a group has for each step."""
 _LOOK_SECONDS: Final = 0.05
+_IDLE_LOOK_SECONDS: Final = 0.25
 _REST_SECONDS: Final = 2.5
 
 
@@ -50,6 +55,12 @@ class LivenessPhase:
         sim, nodes = self._sim, self._cluster.nodes
         sim.note("heal")
         sim.is_calm = True
+        if "check" in sim.options.faults and status_check.IS_INSTALLED:
+            self._heal()
+            sim.loses_notes = False
+            await status_check.RollingRestart(self._cluster, self._clients, self._healthy).run()
+        for node in nodes.values():
+            node.apply_seconds = 0.0
         way = sim.random.choice(("nodes", "group")) if "minority" in sim.options.faults else ""
         down = self._hold_minority() if way == "nodes" else []
         self._heal()
@@ -77,11 +88,36 @@ class LivenessPhase:
             }
             if self._is_owed(name) and len(set(digests.values())) > 1:
                 sim.report("H7", f"all members of {name} have applied the same, and their states differ: {digests}")
+        await self._check_idle()
+
+    async def _check_idle(self) -> None:
+        """Expect that healthy groups pass the check, and that members keep no more than they may."""
+        sim, cluster = self._sim, self._cluster
+        await cluster.wait_for_operators()
+        end = sim.loop.now + _SECONDS
+        while status_check.IS_INSTALLED and (names := self._healthy()):
+            for site in cluster.sites():
+                if site.host.is_draining:
+                    site.process.context.copy().run(site.host.end_drain)
+            if not (problems := await status_check.problems(cluster, names)):
+                sim.count("checks that passed at the end")
+                break
+            if sim.loop.now > end:
+                sim.report("H24", f"after {_SECONDS:g} s, the check says {problems}: {cluster.describe(names[0])}")
+            await asyncio.sleep(_IDLE_LOOK_SECONDS)
+        end = sim.loop.now + _SECONDS
+        for name in filter(self._is_owed, list(cluster.groups)):
+            for id in self._members_of(name):
+                while self._is_owed(name) and (excess := cluster.nodes[id].find_excess(name)):
+                    if sim.loop.now > end:
+                        sim.report("H25", f"after {_SECONDS:g} idle seconds, node {id} keeps of group {name} {excess}")
+                    await asyncio.sleep(_IDLE_LOOK_SECONDS)
 
     def _heal(self) -> None:
         sim = self._sim
         sim.network.open(set(sim.network.cut))
         sim.network.no_descriptors = 0.0
+        sim.far.clear()
         for node in self._cluster.nodes.values():
             node.disk.slow_seconds = 0.0
             node.disk.fails_after = None
@@ -90,7 +126,8 @@ class LivenessPhase:
                 node.files.is_full = False
             if node.process is not None:
                 sim.loop.resume(node.process)
-            if not node.has_workable_options:
+            node.newest = NEWEST_VERSION
+            if not node.has_workable_options or (node.program is not None and node.program.newest < NEWEST_VERSION):
                 node.kill()
             node.start()
 
@@ -156,6 +193,11 @@ class LivenessPhase:
     def _is_owed(self, name: str) -> bool:
         return self._is_whole(name) or self._has_quorum(name)
 
+    def _healthy(self) -> list[str]:
+        """Return the groups of which all members, and all that may become members, are able."""
+        groups = self._cluster.groups
+        return [name for name in groups if self._is_whole(name) and groups[name].members.ids <= self._able(name)]
+
     # -- the steps
 
     async def _check_service(self) -> int:
@@ -198,24 +240,5 @@ class LivenessPhase:
         end = sim.loop.now + _SECONDS
         while self._is_owed(name) and not await attempt():
             if sim.loop.now > end:
-                sim.report(self._law, f"after {_SECONDS:g} s, group {name} {complaint}: {self._describe(name)}")
+                sim.report(self._law, f"after {_SECONDS:g} s, group {name} {complaint}: {self._cluster.describe(name)}")
             await asyncio.sleep(_LOOK_SECONDS)
-
-    def _describe(self, name: str) -> str:
-        """Say where the nodes are, for people."""
-        parts = [f"{len(self._sim.history(name).applied)} requests applied, {self._cluster.groups[name].members}"]
-        for node in self._cluster.nodes.values():
-            if node.host is None or name not in node.host.groups:
-                parts.append(
-                    f"node {node.id}: {'retired' if node.is_retired else 'down' if node.is_held else 'closed'}"
-                )
-                continue
-            status = node.host.groups[name].status()
-            peers = {id: peer.problem for id, peer in node.host.peers().items() if peer.problem}
-            parts.append(
-                f"node {node.id}: leader {status.leader}, term {status.term}, applied {status.applied}, "
-                f"commit {status.core.hard_state.commit}, members of version {status.members.version}, "
-                f"{'removed, ' * status.is_removed}{'at rest, ' * status.is_resting}"
-                f"waits because {status.why_waiting!r}, peers {peers}"
-            )
-        return "\n    ".join(parts)

@@ -16,7 +16,7 @@ from rafttest.host_sim.cluster.node import Node
 from rafttest.host_sim.load.operator import Operator
 from rafttest.host_sim.simulation import SIDE
 
-_KINDS_OF_CALLS: Final = ("change", "transfer", "snapshot", "group", "stop")
+_KINDS_OF_CALLS: Final = ("change", "priority", "transfer", "drain", "snapshot", "group", "stop")
 _EVENTS: Final = (
     *("leader_started", "leader_stopped", "following_started", "members_changed"),
     *("snapshot_made", "snapshot_installed", "failed", "closed", "job"),
@@ -51,6 +51,10 @@ class Nemesis:
             "move": self._move,
             "lose": self._lose,
             "raise": self._raise,
+            "slow-apply": self._slow_apply,
+            "latency": self._slow_links,
+            "burst": lambda: self._sim.begin(self._burst()),
+            "versions": operator.replace_programs,
             **{kind: partial(self._call, kind) for kind in _KINDS_OF_CALLS},
         }
 
@@ -58,6 +62,10 @@ class Nemesis:
         """Cause faults until they are over."""
         if "mistake" in self._sim.options.faults and len(self._cluster.nodes) >= 3:
             self._mistake_founders()
+        elif "many" in self._sim.options.faults:
+            has_long_promises = {"timings", "options"} & self._sim.options.faults.keys()  # each opening waits for one
+            for number in range(2, 1 + self._random.choice((4, 4, 4 if has_long_promises else 18))):
+                self._cluster.groups[f"group-{number}"] = GroupFacts(self._cluster.nodes)
         elif "notes" in self._sim.options.faults:  # most notes are about groups that share their hosts
             self._cluster.groups[SIDE] = GroupFacts(self._cluster.nodes)
         if "aim" in self._sim.options.faults:
@@ -110,6 +118,24 @@ class Nemesis:
         node = self._some_node()
         if node is not None and node.program is not None:
             node.program.raises_in_apply = True
+
+    def _slow_apply(self) -> None:
+        """Let the state machines of one node or of all take long for each request, for a while or until faults end."""
+        random, nodes = self._random, list(self._cluster.nodes.values())
+        seconds, is_lasting = random.choice((0.005, 0.03, 0.08, 0.15)), random.random() < 0.6
+        self._sim.count("state machines slowed down")
+        for node in nodes if random.random() < 0.15 else [random.choice(nodes)]:
+            self._sim.note(f"slow {node.id} apply={seconds}")
+            node.apply_seconds = seconds
+            if not is_lasting:
+                self._sim.later(self._sim.soon(2.0), partial(setattr, node, "apply_seconds", 0.0))
+
+    async def _burst(self) -> None:
+        """Make many calls in a short time, so that a slow node falls behind."""
+        for _ in range(self._random.choice((15, 40))):
+            if not self._sim.is_calm:
+                self._cluster.play("load")
+                await asyncio.sleep(0.01)
 
     def _crash(self) -> None:
         """Kill a process: now, between two of its next steps, or in the midst of one."""
@@ -171,6 +197,16 @@ class Nemesis:
         sim.network.cut |= directions
         sim.later(sim.soon(random.choice((0.5, 2.0))), lambda: sim.network.open(directions))
 
+    def _slow_links(self) -> None:
+        """Let all data of one node or of all take long for a while."""
+        sim, ids = self._sim, list(self._cluster.nodes)
+        seconds = self._random.choice((0.05, 0.2, 0.5, 1.0, 2.0))
+        sim.count("links slowed down")
+        for id in ids if self._random.random() < 0.3 else [self._random.choice(ids)]:
+            sim.note(f"slow {id} latency={seconds}")
+            sim.far[id] = seconds
+            sim.later(2 * seconds + sim.soon(1.5), partial(sim.far.pop, id, 0.0))
+
     def _break(self) -> None:
         broken = self._sim.network.break_some(self._random.choice((0.2, 1.0)))
         self._sim.note(f"break {broken}")
@@ -185,7 +221,8 @@ class Nemesis:
             disk = node.disk
             disk.slow_seconds = self._random.choice((0.05, 0.5, 2.0))
             self._sim.count("disks slowed down")
-            self._sim.later(self._sim.soon(1.0), lambda: setattr(disk, "slow_seconds", 0.0))
+            self._sim.later(seconds := self._sim.soon(1.0), lambda: setattr(disk, "slow_seconds", 0.0))
+            self._sim.note_delay(seconds + disk.slow_seconds)
 
     def _fail_disk(self) -> None:
         """Let one of the next writes of a node fail, of its log or of a durable state machine."""

@@ -1,12 +1,14 @@
-"""Operator: replaces a node whose directory is lost. All other changes of members are drawn calls."""
+"""Operator: replaces programs, and a node whose directory is lost. All other changes of members are drawn calls."""
 
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 
-from pyraft.host import HostError
+from pyraft.host import Host, HostError
 from rafttest.host_sim.cluster.cluster import Cluster
-from rafttest.host_sim.cluster.node import Node, ProcessDiedError
+from rafttest.host_sim.cluster.node import Node, NotUpError, ProcessDiedError
+from rafttest.host_sim.options import NEWEST_VERSION
 from rafttest.host_sim.simulation import GROUP
 
 
@@ -16,6 +18,52 @@ class Operator:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._sim = cluster.sim
+        self._version = 1
+        """The newest that the program of the last rolling restart knows."""
+        self._is_rolling = False
+
+    def replace_programs(self) -> None:
+        """Begin a rolling restart with a newer program, or start one node with an older one for a while."""
+        sim = self._sim
+        if (
+            not self._is_rolling
+            and self._version < NEWEST_VERSION
+            and (self._version == 1 or sim.random.random() < 0.4)
+        ):
+            self._version += 1
+            self._is_rolling = True
+            sim.begin(self._roll())
+        elif nodes := [node for node in self._cluster.up() if node.newest > 1]:
+            node = sim.random.choice(nodes)
+            self._install(node, sim.random.randrange(1, node.newest))
+            sim.later(0.5 + sim.soon(1.0), lambda: self._install(node, self._version))
+
+    def _install(self, node: Node, version: int) -> None:
+        if not self._sim.is_calm and node.newest != version:
+            self._sim.note(f"program {node.id} version={version}")
+            self._sim.count("programs replaced")
+            node.newest = version
+            node.kill()
+
+    async def _roll(self) -> None:
+        """Restart one node after the other, and then try to upgrade all groups."""
+        sim = self._sim
+        for node in list(self._cluster.nodes.values()):
+            self._install(node, self._version)
+            await asyncio.sleep(sim.soon(0.3))
+
+        async def upgrade(host: Host) -> None:
+            for group in list(host.groups.values()):
+                await group.upgrade()
+
+        while not sim.is_calm:
+            await asyncio.sleep(0.2)
+            with suppress(HostError, ProcessDiedError, NotUpError, ValueError):  # ValueError: a small limit of requests
+                await sim.random.choice(list(self._cluster.nodes.values())).ask(upgrade)
+                break
+            if sim.random.random() < 0.1:
+                break
+        self._is_rolling = False
 
     async def replace(self, lost: Node) -> None:
         """Replace a node in the main group, until it is done. Other groups go on without it."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from contextvars import Context
 from random import Random
 from typing import Final
@@ -17,15 +18,15 @@ _PIECE_BYTES: Final = 8 << 10
 class BusyLoop(VirtualLoop):
     """A VirtualLoop on which a step can take time."""
 
-    def __init__(self) -> None:
-        super().__init__()
+    def __init__(self, thread_seconds: Callable[[], float] = lambda: 0.0) -> None:
+        super().__init__(thread_seconds)
         self._busy_until: dict[Process | None, float] = {}
 
     def work(self, seconds: float) -> None:
         """Let the running process spend so long: its clock goes on, and it does nothing else meanwhile."""
         process = PROCESS.get()
         assert process is not None
-        self._busy_until[process] = self.time() + seconds
+        self._busy_until[process] = max(self.now, self._busy_until.get(process, 0.0)) + seconds
         if not process.is_paused:
             process.is_paused = True
             self.call_soon(self._end_work, process, context=Context())
@@ -37,7 +38,9 @@ class BusyLoop(VirtualLoop):
             self.resume(process)
 
     def _time_of(self, process: Process | None) -> float:
-        return max(self.now, self._busy_until.get(process, 0.0))
+        if process is None:
+            return self._now
+        return max(self._now, self._busy_until.get(process, 0.0)) * process.clock_rate
 
 
 class _Link:

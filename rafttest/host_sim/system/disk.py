@@ -97,6 +97,10 @@ class VirtualDisk:
         """The number that tells this directory from others."""
         return self._store.identity.directory
 
+    def read(self, group: int) -> WritableStorage:
+        """Return the log of a group, as it is written; a store must be open."""
+        return self._store.load(group)
+
     def sync(self) -> None:
         """Make durable what is there."""
         if self._commits:

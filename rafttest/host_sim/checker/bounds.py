@@ -1,0 +1,58 @@
+"""Bounds: what a member may keep on its disk and in memory, by its options."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+from pyraft import NO_LIMIT, Storage
+from pyraft.host import Group, GroupOptions
+
+_SPARE_SNAPSHOTS = 2
+"""Besides `keep_snapshots`: one that has arrived in part, and one that has arrived and was not needed."""
+
+
+def find_long_queue(group: Group) -> str:
+    """Return which queue of a member is longer than its options allow at any time; empty if none is."""
+    driver, options = group.driver, group.options
+    if len(driver.outbox) > options.max_requests:
+        return f"{len(driver.outbox)} requests wait, and max_requests is {options.max_requests}"
+    if len(driver.reads) > options.max_reads:
+        return f"{len(driver.reads)} reads wait, and max_reads is {options.max_reads}"
+    return ""
+
+
+def find_excess(group: Group, stored: Storage, snapshots: Sequence[str], used: Collection[GroupOptions]) -> str:
+    """Return what an idle member keeps beyond its bounds; empty if nothing.
+
+    `stored`: its log, as the disk has it. `snapshots`: the names of their directories. `used`: the options of all
+    processes so far, because any of them may have shortened the log last, or registered a client.
+    """
+    driver, options = group.driver, group.options
+    if driver.is_awaited:
+        return f"{len(driver.outbox)} requests and {len(driver.reads)} reads"
+    if len(snapshots) > options.keep_snapshots + _SPARE_SNAPSHOTS:
+        return f"the snapshots {snapshots}, and keep_snapshots is {options.keep_snapshots}"
+    if len(driver.state.clients) > (most := max(one.max_client_sessions for one in used)):
+        return f"{len(driver.state.clients)} sessions of clients, and max_client_sessions is {most}"
+    for place, log in (("on its disk", stored), ("in memory", driver.storage)):
+        if excess := _find_long_log(log, options, used):
+            return f"{excess} {place}"
+    return ""
+
+
+def _find_long_log(log: Storage, options: GroupOptions, used: Collection[GroupOptions]) -> str:
+    index = log.snapshot().metadata.index
+    count, size = _measure(log, index + 1, log.last_index())
+    if count >= options.snapshot_entries or size >= options.snapshot_bytes:
+        return f"{count} entries of {size} bytes after its snapshot"
+    count, size = _measure(log, log.first_index(), index)
+    is_allowed = any(
+        (count <= one.catch_up_entries and size <= one.catch_up_bytes) or size <= one.slow_follower_bytes
+        for one in used
+    )
+    return "" if is_allowed else f"{count} entries of {size} bytes before its snapshot"
+
+
+def _measure(log: Storage, first: int, last: int) -> tuple[int, int]:
+    entries = log.entries(first, last + 1, NO_LIMIT) if first <= last else []
+    return len(entries), sum(entry.encoded_size() for entry in entries)

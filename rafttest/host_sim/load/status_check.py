@@ -1,0 +1,132 @@
+"""Status check: what `pyraft status --check` says of simulated hosts, and the rolling restart that relies on it.
+
+    the check passes ─> one node stops ─> each group of three or more voters serves ─> the node starts ─> again
+
+State machines stay as slow as they were, so a node that starts has to replay for a while.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from importlib.util import find_spec
+from typing import Final
+
+from rafttest.host_sim.cluster.cluster import Cluster
+from rafttest.host_sim.cluster.node import Node, ProcessDiedError
+from rafttest.host_sim.load.clients import Clients
+
+IS_INSTALLED: Final = find_spec("msgspec") is not None
+"""`pyraft.admin` needs it. Without it there is no check."""
+
+_LOOK_SECONDS: Final = 0.05
+_ASK_SECONDS: Final = 0.2
+_GREEN_SECONDS: Final = 30.0
+"""The restart is given up if the check does not pass for so long."""
+_ELECTION_TIMEOUTS: Final = 16
+"""The time for a leader to be found. One election takes up to two, and votes may be split several times."""
+_ROUND_TRIPS: Final = 8
+_REQUESTS: Final = 4
+"""Of each group, that a member may have to apply before it answers."""
+
+
+async def problems(cluster: Cluster, names: Sequence[str]) -> list[str]:
+    """Return what the command says against these groups; nothing if the check passes."""
+    from pyraft.admin.errors import AdminError
+    from pyraft.admin.state import describe
+    from pyraft.admin.status import summarize
+
+    states, failures = {}, {}
+    for node in list(cluster.nodes.values()):
+        failures[node.id] = AdminError("its admin port does not answer", code="timeout")
+        if (program := node.program) is not None and not program.is_closing and not node.is_mistaken:
+            with suppress(ProcessDiedError):
+                states[f"node {node.id}"] = await program.ask(partial(describe, program.host, names))
+                del failures[node.id]
+    if not states:
+        return ["no node answers"]
+    status = summarize(states, [], failures)
+    return status.problems + [f"no node has group {name}" for name in {*names} - {one.name for one in status.groups}]
+
+
+class RollingRestart:
+    """See the module. `healthy` returns the groups whose members all run, or start soon."""
+
+    def __init__(self, cluster: Cluster, clients: Clients, healthy: Callable[[], list[str]]) -> None:
+        self._cluster = cluster
+        self._clients = clients
+        self._sim = cluster.sim
+        self._healthy = healthy
+
+    async def run(self) -> None:
+        """Stop and start some nodes, each as soon as the check passes."""
+        sim, cluster = self._sim, self._cluster
+        await cluster.wait_for_operators()
+        for _ in range(sim.random.randint(1, 3)):
+            end = sim.loop.now + _GREEN_SECONDS
+            while True:
+                crashes, names = sim.counts.get("crashes", 0), self._healthy()
+                if sim.loop.now > end or not any(map(self._can_spare_one, names)):
+                    return
+                if not await problems(cluster, names):
+                    break
+                await asyncio.sleep(_ASK_SECONDS)
+            await self._restart(list(filter(self._can_spare_one, names)), crashes + 1)
+
+    def _can_spare_one(self, name: str) -> bool:
+        return len(self._cluster.groups[name].members.voters) >= 3
+
+    async def _restart(self, names: Sequence[str], crashes: int) -> None:
+        """`crashes`: the count with this stop. A process that was doomed before may die, too: then two are stopped."""
+        sim, cluster = self._sim, self._cluster
+        if not names:
+            return
+        name = sim.random.choice(names)
+        node = cluster.nodes[sim.random.choice(sorted(cluster.groups[name].members.voters))]
+        node = sim.random.choice((node, cluster.leader_of(name) or node))
+        sim.note(f"hold {node.id} as the check passes")
+        node.is_held = True
+        node.kill(loses_power=sim.random.random() < 0.3)
+
+        def is_alone() -> bool:
+            return sim.counts.get("crashes", 0) == crashes
+
+        await asyncio.gather(*(self._expect_service(name, node, is_alone) for name in names))
+        sim.count("nodes stopped as the check passed", int(is_alone()))
+        node.is_held = False
+        node.start()
+
+    async def _expect_service(self, name: str, stopped: Node, is_alone: Callable[[], bool]) -> None:
+        """Report it unless a leader is found in time, and all other voters serve soon after."""
+        sim, cluster = self._sim, self._cluster
+        voters = [cluster.nodes[id] for id in sorted(cluster.groups[name].members.voters - {stopped.id})]
+        timeout, served = sim.election_seconds, set[int]()
+        trip = 2 * sim.options.latency * (1 + sim.options.jitter) + 4 * sim.options.thread_seconds
+        work = _REQUESTS * len(cluster.groups) * max(node.apply_seconds for node in cluster.nodes.values())
+        allowed = _ROUND_TRIPS * trip + work + max(0.0, sim.late_until - sim.loop.now)
+        for_leader, for_answers = _ELECTION_TIMEOUTS * timeout + allowed, 2 * timeout + allowed
+
+        async def ask(node: Node) -> None:
+            call = self._clients.propose if node is voters[0] else self._clients.read
+            while is_alone() and not await call(node, name):
+                await asyncio.sleep(_LOOK_SECONDS)
+            served.add(node.id)
+
+        for node in voters:
+            sim.begin(ask(node))
+        began = led_since = sim.loop.now
+        last = None
+        while is_alone() and (waiting := [node.id for node in voters if node.id not in served]):
+            leader = cluster.leader_of(name)
+            if leader is None or leader is not last:
+                last, led_since = leader, sim.loop.now
+            if led_since > began + for_leader or sim.loop.now > led_since + for_answers:
+                led = f"node {leader.id} leads for {sim.loop.now - led_since:.1f} s" if leader else "nobody leads"
+                sim.report(
+                    "H23",
+                    f"the check passed and node {stopped.id} was stopped; {sim.loop.now - began:.1f} s later nodes "
+                    f"{waiting} do not serve group {name}, and {led}: {cluster.describe(name)}",
+                )
+            await asyncio.sleep(_LOOK_SECONDS)
