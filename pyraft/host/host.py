@@ -117,7 +117,10 @@ class Host:
             address=options.own_address(),
             client=options.client_address,
             may_return=self._may_return,
+            is_joining=self._is_joining,
         )
+        self._added: set[int] = set()
+        """The nodes that `add_node` was called for."""
         self._nodes.decode(store.nodes)
         self._is_saving = self._is_changed = False
         self._complaints = complaints = Complaints(options.tick_seconds, self.peers)
@@ -136,6 +139,7 @@ class Host:
             announcements,
             self._levels,
             rest,
+            self._table.note_removal,
         )
         self._transport = self._make_transport(routing, streams)
         self._peers = GroupPeers(self._transport)
@@ -221,7 +225,7 @@ class Host:
         try:
             await host._start(founded)
         except BaseException:
-            with suppress(TimeoutError):  # closing goes on; the caller needs the reason why it did not start
+            with suppress(TimeoutError, LogError):  # the caller needs the reason why it did not start
                 await host.close()
             raise
         return host
@@ -319,6 +323,9 @@ class Host:
         `machine`: a new state machine, also if the group was open before. If the call is cancelled, the group is closed
         again; while a thread still loads the state, other calls for it raise GroupBusyError.
 
+        If the state is lost on this node, the call waits until another member sends it. `close_group` and
+        `destroy_group` end that wait. So does word that this node was removed: the error is then a RemovedError, too.
+
         Raises GroupError if the group is open, was destroyed here, has unknown founders, or is closed during the call;
         ValueError if `machine` cannot read its snapshot, or if the options do not fit those of the host; TypeError if
         `machine` or `listener` lacks a method, or has an `async` one.
@@ -392,7 +399,7 @@ class Host:
         await record_promise(number, promise, self._nodes, self._log)
         send = partial(self.send, number)
         opening = Opening(number, name, machine, self._snapshots, self._log, entry.life.scope, send)
-        loaded = await opening.load(storage, self._others, partial(self._fetch_snapshot, number))
+        loaded = await opening.load(storage, self._others, partial(self._fetch_snapshot, number), entry.begin_repair)
         driver = Driver(
             number,
             name,
@@ -441,14 +448,20 @@ class Host:
         if self._nodes.is_removed(id):
             self._nodes.add(id)
         self._nodes.hint(id, address)
+        self._added.add(id)
 
     def watch_joiners(self, asked: Callable[[int, str], None]) -> None:
         """Have `asked(id, address)` called whenever a node that was started with `join` asks this one to be let in, and
-        is unknown here. It asks again every few seconds until it is added, by `Group.change` or `add_node`. With TLS,
-        it has shown the certificate of that id. `asked` runs on the event loop and must not raise.
+        is in no group here. It asks again every few seconds until it is added, by `Group.change` or `add_node`. With
+        TLS, it has shown the certificate of that id. `asked` runs on the event loop and must not raise.
         """
         forks.check(self)
-        self._nodes.watch_joiners(asked)
+
+        def ask_unless_added(id: int, address: str) -> None:
+            if id not in self._added and not any(id in group.members.ids for group in self._groups.values()):
+                asked(id, address)
+
+        self._nodes.watch_joiners(ask_unless_added)
 
     async def close_group(self, name: str) -> None:
         """Close the group on this node. Its log stays, and it can be opened again. After the call no thread uses its
@@ -457,7 +470,7 @@ class Host:
         Raises GroupError if it is not open; TimeoutError after `HostOptions.close_seconds`.
         """
         forks.check(self)
-        entry = self._table.find(name)
+        entry = self._table.find_to_close(name)
         if entry is None:
             raise GroupError(f"group {name} is not open here")
         await self._close(entry.life, f"group {name} is closed here")
@@ -470,7 +483,7 @@ class Host:
         """
         forks.check(self)
         self._check_running()
-        entry = self._table.find(name) or self._table.add(name)
+        entry = self._table.find_to_close(name) or self._table.add(name)
         entry.life.on_release(partial(self._delete_group, entry))
         await self._close(entry.life, f"group {name} is closed here")
 
@@ -697,6 +710,10 @@ class Host:
             for number, record in self._store.groups.items()
             if not record.is_destroyed
         )
+
+    def _is_joining(self) -> bool:
+        """Tell whether this node was started as a joiner, and no member of any group has written to it yet."""
+        return bool(self.options.join) and not any(record.founding for record in self._store.groups.values())
 
     def _suspend(self, reason: str) -> None:
         for group in self._groups.values():

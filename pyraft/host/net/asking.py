@@ -16,7 +16,7 @@ from pyraft.host.net.frames import (
 )
 from pyraft.host.net.handshake import FAILURES
 from pyraft.host.net.incoming import read_offer
-from pyraft.host.net.nodes import PeerRefusedError
+from pyraft.host.net.nodes import PeerRefusedError, Refusal, RefusedByPeerError
 from pyraft.host.net.problems import describe
 from pyraft.host.net.snapshot_frames import Ask, decode_not_taken, decode_offer, encode_ask
 from raftpb import DecodeError, Snapshot, decode_message
@@ -24,6 +24,10 @@ from raftpb import DecodeError, Snapshot, decode_message
 
 class NoSnapshotError(Exception):
     """A node did not send the snapshot that it was asked for."""
+
+
+class NodeRemovedError(NoSnapshotError):
+    """The node that was asked refuses this one, which has left all groups of that node."""
 
 
 async def ask_for_snapshot(shared: Collaborators, peer: int, ask: Ask) -> Snapshot:
@@ -47,7 +51,8 @@ async def _ask(shared: Collaborators, peer: int, ask: Ask) -> Snapshot:
     try:
         connection, _ = await shared.dialer.dial(node.address, peer, Lane.SNAPSHOT)
     except FAILURES as error:
-        raise NoSnapshotError(describe(error)) from None
+        is_removed = isinstance(error, RefusedByPeerError) and error.code is Refusal.REMOVED
+        raise (NodeRemovedError if is_removed else NoSnapshotError)(describe(error)) from None
     connection.allow(CONTROL_BYTES)
     try:
         connection.write(encode_ask(ask))

@@ -21,7 +21,8 @@ async def introduce(addresses: list[str], shared: Collaborators, is_done: Callab
     """Ask the members at `addresses` in turn, each until it has answered, and all of them until `is_done()`.
 
     A joiner begins at once; a node of a known cluster first gives the addresses that it knows a chance. Each is logged
-    when its answer is another than the last time.
+    when its answer is another than the last time. A joiner that was let in goes on asking until a group has added it:
+    the change that was to add it may be given up.
     """
     answers: dict[str, str] = {}
     silent = list(addresses)
@@ -31,10 +32,12 @@ async def introduce(addresses: list[str], shared: Collaborators, is_done: Callab
         await _pause(shared)
     while silent:
         for address in list(silent):
-            if is_done():
+            if is_done() and not shared.nodes.is_joining():
                 return
             answer = await _ask(address, shared)
-            if answer is None:
+            if answer is None and shared.nodes.is_joining():
+                await _pause(shared)
+            elif answer is None:
                 silent.remove(address)
             elif answers.get(address) != answer and not is_done():
                 answers[address] = answer

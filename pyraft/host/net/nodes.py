@@ -95,7 +95,7 @@ class Hello:
 
     cluster: str
     cluster_id: str
-    """Empty for a joiner that no member has let in yet."""
+    """Empty for a joiner that no member has let in yet, or that asks to be added once more."""
     to: int
     """The node that is meant; 0 if only its address is known."""
     node: Node
@@ -107,7 +107,8 @@ class NodeTable:
     `address` is where other nodes reach this one; empty until `advertise` is called. `nonce`: a random number in
     [1, 2^64), new for each process. `admit(cluster_id)` makes durable that a member has let this node in; it is awaited
     before anything else is believed. `may_return(id)` tells whether a removed node may be, or become, a member of a
-    group here that it has never left: then it is not refused. Not thread-safe.
+    group here that it has never left: then it is not refused. `is_joining()` tells whether this node was started as a
+    joiner and no group has added it yet, whether it was let in or not. Not thread-safe.
     """
 
     def __init__(
@@ -119,6 +120,7 @@ class NodeTable:
         address: str = "",
         client: str = "",
         may_return: Callable[[int], bool] = lambda _: False,
+        is_joining: Callable[[], bool] = lambda: False,
     ) -> None:
         _check_identity(identity, nonce, client)
         self.identity = identity
@@ -132,6 +134,7 @@ class NodeTable:
         )
         self._admit = admit
         self._may_return = may_return
+        self.is_joining = is_joining
         self._admission: asyncio.Future[None] | None = None
         self._nodes: dict[int, Node] = {}
         self._removed: set[int] = set()
@@ -184,7 +187,9 @@ class NodeTable:
         self._address_watchers.append(moved)
 
     def watch_joiners(self, asked: Callable[[int, str], None]) -> None:
-        """Have `asked(id, address)` called when a joiner is refused only because it is no member yet."""
+        """Have `asked(id, address)` called when a joiner is refused only because it is no member yet, and when one that
+        was let in asks again.
+        """
         self._joiner_watchers.append(asked)
 
     # -- what this node is given
@@ -247,7 +252,6 @@ class NodeTable:
         """Return True if `set_promise` was called since the last call of this; the caller writes them."""
         has_new, self._has_new_promises = self._has_new_promises, False
         return has_new
-        self._tell()
 
     def note_replaced(self, cluster_id: str) -> None:
         """Take note that this cluster takes the place of the one with that id: nobody is to found that again."""
@@ -274,7 +278,8 @@ class NodeTable:
 
     def hello(self, to: int) -> Hello:
         """Return what this node says to node `to`; 0 if only its address is known."""
-        return Hello(cluster=self.identity.cluster, cluster_id=self.identity.cluster_id, to=to, node=self._me)
+        cluster_id = "" if not to and self.is_joining() else self.identity.cluster_id
+        return Hello(cluster=self.identity.cluster, cluster_id=cluster_id, to=to, node=self._me)
 
     async def judge(self, hello: Hello) -> Node:
         """Return the node that says `hello`, to be learnt when it has not refused this one. Raises PeerRefusedError if
@@ -364,17 +369,25 @@ class NodeTable:
             wanted = f"for node {hello.to}" if hello.to else "for a member"
             text = f"node {other.id} looked {wanted} at {me.address}, where node {me.id} listens: correct its address"
             raise PeerRefusedError(Refusal.WRONG_NODE, text)
+        if not hello.to and not self.identity.cluster_id:
+            text = f"node {other.id} looked for a member at {me.address}, where node {me.id} waits to be let in"
+            raise PeerRefusedError(Refusal.NO_MEMBER, text)
         if self.is_refused(other.id):
             raise removed(other.id)
         known = self._nodes.get(other.id)
         if known is None and not hello.cluster_id:
-            if (joiner := _normalized(other)) is not None and joiner.address:
-                for asked in self._joiner_watchers:
-                    asked(joiner.id, joiner.address)
+            self._tell_of_joiner(other)
             text = f"node {other.id} is no member of cluster {hello.cluster!a} yet: add it at a member"
             raise PeerRefusedError(Refusal.NO_MEMBER, text)
         if known is not None:
             _judge_history(known, other)
+            if known.incarnation and not hello.cluster_id:
+                self._tell_of_joiner(other)
+
+    def _tell_of_joiner(self, node: Node) -> None:
+        if (joiner := _normalized(node)) is not None and joiner.address:
+            for asked in self._joiner_watchers:
+                asked(joiner.id, joiner.address)
 
     async def _enter(self, cluster_id: str) -> None:
         """Become a node of the cluster, once; nobody who waits for it can cancel it half-way."""

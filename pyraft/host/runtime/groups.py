@@ -18,6 +18,7 @@ from pyraft.host.identity import group_number
 from pyraft.host.replica.driver import Driver
 from pyraft.host.replica.lifecycle import Lifecycle, Phase
 from pyraft.host.replica.scope import Scope
+from pyraft.host.runtime.repair import Repair
 
 H = TypeVar("H")
 
@@ -32,6 +33,13 @@ class Entry(Generic[H]):
     name: str
     life: Lifecycle
     handle: H | None = None
+    repair: Repair | None = None
+    """Set while it waits for another member's state."""
+
+    def begin_repair(self) -> Repair:
+        """Take note that the state is lost here."""
+        self.repair = Repair()
+        return self.repair
 
 
 class GroupTable(Generic[H]):
@@ -63,6 +71,20 @@ class GroupTable(Generic[H]):
             raise GroupBusyError(f"group {name} is being opened, closed or destroyed; wait for the end of that")
         return entry
 
+    def find_to_close(self, name: str) -> Entry[H] | None:
+        """As `find`; but a group that waits for a repair is returned, because that may never end."""
+        check_type("name", name, str, "the name of a group")
+        entry = self._entries.get(group_number(name))
+        return entry if entry is not None and entry.repair is not None and not entry.life.reason else self.find(name)
+
+    def note_removal(self, number: int, sender: int) -> None:
+        """Take the word of node `sender` that this node was removed from a group."""
+        if (driver := self.running.get(number)) is not None:
+            if sender in driver.members.ids:
+                driver.note_removal()
+        elif (entry := self._entries.get(number)) is not None and entry.repair is not None:
+            entry.repair.note_removal(sender)
+
     def add(self, name: str) -> Entry[H]:
         """Make an entry in the phase LOADING. Raises GroupError if the name has one."""
         if (known := self.find(name)) is not None:
@@ -75,7 +97,7 @@ class GroupTable(Generic[H]):
 
     def run(self, entry: Entry[H], driver: Driver, handle: H) -> None:
         """Give a group that is loaded its messages and ticks, until it stops."""
-        entry.handle = handle
+        entry.handle, entry.repair = handle, None
         if not entry.life.reason:
             self.running[entry.number] = driver
             entry.life.on_stop(partial(self._stop, entry.number))

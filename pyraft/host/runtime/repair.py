@@ -5,6 +5,8 @@ state again the node takes no part in the group: others may not count on it mean
 
 It does say what it knows to be committed. The member that it asks may have the entries and not know that, and if the
 two are the only quorum, no leader will ever tell it.
+
+A repair ends without a state if the node was removed from the group meanwhile, or if the group is closed.
 """
 
 from __future__ import annotations
@@ -12,14 +14,15 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from pyraft import Config, MemoryStorage, NullLogger, RawNode, StorageError, WritableStorage
-from pyraft.host.errors import GroupError
+from pyraft.host.errors import GroupError, RemovedError
 from pyraft.host.log.interface import Write
 from pyraft.host.log.writer import LogWriter
 from pyraft.host.machine import DurableStateMachine
-from pyraft.host.net.asking import NoSnapshotError
+from pyraft.host.net.asking import NodeRemovedError, NoSnapshotError
 from pyraft.host.replica.scope import Scope
 from pyraft.host.replica.snapshots.loading import Loaded, load
 from pyraft.host.replica.state import Machine, ReplicaState
@@ -37,6 +40,30 @@ _MOST_TERMS: Final = 2**32
 
 Fetch = Callable[[int, int], Coroutine[Any, Any, Snapshot]]
 """Asks a node for a snapshot at an index or later; raises NoSnapshotError."""
+
+
+class RemovedGroupError(GroupError, RemovedError):
+    """A group cannot be opened, because its state is lost here and the other members have removed this node."""
+
+
+@dataclass(slots=True)
+class Repair:
+    """What the other nodes have answered to one that has lost a state."""
+
+    removed_by: int = 0
+    """A node that has said that this one was removed from the group; 0 if none."""
+    refusers: set[int] = field(default_factory=set)
+    """The nodes whose last answer was that this one has left all their groups. They may not have this group."""
+    logged: set[tuple[int, str]] = field(default_factory=set)
+
+    def note_removal(self, sender: int) -> None:
+        """Take the word of node `sender` that this one was removed from the group."""
+        self.removed_by = sender
+
+    def witness(self, members: set[int]) -> int:
+        """Return a node that shows that this one was removed; 0 if none. `members`: the others, as last known."""
+        refusers = self.refusers & members
+        return self.removed_by or (min(refusers) if 2 * len(refusers) > len(members) else 0)
 
 
 class Opening:
@@ -63,10 +90,17 @@ class Opening:
         if isinstance(machine, DurableStateMachine):
             snapshots.copied.add(group)
 
-    async def load(self, storage: WritableStorage, others: Callable[[], list[int]], fetch: Fetch) -> Loaded:
+    async def load(
+        self,
+        storage: WritableStorage,
+        others: Callable[[], list[int]],
+        fetch: Fetch,
+        begin_repair: Callable[[], Repair] = Repair,
+    ) -> Loaded:
         """Return the state to go on with; if it is lost here, that of one of the `others`, however long it takes.
+        `begin_repair` is called before they are asked.
 
-        Raises GroupError if there are none; ValueError, OSError.
+        Raises GroupError if there are none, or if they have removed this node; ValueError, OSError.
         """
         try:
             return await self._scope.run(_LOADING, lambda: load(self._group, storage, self._machine, self._snapshots))
@@ -78,25 +112,33 @@ class Opening:
                 error,
             )
             problem = str(error)
-        answers: dict[int, str] = {}
+        repair, known = begin_repair(), storage.snapshot().metadata.conf_state
         while asked := others():
             for id in asked:
-                loaded = await self._ask(id, storage, fetch, answers)
+                loaded = await self._ask(id, storage, fetch, repair)
                 if loaded is not None:
                     return loaded
+            if witness := repair.witness({*known.voters, *known.learners} & {*asked} or {*asked}):
+                raise RemovedGroupError(
+                    f"this node was removed from group {self._name}, as node {witness} says, and its state is lost "
+                    "here: destroy the group on this node, or stop the node if it has no other"
+                )
             await asyncio.sleep(_PAUSE_SECONDS)
         raise GroupError(
             f"the state of group {self._name} is lost, and no other node is known that could have it: {problem}; "
             "restore it from a backup"
         )
 
-    async def _ask(self, id: int, storage: WritableStorage, fetch: Fetch, answers: dict[int, str]) -> Loaded | None:
-        """Return the state that node `id` sends; None if it sends none, with a line in the log if it says why anew."""
+    async def _ask(self, id: int, storage: WritableStorage, fetch: Fetch, repair: Repair) -> Loaded | None:
+        """Return the state that node `id` sends; None if it sends none, with one line in the log for each reason."""
+        repair.refusers.discard(id)
         try:
             return await self._take(storage, await fetch(id, storage.snapshot().metadata.index))
         except NoSnapshotError as refusal:
-            if answers.get(id) != str(refusal):
-                answers[id] = str(refusal)
+            if isinstance(refusal, NodeRemovedError):
+                repair.refusers.add(id)
+            if (id, str(refusal)) not in repair.logged:
+                repair.logged.add((id, str(refusal)))
                 logger.warning("group %s: no state from node %d: %s", self._name, id, refusal)
         self._tell_commit(id, storage)
         return None

@@ -47,8 +47,12 @@ class Routing:
         announcements: Announcements,
         levels: HostLevels,
         rest: Rest,
+        note_removal: Callable[[int, int], None],
     ) -> None:
-        """Look for running groups in `groups`, until `host` has stopped; give `fail` what ends the host."""
+        """Look for running groups in `groups`, until `host` has stopped; give `fail` what ends the host.
+        `note_removal` is `GroupTable.note_removal`.
+        """
+        self._note_removal = note_removal
         self._host = host
         self._node = node
         self._groups = groups
@@ -171,9 +175,7 @@ class Routing:
             if group is not None and sender in group.members.ids:
                 group.compare_digest(sender, index, digest)
         elif kind == _REMOVAL_NOTE and len(data) == _GROUP.size:
-            group = self._groups.get(_GROUP.unpack(data)[0])
-            if group is not None and sender in group.members.ids:
-                group.note_removal()
+            self._note_removal(_GROUP.unpack(data)[0], sender)
         elif kind == _DROP_NOTE and len(data) == _GROUP.size:
             if (group := self._groups.get(_GROUP.unpack(data)[0])) is not None:
                 group.note_loss(group.leader)
