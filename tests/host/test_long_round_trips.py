@@ -10,7 +10,7 @@ from pyraft.host import GroupOptions
 
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("at_start", [True, False])
-@pytest.mark.parametrize("latency", [0.5, 0.75, 1.0])
+@pytest.mark.parametrize("latency", [0.5, 0.75, 1.0, 2.0])
 def test_the_term_settles(latency, at_start, size):
     async def scenario(hosts):
         hosts.latency = latency if at_start else 0.001
@@ -29,3 +29,26 @@ def test_the_term_settles(latency, at_start, size):
         assert group.term == term
 
     play(scenario, size)
+
+
+@pytest.mark.parametrize("latency", [1.9, 2.1, 2.4])
+def test_links_with_long_round_trips_are_made_and_stay(latency, caplog):
+    async def scenario(hosts):
+        hosts.latency = latency
+        await hosts.start_all("main")
+        await hosts.until(lambda: all(len(host.reachable()) == 2 for host in hosts.hosts.values()))
+        for step in range(12):  # answers arrive at all times between two looks at a link
+            hosts.latency = latency - 0.4 * (step % 3)
+            await asyncio.sleep(10)
+        assert "no sign of life" not in caplog.text
+
+    play(scenario, 2)
+
+
+def test_terms_without_a_winner_slow_the_clock_though_each_pre_vote_takes_four_timeouts():
+    async def scenario(hosts):
+        hosts.latency = 2.0
+        await hosts.start_all("main")
+        await hosts.until(lambda: all(hosts.group(id).leader for id in hosts.hosts), 120)
+
+    play(scenario, 5)

@@ -233,7 +233,7 @@ class Connection(asyncio.Protocol):
         if silent > (1.5 if asks else 3.0) * period:
             self.end(TimeoutError(f"no sign of life for {silent:.1f} s"))
             return
-        if asks and silent >= 0.75 * period:
+        if asks and silent >= period / 2:  # so the answer has a whole period
             self.write(encode_frame(Kind.PING))
         self._watch = self._loop.call_later(period / 2, self.keep_alive, asks)
 

@@ -65,16 +65,18 @@ class Dialer:
 
     async def dial(self, address: str, to: int, lane: Lane) -> tuple[Connection, Hello]:
         """Connect to node `to` (0: whoever it is) at `address` and shake hands. Raises one of FAILURES."""
+        seconds = self._limits.handshake_seconds  # for each round trip: TCP, TLS, the greeting
         try:
-            async with asyncio.timeout(self._limits.handshake_seconds):
+            async with asyncio.timeout(seconds if self._tls is None else 2 * seconds):
                 connection = Connection(self._limits, HELLO_BYTES, self._open_ones)
                 try:
                     await connection.open(self._streams.connect(address, lambda: connection))
                 except Exception as error:
                     raise as_os_error(error) from None
+            async with asyncio.timeout(seconds):
                 return connection, await self._greet(connection, to, lane)
         except TimeoutError:
-            raise TimeoutError(f"no answer within {self._limits.handshake_seconds} s") from None
+            raise TimeoutError(f"no answer within {seconds} s") from None
         except OSError as error:
             raise explain(error, self._tls is not None) from None
 

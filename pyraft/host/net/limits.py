@@ -43,7 +43,7 @@ class Limits:
     lookups: int = 32
     """Names that may be looked up at a time: each takes a thread for as long as the system needs."""
     handshake_seconds: float = 5.0
-    """The time to connect, and the time to say who one is."""
+    """The time to connect, with TLS twice as long; and the time to say who one is. No round trip may take longer."""
     write_seconds: float = 10.0
     """A peer that reads nothing for so long, though there is something to read, is given up."""
     ping_seconds: float = 8.0

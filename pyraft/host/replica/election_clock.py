@@ -16,8 +16,9 @@ from pyraft import NodeLike
 
 _MOST_STRETCH: Final = 8
 """Terms without a winner make the timeout at most so many times as long."""
-_LONGEST_TERM: Final = 6
-"""Timeouts that a term without a winner may last; then a quorum is missing, and not slow. A pre-vote is part of it."""
+_LONGEST_PRE_VOTE: Final = 8
+"""A term without a winner lasts up to two timeouts of the slower clock, and then as long as a pre-vote. If that takes
+more than so many plain timeouts, a quorum is missing, and not slow."""
 
 
 class ElectionClock:
@@ -62,7 +63,7 @@ class ElectionClock:
         if status.soft_state.leader:
             return ticks
         self._term_ticks = self._term_ticks + ticks if status.term == self._term else 0
-        if self._term is None or self._given > max(2, _LONGEST_TERM // self._stretch) * self._timeout:
+        if self._term is None or self._given > (2 + _LONGEST_PRE_VOTE // self._stretch) * self._timeout:
             self._term, self._terms, self._write_ticks, self._given = status.term, 0, 0, 0
         elif status.term != self._term:
             self._term, self._terms, self._given = status.term, self._terms + 1, 0
