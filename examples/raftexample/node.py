@@ -8,6 +8,7 @@ import errno
 import logging
 import os
 import signal
+import socket
 import sys
 import time
 import traceback
@@ -16,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
 
-from pyraft import Config, NodeProxy, RawNode
+from pyraft import Config, NodeFailedError, NodeProxy, RawNode
 from pyraft.host import (
     ChangeRefusedError,
     ClientServer,
@@ -27,6 +28,7 @@ from pyraft.host import (
     Host,
     HostOptions,
     LogError,
+    NewerVersionError,
     NotServedError,
     new_event_loop,
     serve_clients,
@@ -64,6 +66,11 @@ IDLE_SECONDS = 30.0
 EXIT_REFUSED = 1
 EXIT_BUG = 70
 EXIT_DISK = 74
+EXIT_TRY_AGAIN = 75
+
+_DISK_ERRORS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
+_ADDRESS_ERRORS = (errno.EADDRINUSE, errno.EADDRNOTAVAIL)
+_REFUSALS = (DataDirectoryError, NewerVersionError)
 
 _MAX_HEADERS = 64
 """Each may have 8 KiB, and a stranger may send all of them."""
@@ -117,7 +124,8 @@ class Node:
         try:
             await self._serve(credentials)
         except BaseException:
-            await self.host.close()
+            with contextlib.suppress(LogError, TimeoutError):  # the first error says why it did not start
+                await self.host.close()
             raise
 
     async def _serve(self, credentials: Credentials) -> None:
@@ -237,13 +245,10 @@ class Node:
         if self.recording is not None:
             self.recording.note(f"died of {type(error).__name__}: {error}")
             self.recording.close()
-        if isinstance(error, LogError):
-            complain(f"{error}. The disk cannot be relied on: this node stops, and acknowledges nothing more")
-            return EXIT_DISK
-        with contextlib.suppress(OSError):
-            traceback.print_exception(error)
-        complain(f"stopped by the error above; node {self.options.id} at that time: {self.group.status()}")
-        return EXIT_BUG
+        status = report(error)
+        if status == EXIT_BUG:
+            complain(f"node {self.options.id} at that time: {self.group.status()}")
+        return status
 
 
 def complain(text: str) -> None:
@@ -272,17 +277,8 @@ async def run(options: Settings) -> int:
             raise
         logger.info("stopped before it had started")
         return 0
-    except GroupError as error:
-        if error.__cause__ is not None:
-            traceback.print_exception(error.__cause__)
-        complain(str(error))
-        return EXIT_DISK if _is_of_disk(error) else EXIT_REFUSED
-    except (DataDirectoryError, LogError, ValueError) as error:
-        complain(str(error))
-        return EXIT_DISK if _is_of_disk(error) else EXIT_REFUSED
-    except OSError as error:
-        complain(str(error) if _is_of_disk(error) else f"cannot listen: {error}")
-        return EXIT_DISK if _is_of_disk(error) else EXIT_REFUSED
+    except Exception as error:
+        return report(error, is_starting=True)
     node.host.failure.add_done_callback(lambda _: stop.set())
     if options.go_compat:
         removal = asyncio.create_task(wait_until_removed(node.host, node.group))
@@ -292,23 +288,48 @@ async def run(options: Settings) -> int:
         logger.info("stopping")
         try:
             await node.stop()
-        except LogError as error:
+        except TimeoutError as error:  # closing waits for the disk
+            node.host.fail(LogError(str(options.data_dir), str(error)))
+        except Exception as error:
             node.host.fail(error)
     if node.host.failure.done():
         os._exit(node.die(node.host.failure.result()))  # at once: no goodbye to clients or peers
     return 0
 
 
+def report(error: BaseException, *, is_starting: bool = False) -> int:
+    """Print why the node ends, and return the status for that cause. Only a bug gets a traceback."""
+    cause = error
+    if isinstance(error, GroupError) and error.__cause__ is not None:  # the group has failed while it was opened
+        cause, is_starting = error.__cause__, False
+    if isinstance(cause, NodeFailedError):
+        cause = cause.cause
+    if _is_of_disk(cause):
+        text = str(cause).rstrip(".")
+        complain(f"{text}. The disk cannot be relied on: this node stops, and acknowledges nothing more")
+        return EXIT_DISK
+    if is_starting and _is_of_address(cause):
+        complain(str(cause) if "cannot listen" in str(cause) else f"cannot listen: {cause}")
+        return EXIT_TRY_AGAIN
+    if isinstance(cause, _REFUSALS) or (is_starting and isinstance(cause, GroupError | ValueError | OSError)):
+        complain(str(cause))
+        return EXIT_REFUSED
+    with contextlib.suppress(OSError):
+        traceback.print_exception(cause)
+    complain(f"stopped by the error above: {error}")
+    return EXIT_BUG
+
+
 def _is_of_disk(error: BaseException) -> bool:
-    """Tell whether the disk is full or fails: another start may succeed."""
-    cause = error.__cause__ or error
-    if isinstance(cause, LogError):
-        return True
+    """Tell whether the disk is full, fails or hangs: another start may succeed."""
     if isinstance(error, DataDirectoryError):
         return error.is_disk_failure
-    if isinstance(cause, OSError):
-        return cause.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
-    return getattr(cause, "sqlite_errorname", "").startswith(("SQLITE_FULL", "SQLITE_IOERR"))
+    return isinstance(error, LogError) or (isinstance(error, OSError) and error.errno in _DISK_ERRORS)
+
+
+def _is_of_address(error: BaseException) -> bool:
+    """Tell whether a port is taken, or an address or a name is not there: at boot that may pass."""
+    return isinstance(error, socket.gaierror) or (isinstance(error, OSError) and error.errno in _ADDRESS_ERRORS)
 
 
 def serve(arguments: list[str]) -> int:

@@ -10,7 +10,7 @@ import signal
 import sys
 from typing import Any, Final
 
-from pyraft.host import new_event_loop
+from pyraft.host import GroupError, new_event_loop
 from pyraft.service.service import Service, end_process
 
 logger = logging.getLogger(__name__)
@@ -57,19 +57,31 @@ def find_service(name: str) -> Service:
 async def _run(service: Service) -> int:
     loop = asyncio.get_running_loop()
     stopped: asyncio.Future[Any] = loop.create_future()
+    starting = loop.create_task(service.start())
 
     def stop() -> None:
         for number in (signal.SIGTERM, signal.SIGINT):  # a second one ends the process at once
             loop.remove_signal_handler(number)
             signal.signal(number, signal.SIG_DFL)
+        starting.cancel()  # it may wait for a repair
         if not stopped.done():
             stopped.set_result(None)
 
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop)
-    async with service:
-        host = service.node.host
+    try:
+        host = (await starting).host
+    except asyncio.CancelledError:
+        if not stopped.done():
+            raise
+        return 0
+    except GroupError as error:
+        print(f"pyraft: {error}", file=sys.stderr)
+        return 1
+    try:
         await asyncio.wait([stopped, host.failure], return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        await service.stop()
     return 1 if host.failure.done() else 0
 
 

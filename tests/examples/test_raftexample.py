@@ -163,12 +163,12 @@ def test_a_leader_that_is_asked_to_stop_hands_over(tmp_path: Path) -> None:
     run(scenario())
 
 
-def refused(directory: Path, *arguments: str) -> str:
+def refused(directory: Path, *arguments: str, status: int = 1) -> str:
     """What a node that does not start says; a node that starts is an error."""
     with ClusterProcesses(directory, 1) as cluster:
         command = [*cluster.command(1), *arguments]
         ended = subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
-    assert ended.returncode == 1
+    assert ended.returncode == status
     assert "Traceback" not in ended.stderr
     return ended.stderr
 
@@ -193,7 +193,7 @@ def test_a_directory_that_is_not_this_nodes_is_refused(tmp_path: Path) -> None:
 def test_a_port_that_is_taken_is_told(tmp_path: Path, option: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
-        told = refused(tmp_path, option, str(port) if option == "--port" else f"http://127.0.0.1:{port}")
+        told = refused(tmp_path, option, str(port) if option == "--port" else f"http://127.0.0.1:{port}", status=75)
     assert "cannot listen" in told
     assert str(port) in told
 

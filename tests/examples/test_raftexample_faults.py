@@ -320,7 +320,7 @@ def test_a_node_that_fails_while_it_starts_says_why(
         raise GroupError("group store was not opened: this node has failed") from ZeroDivisionError("by a bug")
 
     monkeypatch.setattr(Host, "open_group", fail)
-    assert asyncio.run(asyncio.wait_for(node.run(alone(tmp_path)), 60)) == EXIT_REFUSED
+    assert asyncio.run(asyncio.wait_for(node.run(alone(tmp_path)), 60)) == node.EXIT_BUG
     said = capsys.readouterr().err
     assert "ZeroDivisionError: by a bug" in said
     assert "group store was not opened: this node has failed" in said

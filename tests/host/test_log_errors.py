@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import errno
 import shutil
+import sqlite3
 import subprocess
 import sys
 from contextlib import closing
@@ -12,6 +14,7 @@ from real_hosts import free_addresses
 
 from pyraft.host import DataDirectoryError
 from pyraft.host.log.directory import DATA
+from pyraft.host.log.interface import NodesRecord
 from pyraft.host.log.kinds import find_kind
 
 
@@ -71,3 +74,32 @@ def test_a_start_without_space_ends_with_the_code_for_disks(tmp_path, log):
     command = [sys.executable, "-B", "-c", program, *arguments, "--log", log, "--data-dir", tmp_path]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 74, done.stderr
+
+
+@pytest.mark.parametrize(
+    "text", ["No space left on device (os error 28)", "IO error: While appending to file: a: No space left on device"]
+)
+def test_rocksdb_on_a_full_disk_is_a_failure_of_the_disk(tmp_path, monkeypatch, text):
+    rocksdb = pytest.importorskip("pyraft.host.log.rocksdb")
+
+    def fail(*_, **__):
+        raise Exception(text)  # as rocksdict does
+
+    monkeypatch.setattr(rocksdb, "Rdict", fail)
+    with pytest.raises(DataDirectoryError) as caught:
+        open_log("rocksdb", tmp_path)
+    assert caught.value.is_disk_failure
+
+
+def test_a_commit_on_a_full_disk_raises_the_error_of_the_system(tmp_path, monkeypatch):
+    connect = sqlite3.connect
+
+    def connect_to_a_small_disk(*arguments, **more):
+        connection = connect(*arguments, **more)
+        connection.execute("PRAGMA max_page_count=50")
+        return connection
+
+    monkeypatch.setattr(sqlite3, "connect", connect_to_a_small_disk)
+    with open_log("sqlite", tmp_path) as store, pytest.raises(OSError, match="SQLITE_FULL") as caught:
+        store.commit([NodesRecord("x" * 2**22)])
+    assert caught.value.errno == errno.ENOSPC

@@ -25,7 +25,9 @@ import contextlib
 import errno
 import fcntl
 import os
+import re
 import shlex
+import sqlite3
 import struct
 import sys
 import zlib
@@ -88,7 +90,26 @@ def errno_of(error: BaseException) -> int:
     if name:
         return errno.ENOSPC if name == "SQLITE_FULL" else errno.EIO if name.startswith("SQLITE_IOERR") else 0
     text = str(error).rstrip(". ")
+    if of_rust := re.search(r"\(os error (\d+)\)$", text):  # the binding writes a file of its own
+        return int(of_rust[1])
     return next((number for number in errno.errorcode if text.endswith(f": {os.strerror(number)}")), 0)
+
+
+def raise_as_system_error(error: Exception, path: Path | str) -> None:
+    """Raise OSError if `error` is one of SQLite, or of RocksDB's binding, which raises plain exceptions."""
+    if isinstance(error, sqlite3.Error) or type(error) is Exception:
+        name = getattr(error, "sqlite_errorname", "")
+        raise OSError(errno_of(error) or errno.EIO, f"{error} ({name})" if name else str(error), str(path)) from error
+
+
+@contextlib.contextmanager
+def system_errors(path: Path | str) -> Iterator[None]:
+    """Let the errors of the library below a log leave the block as OSError."""
+    try:
+        yield
+    except Exception as error:
+        raise_as_system_error(error, path)
+        raise
 
 
 class DataDirectory:

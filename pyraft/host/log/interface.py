@@ -110,8 +110,8 @@ class LogStore(Protocol):
     def commit(self, records: Sequence[Record]) -> None:
         """Write all of `records`, in order, or nothing; return once it is durable, if any of them asks for it.
 
-        Raises ValueError for what would break an invariant, and whatever the system raises: then nothing may be written
-        any more, since a second sync may succeed without the data.
+        Raises ValueError for what would break an invariant, OSError if the disk fails, and DataDirectoryError if a
+        file is lost or damaged: then nothing may be written any more, since a second sync may succeed without the data.
         """
         ...
 

@@ -19,7 +19,7 @@ from functools import cache, partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from pyraft.host.log.directory import DataDirectoryError, sync_directory
+from pyraft.host.log.directory import DataDirectoryError, sync_directory, system_errors
 from pyraft.host.log.segments.files import sync_file
 from pyraft.host.log.watch import Watch, WatchedFile
 
@@ -107,7 +107,7 @@ class RocksFiles:
             self._is_named = True
 
     def close(self, database: Any) -> bool:
-        """Close `database`, which these files belong to; return whether they were all there."""
+        """Close `database`, which these files belong to; return whether they were all there. Raises OSError."""
         if self._fd < 0:
             return False
         try:
@@ -116,7 +116,8 @@ class RocksFiles:
             self._abandon(database)
             return False
         else:
-            database.close()
+            with system_errors(self._path):
+                database.close()
             return True
         finally:
             self._close_own()

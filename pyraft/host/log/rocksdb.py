@@ -18,7 +18,7 @@ import errno
 import secrets
 import struct
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -313,7 +313,12 @@ def look(data: DataDirectory) -> Iterator[View]:
             database = resources.enter_context(closing(_database(data.database, AccessType.read_only())))
             contents = _Found(database, data.database, mark).contents
         logs = _Logs(database, data.database)
-        yield View(contents, lambda group: logs.load(contents.logs[group]))
+
+        def load(group: int) -> WritableStorage:
+            with _explained(data.database):
+                return logs.load(contents.logs[group])
+
+        yield View(contents, load)
 
 
 def _open(path: Path, asked: Identity | None) -> RocksLog:
@@ -338,7 +343,8 @@ def _open(path: Path, asked: Identity | None) -> RocksLog:
                 found = _checked(database, directory.database, mark, asked)
             return RocksLog(directory, database, files, found, asked, resources)
     except BaseException:
-        resources.close()
+        with suppress(OSError):  # after a failed write, closing fails too
+            resources.close()
         raise
 
 

@@ -15,6 +15,7 @@ Errors of SQLite and of the file system pass through as they are; `pyraft.host.l
 
 from __future__ import annotations
 
+import errno
 import os
 import secrets
 import sqlite3
@@ -26,7 +27,7 @@ from typing import Final
 from pyraft import MemoryStorage
 from pyraft.host.base import forks
 from pyraft.host.identity import Identity
-from pyraft.host.log.directory import DataDirectory, DataDirectoryError, damaged
+from pyraft.host.log.directory import DataDirectory, DataDirectoryError, damaged, system_errors
 from pyraft.host.log.owner import check_owner, started
 from pyraft.host.log.tables import FORMAT, TABLES, Found, Reader, cannot_open, checksum
 from pyraft.host.log.transaction import CheckedStore, Contents, Transaction, View
@@ -145,7 +146,7 @@ class SqliteLog(CheckedStore):
     def close(self) -> None:
         """Bring everything into `raft.db`, close it and let another process have the directory.
 
-        Raises what SQLite raises if the file could not be closed in order; it is closed all the same.
+        Raises OSError if the file could not be closed in order; it is closed all the same.
         """
         if forks.is_inherited(self):
             return
@@ -233,9 +234,10 @@ class SqliteLog(CheckedStore):
 
     def _checkpoint(self, mode: str) -> None:
         """Bring what the write-ahead log holds into the database file, both synced, and begin it anew."""
-        busy, _, _ = self._connection.execute(f"PRAGMA wal_checkpoint({mode})").fetchone()
+        with system_errors(self.path):
+            busy, _, _ = self._connection.execute(f"PRAGMA wal_checkpoint({mode})").fetchone()
         if busy:
-            raise sqlite3.OperationalError("the write-ahead log cannot be emptied: the file is in use")
+            raise OSError(errno.EBUSY, "the write-ahead log cannot be emptied: the file is in use", str(self.path))
 
 
 def write_identity(connection: sqlite3.Connection, identity: Identity, group_count: int, sequence: int) -> None:
@@ -285,7 +287,8 @@ def explained(path: Path) -> Iterator[None]:
     except DataDirectoryError:
         raise
     except Exception as error:
-        raise cannot_open(path, error) from error
+        cause = error.__cause__ if isinstance(error.__cause__, sqlite3.Error) else error
+        raise cannot_open(path, cause) from cause
 
 
 def _create(connection: sqlite3.Connection, path: Path, asked: Identity | None) -> Found:

@@ -18,6 +18,7 @@ from typing import Protocol
 from pyraft import MemoryStorage, Storage, WritableStorage
 from pyraft.host.base import forks
 from pyraft.host.identity import MAX_ID, Identity
+from pyraft.host.log.directory import raise_as_system_error, system_errors
 from pyraft.host.log.interface import Admission, GroupRecord, Record, Write
 from raftpb import Entry, HardState, Snapshot, SnapshotMetadata
 
@@ -244,10 +245,14 @@ class CheckedStore(ABC):
     def commit(self, records: Sequence[Record]) -> None:
         """Write all of `records`, in order, or nothing. Raises as LogStore says."""
         sync = any(map(needs_sync, records))
-        transaction = self._open_transaction(sync)
-        for record in records:
-            transaction.add(record)
-        self._close_transaction(transaction, sync)
+        try:
+            transaction = self._open_transaction(sync)
+            for record in records:
+                transaction.add(record)
+            self._close_transaction(transaction, sync)
+        except Exception as error:
+            raise_as_system_error(error, self.place)
+            raise
 
     def load(self, group: int) -> WritableStorage:
         """Return the log of `group` as it is now. Raises ValueError if the group was destroyed."""
@@ -257,14 +262,16 @@ class CheckedStore(ABC):
             return self._new_log(group)
         if record.is_destroyed:
             raise ValueError(f"group {group} was destroyed: nothing is left of its log")
-        return self._read(group)
+        with system_errors(self.place):
+            return self._read(group)
 
     @contextmanager
     def transaction(self, *, sync: bool) -> Iterator[Transaction]:
         """Commit what is added to the transaction inside the block; durable after it if `sync`."""
-        transaction = self._open_transaction(sync)
-        yield transaction
-        self._close_transaction(transaction, sync)
+        with system_errors(self.place):
+            transaction = self._open_transaction(sync)
+            yield transaction
+            self._close_transaction(transaction, sync)
 
     def _open_transaction(self, sync: bool) -> Transaction:
         self._check_usable()

@@ -64,7 +64,9 @@ def _look_up(result: asyncio.Future[list[Target]], host: str, port: int) -> None
     try:
         for family, _, _, _, target in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM):
             found.append((family, (str(target[0]).partition("%")[0], *target[1:])))
-    except (OSError, UnicodeError) as error:
+    except OSError as error:
+        failure = socket.gaierror(f"cannot look up {host}: {error}")
+    except UnicodeError as error:
         failure = OSError(f"cannot look up {host}: {error}")
     with suppress(RuntimeError):  # the loop may be gone
         result.get_loop().call_soon_threadsafe(_settle, result, found[:_MOST_TARGETS], failure)

@@ -1,0 +1,93 @@
+"""One cause has one exit code of raftexample, and one line."""
+
+import asyncio
+import errno
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from examples.raftexample import node
+from examples.raftexample.chaos import disks
+from examples.raftexample.settings import parse
+from pyraft.host import GroupError, Host, LogError, NewerVersionError
+
+CAUSES = {
+    "a full log": (LogError("raft.db", "No space left on device"), 74),
+    "a full disk": (OSError(errno.ENOSPC, "No space left on device"), 74),
+    "a newer version": (NewerVersionError("use a newer version"), 1),
+    "a bug": (ValueError("by a bug"), 70),
+}
+
+
+def alone(directory, *more):
+    return ["--cluster", "http://127.0.0.1:0", "--port", "0", "--data-dir", str(directory / "d"), *more]
+
+
+def exit_code(arguments):
+    return asyncio.run(asyncio.wait_for(node.run(parse(arguments)), 60))
+
+
+@pytest.mark.parametrize("is_starting", [True, False], ids=["at the start", "later"])
+@pytest.mark.parametrize(("cause", "code"), CAUSES.values(), ids=CAUSES)
+def test_a_cause_has_one_code_whenever_it_comes(tmp_path, monkeypatch, capsys, cause, code, is_starting):
+    start, codes, started = node.Node.start, [], []
+
+    async def fail(*_, **__):
+        raise GroupError("group store was not opened: this node has failed") from cause
+
+    async def start_and_fail(self):
+        await start(self)
+        started.append(self)
+        self.host.fail(cause)
+
+    async def run():
+        codes.append(await node.run(parse(alone(tmp_path))))
+        for one in started:
+            await one.stop()
+
+    monkeypatch.setattr(node.os, "_exit", codes.append)
+    monkeypatch.setattr(*((Host, "open_group", fail) if is_starting else (node.Node, "start", start_and_fail)))
+    asyncio.run(run())
+    assert codes[0] == code
+    said = capsys.readouterr().err
+    assert str(cause) in said
+    assert code == 70 or len(said.splitlines()) == 1
+
+
+@pytest.mark.parametrize("option", ["--port", "--stream-port", "--listen"])
+def test_a_port_that_is_taken_may_be_free_later(tmp_path, capsys, option):
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port = taken.getsockname()[1]
+        assert exit_code(alone(tmp_path, option, f"127.0.0.1:{port}" if option == "--listen" else str(port))) == 75
+    assert capsys.readouterr().err.count("cannot listen") == 1
+
+
+def test_a_name_that_is_unknown_may_be_known_later(tmp_path, monkeypatch):
+    def unknown(*_, **__):
+        raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
+
+    monkeypatch.setattr(socket, "getaddrinfo", unknown)
+    assert exit_code(alone(tmp_path, "--listen", "localhost:0")) == 75
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("blocks", [0, 2, 5])
+@pytest.mark.parametrize("log", ["sqlite", "segments", "rocksdb"])
+def test_a_start_on_a_full_disk_ends_with_74(tmp_path, monkeypatch, log, blocks):
+    if log == "rocksdb":
+        pytest.importorskip("rocksdict")
+    if not disks.compile_library(tmp_path / "disk.so"):
+        pytest.skip("needs Linux and a C compiler")
+    (tmp_path / "trigger").write_text(f"1 full {blocks}")
+    monkeypatch.setenv("LD_PRELOAD", str(tmp_path / "disk.so"))
+    monkeypatch.setenv("FAULTY_DIRECTORY", str(tmp_path / "d"))
+    monkeypatch.setenv("FAULTY_TRIGGER", str(tmp_path / "trigger"))
+    command = [sys.executable, "-m", "examples.raftexample", *alone(tmp_path, "--log", log)]
+    done = subprocess.run(
+        command, cwd=Path(__file__).parents[2], capture_output=True, text=True, timeout=30, check=False
+    )
+    assert done.returncode == 74, done.stderr
+    assert "Traceback" not in done.stderr
