@@ -1,0 +1,50 @@
+"""What the releases do with a directory that has leader priorities."""
+
+import pytest
+from released_code import SECOND, THIRD, TODAY, run
+
+pytestmark = pytest.mark.long
+
+LOOK = """
+import asyncio, pathlib, sys
+from pyraft.host import Host, HostOptions
+
+class Count:
+    count = 0
+    def apply(self, requests):
+        self.count += len(requests)
+        return [b""] * len(requests)
+    def capture(self): return lambda count=self.count: b"%d" % count
+    def install(self, data): self.count = int(data)
+
+async def main():
+    options = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"}, data_dir=pathlib.Path(sys.argv[1]))
+    async with await Host.open(options) as host:
+        group = await host.open_group("g", machine := Count())
+        await group.read()
+        if "write" in sys.argv:
+            await group.change(priorities={1: 5})
+            await group.propose(b"x")
+        if "snapshot" in sys.argv:
+            await group.snapshot()
+        members = group.members
+        print(machine.count, members.version, dict(getattr(members, "priorities", {})))
+
+asyncio.run(main())
+"""
+
+
+def look(version, directory, *more):
+    return run(version, "-c", LOOK, directory, *more).splitlines()[-1]
+
+
+@pytest.mark.parametrize("place", ["log", "snapshot"])
+def test_bcd9ed3_has_them_and_1069777_leaves_them_in_the_directory(tmp_path, place):
+    written = look(TODAY, tmp_path, "write", place)
+    assert written == "1 2 {1: 5}"
+    assert look(THIRD, tmp_path) == written
+    if place == "log":  # it takes the change for a refused one, and has another version of the members
+        assert look(SECOND, tmp_path) == "1 1 {}"
+    else:
+        assert "the manifest is not the one that was written" in run(SECOND, "-c", LOOK, tmp_path, code=1)
+    assert look(TODAY, tmp_path) == written
