@@ -19,7 +19,7 @@ from pyraft.admin.channel import Channel, make_context, no_context
 from pyraft.admin.errors import AdminError, RefusedError, UnavailableError
 from pyraft.admin.state import Change, Changed, NodeState, Upgraded
 from pyraft.admin.status import ClusterStatus, GroupSummary, NodeSummary, name_groups, summarize
-from pyraft.host.backup import ArchiveError, Backup, save_archive
+from pyraft.host.backup import ArchiveError, Backup, SetWriter, save_archive
 from pyraft.user_input import StrPath, as_path, quoted, typed_list, typed_text
 
 T = TypeVar("T")
@@ -255,6 +255,23 @@ class AdminClient:
 
         most = max(one.applied or 0 for one in found.replicas)
         return await _at_any(found, ask, last=[one.node for one in found.replicas if stale and one.applied != most])
+
+    async def backup_all(
+        self, directory: StrPath, *, stale: bool = False, progress: Callable[[int, int], None] | None = None
+    ) -> list[Backup]:
+        """As `backup`, for each group with members that an answering node has; `pyraft.host.backup.restore_all` takes
+        the directory. `progress` is told how many groups are done. A failure leaves an earlier backup there as it was.
+        """
+        groups = [group for group in (await self.status()).groups if group.voters]
+        if not groups:
+            raise UnavailableError("no node that answers has an open group", "no_group")
+        writer, backups = await asyncio.to_thread(SetWriter, directory), []
+        for group in groups:
+            backups.append(await self.backup(writer.path(group.name), group=group, stale=stale))
+            if progress is not None:
+                progress(len(backups), len(groups))
+        await asyncio.to_thread(writer.finish, [group.name for group in groups])
+        return backups
 
     async def upgrade(self, to: int | None = None, *, group: str | GroupSummary | None = None) -> int:
         """Put version `to` of the state machine into force, by default the newest that a member knows; return the

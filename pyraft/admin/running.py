@@ -9,10 +9,8 @@ from argparse import Namespace
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import asdict
-from hashlib import blake2b
 from pathlib import Path
 from typing import Final
-from urllib.parse import quote
 
 import msgspec
 
@@ -21,6 +19,7 @@ from pyraft.admin.errors import AdminError, RefusedError, UnavailableError, Unkn
 from pyraft.admin.report import Progress, Result, complain, print_json, print_results, print_status
 from pyraft.admin.secret_files import read_secret
 from pyraft.admin.status import ClusterStatus, GroupSummary, name_groups
+from pyraft.host.backup import ArchiveError, SetWriter
 from pyraft.user_input import typed_list, typed_path, typed_text
 
 _EXIT_CODES: Final = {"unknown": 4, "unavailable": 3, "refused": 1}
@@ -45,7 +44,7 @@ def run(options: Namespace) -> int:
         with suppress(OSError):
             sys.stdout.close()
         return 141
-    except (AdminError, ValueError, OSError) as error:
+    except (AdminError, ArchiveError, ValueError, OSError) as error:
         result = _failed(None, error)
         if result.code in _HINTS:
             result.text += f"; {_HINTS[result.code]}"
@@ -88,6 +87,8 @@ async def _run(client: AdminClient, options: Namespace) -> int:
             return 1 if options.check and status.problems else 0
         if options.command == "drain":
             results = [await _drain(client, status, options)]
+        elif options.command == "backup" and (options.all or len({*names}) > 1):
+            results = await _backup_set(client, status.groups if names else _unnamed(status, options), options)
         else:
             results = await _for_each(client, status.groups if names else _unnamed(status, options), options)
     outcome = next((one for one in _EXIT_CODES if any(result.outcome == one for result in results)), "done")
@@ -208,11 +209,23 @@ async def _snapshot(client: AdminClient, group: GroupSummary, options: Namespace
     return Result(group.name, "done", f"node {node} has a snapshot at index {index}", {"node": node, "index": index})
 
 
+async def _backup_set(client: AdminClient, groups: list[GroupSummary], options: Namespace) -> list[Result]:
+    """Write a file for each group, and with --all the list that shows the set to be complete."""
+    writer = options.writer = SetWriter(options.file)
+    if writer.replaces and not options.all:
+        raise RefusedError(f"{options.file} has a backup of all groups; choose another directory", "file")
+    results = await _for_each(client, groups, options)
+    is_whole = all(result.outcome == "done" for result in results)
+    if options.all and is_whole:
+        writer.finish(group.name for group in groups)
+    elif options.all:
+        left = "still has the backup before; the new files are in unfinished" if writer.replaces else "is incomplete"
+        complain(f"{options.file} {left}")
+    return results
+
+
 async def _backup(client: AdminClient, group: GroupSummary, options: Namespace) -> Result:
-    path: Path = options.file
-    if options.all or len(set(options.groups or ())) > 1:
-        path.mkdir(mode=0o700, exist_ok=True)
-        path /= _file_name(group.name)
+    path: Path = options.writer.path(group.name) if "writer" in options else options.file
     try:
         backup = await client.backup(path, group=group, stale=options.stale)
     except UnavailableError as error:
@@ -220,16 +233,9 @@ async def _backup(client: AdminClient, group: GroupSummary, options: Namespace) 
             raise
         way_out = "--stale takes what one node has, which may lack acknowledged writes"
         raise UnavailableError(f"{error}. {way_out}", error.code) from None
+    path = options.file / path.name if "writer" in options else path
     text = f"{path} has the state at index {backup.index}, {backup.size} bytes"
     return Result(group.name, "done", text, asdict(backup) | {"file": str(path)})
-
-
-def _file_name(group: str) -> str:
-    """Return a name that no other group gets, also where letter case does not count."""
-    name = quote(group, safe="")
-    if name != name.lower() or len(name) > 100 or not name[:1].isalnum():
-        name = f"{name[:100].lstrip('.-')}~{blake2b(group.encode(), digest_size=6).hexdigest()}"
-    return f"{name}.backup"
 
 
 async def _upgrade(client: AdminClient, group: GroupSummary, options: Namespace) -> Result:

@@ -7,10 +7,11 @@ from __future__ import annotations
 import argparse
 import shlex
 import sys
+import time
 from argparse import Namespace
 from collections.abc import Callable, Iterable
 
-from pyraft.host.backup import Backup, restore, verify
+from pyraft.host.backup import Backup, restore, restore_all, verify, verify_all
 from pyraft.host.identity import MAX_ID, normalize_address
 from pyraft.host.log.directory import DATA, DataDirectoryError
 from pyraft.host.log.migration import migrate
@@ -37,6 +38,9 @@ safer to replace the node by one with a new id. Never start the other copy again
 Nothing was changed. To do it, add --yes."""
 _LEAVES = "this node is of a new cluster, which refuses all other old nodes (with --group NAME it stays in the old one)"
 _STAYS = "the other survivors are no members of these groups any more, and stay in their other groups"
+_BACKUP = "a file with one group, or the directory of `backup --all`"
+_UNLISTED = "accept a directory without a list of contents; groups may be missing"
+_PROGRESS_SECONDS = 2.0
 
 
 def parser(more: Iterable[Callable[..., None]] = ()) -> argparse.ArgumentParser:
@@ -72,13 +76,16 @@ def parser(more: Iterable[Callable[..., None]] = ()) -> argparse.ArgumentParser:
     add("directory", type=path)
     add("--yes", action="store_true", help="do it; without this, only print what may be lost")
     add = command("verify", _verify, "read a backup and check that it is complete")
-    add("backup", type=path)
+    add("backup", type=path, help=_BACKUP)
+    add("--unlisted", action="store_true", help=_UNLISTED)
     add = command("restore", _restore, "create the directory of one founder of a new cluster from a backup")
-    add("backup", type=path)
+    add("backup", type=path, help=_BACKUP)
     add("directory", type=path)
     add("--name", type=typed_text, required=True, help="the name of the new cluster")
     add("--node", type=argument(_id), required=True, metavar="ID", help="the founder's id")
     add("--log", type=kind, metavar=kinds, default="sqlite", help="the kind of log (default: sqlite)")
+    add("--keep-voters", action="store_true", help="each group of a directory has its old voters, not all founders")
+    add("--unlisted", action="store_true", help=_UNLISTED)
     add("founders", nargs="+", metavar="ID=HOST:PORT", help="the addresses of all founders")
     add = command("migrate-log", _migrate, "convert the log of a directory to another kind")
     add("--from", dest="source", type=kind, metavar=kinds, required=True, help="the present kind")
@@ -164,16 +171,46 @@ def _readmit(options: Namespace) -> int:
 
 
 def _verify(options: Namespace) -> int:
-    _say(f"{options.backup} is whole: {_describe(verify(options.backup))}")
+    if not options.backup.is_dir():
+        _say(f"{options.backup} is whole: {_describe(verify(options.backup))}")
+        return 0
+    backups = verify_all(options.backup, unlisted=options.unlisted, progress=_progress())
+    for backup in backups:
+        _say(_describe(backup))
+    verdict = "has whole files, but groups may be missing" if options.unlisted else "is whole"
+    _say(f"{options.backup} {verdict}: {_count(backups)}")
     return 0
 
 
 def _restore(options: Namespace) -> int:
     founders, directory, node = _addresses(options.founders), options.directory, options.node
-    backup = restore(options.backup, directory, cluster=options.name, node=node, founders=founders, log=options.log)
-    _say(f"restored {_describe(backup)}")
+    new = {"cluster": options.name, "node": node, "founders": founders, "log": options.log}
+    if options.backup.is_dir():
+        how = {"keep_voters": options.keep_voters, "unlisted": options.unlisted}
+        _say(f"restored {_count(restore_all(options.backup, directory, **new, **how, progress=_progress()))}")
+    elif options.keep_voters:
+        raise ValueError(f"--keep-voters is for the directory of `backup --all`, and {options.backup} is none")
+    else:
+        _say(f"restored {_describe(restore(options.backup, directory, **new))}")
     _say(f"do the same for each founder; then start node {node} with {directory}, as a founder")
     return 0
+
+
+def _progress() -> Callable[[int, int], None]:
+    """Return what says now and then how much is done."""
+    said_at = time.monotonic()
+
+    def say(done: int, total: int) -> None:
+        nonlocal said_at
+        if done < total and time.monotonic() - said_at >= _PROGRESS_SECONDS:
+            said_at = time.monotonic()
+            print(f"pyraft: {100 * done // total} % done", file=sys.stderr, flush=True)
+
+    return say
+
+
+def _count(backups: list[Backup]) -> str:
+    return f"{len(backups)} group{'s' * (len(backups) != 1)}, {sum(backup.size for backup in backups)} bytes"
 
 
 def _migrate(options: Namespace) -> int:

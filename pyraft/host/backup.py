@@ -5,6 +5,8 @@
     verify             archive          ─> what is in it, or what is wrong with it
     restore            archive          ─> the data directory of a founder of a new cluster
 
+`save_all`, `verify_all` and `restore_all` do the same with a set: a directory with an archive for each group.
+
 Every founder is restored from the same archive with the same list. They begin with equal logs: one snapshot, whose
 members they are. The new cluster has an id of its own, so nodes of the old one and of the new refuse each other.
 
@@ -14,8 +16,9 @@ Source: etcdctl snapshot restore.
 from __future__ import annotations
 
 import asyncio
+import functools
 import tempfile
-from collections.abc import AsyncGenerator, Callable, Mapping
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
 from contextlib import aclosing, closing
 from dataclasses import dataclass, replace
 from hashlib import blake2b
@@ -23,23 +26,37 @@ from pathlib import Path
 from typing import BinaryIO, TypeVar
 
 from pyraft.host.group import Group
-from pyraft.host.identity import cluster_id, founding_number, group_number, normalize_address
-from pyraft.host.log.directory import DATA, DataDirectoryError, holds_data, kind_of, sync_directory
-from pyraft.host.log.interface import GroupRecord, NodesRecord, Write
+from pyraft.host.host import Host
+from pyraft.host.identity import cluster_id, group_number, normalize_address
+from pyraft.host.log.directory import sync_directory
+from pyraft.host.log.interface import NodesRecord
 from pyraft.host.log.kinds import find_kind
-from pyraft.host.log.offline import describe
 from pyraft.host.membership import Members
 from pyraft.host.net.nodes import table_replacing
 from pyraft.host.options import HostOptions
 from pyraft.host.snapshots.archive import Archive, ArchiveError
+from pyraft.host.snapshots.archive_set import SetWriter, files_of, reading
 from pyraft.host.snapshots.manifest import Manifest
-from pyraft.host.snapshots.store import SnapshotStore, snapshots_in
+from pyraft.host.snapshots.new_directory import NewDirectory
+from pyraft.host.snapshots.store import SnapshotStore
 from pyraft.user_input import StrPath, as_path
-from raftpb import ConfState, HardState, Snapshot, SnapshotMetadata
+from raftpb import ConfState, Snapshot, SnapshotMetadata
 
-__all__ = ["ArchiveError", "Backup", "restore", "save", "save_archive", "verify"]
+__all__ = [
+    "ArchiveError",
+    "Backup",
+    "SetWriter",
+    "restore",
+    "restore_all",
+    "save",
+    "save_all",
+    "save_archive",
+    "verify",
+    "verify_all",
+]
 
 T = TypeVar("T")
+_Progress = Callable[[int, int], None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +77,23 @@ async def save(group: Group, path: StrPath, *, max_age: float = 0.0) -> None:
     failure leaves an earlier backup of that name as it was. Raises as `Group.backup`.
     """
     await _save(group.backup(max_age=max_age), as_path(path), lambda _: None)
+
+
+async def save_all(
+    host: Host, directory: StrPath, *, max_age: float = 0.0, progress: _Progress = lambda done, total: None
+) -> None:
+    """Write a set with each group that is open on `host`, and that has not removed it. The groups are captured one
+    after the other. `progress` is told how many of them are done. A failure leaves an earlier set in the directory as
+    it was. Raises as `save`; ValueError if there is no such group.
+    """
+    groups = {name: group for name, group in host.groups.items() if not group.is_removed}
+    if not groups:
+        raise ValueError("no backup: this node has no open group")
+    writer = await asyncio.to_thread(SetWriter, directory)
+    for done, (name, group) in enumerate(groups.items(), 1):
+        await save(group, writer.path(name), max_age=max_age)
+        progress(done, len(groups))
+    await asyncio.to_thread(writer.finish, groups)
 
 
 async def save_archive(pieces: AsyncGenerator[bytes, None], path: StrPath) -> Backup:
@@ -98,56 +132,106 @@ def verify(path: StrPath) -> Backup:
     return _describe(archive)
 
 
+def verify_all(
+    directory: StrPath, *, unlisted: bool = False, progress: _Progress = lambda done, total: None
+) -> list[Backup]:
+    """Read and check all of a set; return what is in it. `unlisted`: accept one without a list of contents, of which
+    nothing shows that it is complete. `progress` is told how many files are read. Raises ArchiveError, OSError.
+    """
+    return list(_verify_set(as_path(directory, "directory"), unlisted, progress).values())
+
+
+def _verify_set(directory: Path, unlisted: bool, progress: _Progress) -> dict[Path, Backup]:
+    paths, backups = files_of(directory, unlisted=unlisted), {}
+    for path in paths:
+        with reading(path) as archive:
+            for _ in archive.blocks():
+                pass
+        backups[path] = _describe(archive)
+        progress(len(backups), len(paths))
+    return backups
+
+
 def restore(
     path: StrPath, directory: StrPath, *, cluster: str, node: int, founders: Mapping[int, str], log: str = "sqlite"
 ) -> Backup:
     """Make `directory` that of `node`, a founder of a new cluster that begins with the state in an archive.
 
     `founders`: the addresses of all of them, by id. `log`: its kind, as in `HostOptions.log`. Then
-    start each as a founder, with its directory and the same list. If it is interrupted, call it again.
+    start each as a founder, with its directory and the same list. If it is interrupted, no node starts on the
+    directory: call it again.
     Raises ArchiveError, OSError; ValueError for founders that cannot be; DataDirectoryError if the directory is in use.
     """
     path, directory = as_path(path), as_path(directory, "directory")
-    addresses = {id: normalize_address(address) for id, address in sorted(founders.items())}
-    if node not in addresses:
-        raise ValueError(f"node {node} is not among the founders {sorted(addresses)}")
-    HostOptions(cluster=cluster, node=node, founders=addresses, log=log)  # raises for what no node could start with
-    _check_unused(directory)
+    options = _options_of(cluster, node, founders, log)
     if path.is_file():  # a pipe can be read only once
         verify(path)
     with path.open("rb") as file:
         archive = Archive(file)
-        manifest = _with_members(archive.manifest, addresses)
-        digest = manifest.reference().digest
-        founded = blake2b(cluster_id(cluster, addresses).encode() + digest, digest_size=16).hexdigest()
+        manifest = _with_members(archive.manifest, options.founders)
         group = archive.about.group
-        with closing(find_kind(log).open(directory, cluster=cluster, cluster_id=founded, node=node)) as store:
-            if store.groups:
-                raise _used(directory)
-            snapshot = _unpack(archive, manifest, group_number(group), snapshots_in(directory))
-            number, founding = group_number(group), founding_number(founded, group, addresses)
-            state = HardState(snapshot.metadata.term, 0, snapshot.metadata.index)
-            write = Write(number, hard_state=state, snapshot=snapshot)
-            store.commit(
-                [GroupRecord(number, group, founding), write, NodesRecord(table_replacing(cluster, addresses))]
-            )
+        with closing(NewDirectory(directory)) as new:
+            snapshot = _unpack(archive, manifest, group_number(group), new.snapshots)
+            _finish(new, options, {group: snapshot}, [manifest.reference().digest])
     return _describe(archive)
 
 
-def _check_unused(directory: Path) -> None:
-    """Raise DataDirectoryError if `directory` has a group; opening its log would count as a start of its node."""
-    kind = kind_of(directory)
-    if kind and holds_data(directory / DATA[kind]):
-        try:
-            groups = describe(directory).groups
-        except DataDirectoryError:  # perhaps the log of an attempt that was interrupted: opening it decides
-            return
-        if groups:
-            raise _used(directory)
+def restore_all(
+    source: StrPath,
+    directory: StrPath,
+    *,
+    cluster: str,
+    node: int,
+    founders: Mapping[int, str],
+    log: str = "sqlite",
+    keep_voters: bool = False,
+    unlisted: bool = False,
+    progress: _Progress = lambda done, total: None,
+) -> list[Backup]:
+    """As `restore`, with all groups of the set in `source`; return those that this node has got. All of the set is
+    checked before anything is written.
+
+    All founders vote in each group. `keep_voters`: each group has its old voters instead, which must be founders.
+    `unlisted`: as in `verify_all`. `progress` is told how many steps are done: each file is checked, then restored.
+    """
+    source, directory = as_path(source, "source"), as_path(directory, "directory")
+    options = _options_of(cluster, node, founders, log)
+    backups = _verify_set(source, unlisted, lambda done, total: progress(done, 2 * total))
+    for backup in backups.values():
+        if keep_voters and (lacking := sorted({*backup.voters} - founders.keys())):
+            raise ValueError(f"group {backup.group} had the voter {lacking[0]}, which is not among the founders")
+    with closing(NewDirectory(directory)) as new:
+        snapshots, digests = {}, []
+        for path, backup in backups.items():
+            voters = sorted(backup.voters if keep_voters else founders)
+            with reading(path) as archive:
+                if _describe(archive) != backup:
+                    raise ArchiveError("it was replaced meanwhile")
+                manifest = _with_members(archive.manifest, {id: options.founders[id] for id in voters})
+                if node in voters:
+                    snapshots[backup.group] = _unpack(archive, manifest, group_number(backup.group), new.snapshots)
+            digests.append(manifest.reference().digest + backup.group.encode())
+            progress(len(backups) + len(digests), 2 * len(backups))
+        _finish(new, options, snapshots, sorted(digests))
+    return [backup for backup in backups.values() if backup.group in snapshots]
 
 
-def _used(directory: Path) -> DataDirectoryError:
-    return DataDirectoryError(directory, "holds groups already", "Choose an empty directory")
+def _options_of(cluster: str, node: int, founders: Mapping[int, str], log: str) -> HostOptions:
+    """Raise ValueError for what no node could start with."""
+    addresses = {id: normalize_address(address) for id, address in sorted(founders.items())}
+    if node not in addresses:
+        raise ValueError(f"node {node} is not among the founders {sorted(addresses)}")
+    options = HostOptions(cluster=cluster, node=node, founders=addresses, log=log)
+    find_kind(log)
+    return options
+
+
+def _finish(new: NewDirectory, options: HostOptions, groups: Mapping[str, Snapshot], digests: Iterable[bytes]) -> None:
+    """Write the log. The cluster's id follows from `digests`, so founders with other data refuse each other."""
+    cluster, addresses = options.cluster, options.founders
+    founded = blake2b(cluster_id(cluster, addresses).encode() + b"".join(digests), digest_size=16).hexdigest()
+    open_log = functools.partial(find_kind(options.log).open, cluster=cluster, cluster_id=founded, node=options.node)
+    new.finish(open_log, founded, groups, NodesRecord(table_replacing(cluster, addresses)))
 
 
 def _with_members(manifest: Manifest, addresses: Mapping[int, str]) -> Manifest:

@@ -2,24 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import closing
+from functools import partial
 
 from pyraft.host.base.sessions import Sessions
-from pyraft.host.identity import founding_number, group_number
+from pyraft.host.identity import founding_number, group_number, normalize_address
 from pyraft.host.log.format_1 import CONVERSION_FILE, CONVERTED, is_converted
 from pyraft.host.log.interface import GroupRecord, NodesRecord, Write
+from pyraft.host.log.kinds import find_kind
 from pyraft.host.log.sqlite import open_sqlite
 from pyraft.host.machine import FileStateMachine, StateMachine
 from pyraft.host.membership import Goal, Members
 from pyraft.host.net.nodes import table_replacing
+from pyraft.host.options import HostOptions
 from pyraft.host.replica.state import ReplicaState
+from pyraft.host.snapshots.new_directory import NewDirectory
 from pyraft.host.snapshots.saved import SavedState
 from pyraft.host.snapshots.store import snapshots_in
 from pyraft.user_input import StrPath, as_path
 from raftpb import ConfState, HardState
 
-__all__ = ["CONVERSION_FILE", "CONVERTED", "first_members", "is_converted", "write_directory"]
+__all__ = ["CONVERSION_FILE", "CONVERTED", "first_members", "is_converted", "write_directory", "write_groups"]
 
 
 def first_members(
@@ -64,3 +68,35 @@ def write_directory(
         snapshot = captured.write(snapshots_in(directory), number)
         write = Write(number, hard_state=HardState(term, 0, index), snapshot=snapshot)
         log.commit([record, write, NodesRecord(table_replacing(cluster, members.addresses))])
+
+
+def write_groups(
+    options: HostOptions,
+    groups: Mapping[str, tuple[StateMachine | FileStateMachine, Collection[int]]],
+    *,
+    cluster_id: str,
+    progress: Callable[[int, int], None] = lambda done, total: None,
+) -> None:
+    """Make the new data directory of the founder with `options`. `groups`: the state and the voters of each group, by
+    name; the directory gets those in which this node votes. `progress` is told how many of them are written.
+
+    Call it for each founder, with equal `groups` and `cluster_id` (as in `write_directory`). If it is interrupted, no
+    node starts on the directory: call it again. Raises ValueError, DataDirectoryError, OSError.
+    """
+    addresses = {id: normalize_address(address) for id, address in sorted(options.founders.items())}
+    if options.data_dir is None or options.node not in addresses:
+        raise ValueError("expected the options of a founder with a data directory")
+    for name, (_, voters) in groups.items():
+        if not voters or not addresses.keys() >= {*voters}:
+            raise ValueError(f"expected some of the founders as the voters of group {name}, got {sorted(voters)}")
+    own = {name: group for name, group in groups.items() if options.node in group[1]}
+    open_log = partial(find_kind(options.log).open, cluster=options.cluster, cluster_id=cluster_id, node=options.node)
+    with closing(NewDirectory(options.data_dir)) as new:
+        snapshots = {}
+        for name, (machine, voters) in own.items():
+            state, members = ReplicaState(machine), first_members({id: addresses[id] for id in sorted(voters)}, voters)
+            state.install_snapshot(SavedState(1, members, 0, 0, Sessions(), Sessions()))
+            with closing(state.capture(1)) as captured:
+                snapshots[name] = captured.write(new.snapshots, group_number(name))
+            progress(len(snapshots), len(own))
+        new.finish(open_log, cluster_id, snapshots, NodesRecord(table_replacing(options.cluster, addresses)))

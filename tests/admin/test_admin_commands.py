@@ -13,7 +13,7 @@ from real_hosts import QUICK, run, until
 
 from pyraft.admin import AdminClient, RefusedError
 from pyraft.host import Versions
-from pyraft.host.backup import verify
+from pyraft.host.backup import verify, verify_all
 from pyraft.processes import free_ports
 
 
@@ -138,7 +138,7 @@ def test_many_groups_are_changed_wherever_they_are(tmp_path):
             assert done.code == 1
             assert "--all" in done.err
             assert (await nodes.at(1, "backup", tmp_path / "all", "--all")).out == "24 groups: 24 done\n"
-            assert sorted(verify(path).group for path in (tmp_path / "all").iterdir()) == sorted([*names, "main"])
+            assert sorted(backup.group for backup in verify_all(tmp_path / "all")) == sorted([*names, "main"])
             assert (await nodes.at(1, "remove", 3, "--group=shard/7")).code == 0
             assert (await nodes.at(1, "remove", 3, "--all")).out == "24 groups: 23 done, 1 unchanged\n"
             assert all(3 not in group.members.ids for group in nodes.hosts[2].groups.values())

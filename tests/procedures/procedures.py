@@ -28,7 +28,7 @@ from deployment import LOGS, MACHINES, PATIENCE, Deployment, simulate
 from manual import blocks, commands, execute, fill, interrupt, refuse, section, succeed
 
 from pyraft.host import HostError, NotServedError, RemovedError
-from pyraft.host.backup import save
+from pyraft.host.backup import save, save_all
 from pyraft.host.log.offline import reading
 from pyraft.host.survivors import compare
 
@@ -126,6 +126,38 @@ async def restore(cluster):
     try:
         await new.start(*new.nodes)
         await new.check(name, required)
+    finally:
+        new.kill(*new.nodes, keep=False)
+
+
+async def restore_all(cluster):
+    text, random, backup = section(PAGE, "Back up and restore all groups"), cluster.random, cluster.root / "monday"
+    (_, verify, restore), (code,) = commands(text), blocks(text, "py")
+    await heal(cluster)
+    for name in cluster.layout:
+        await cluster.settled(name)
+    id = random.choice(cluster.serving(random.choice(sorted(cluster.layout))))
+    required = {name: list(acks) for name, acks in cluster.acks.items()}
+    async with asyncio.timeout(PATIENCE):
+        while not (backup / "contents.json").exists():
+            with suppress(NotServedError, RemovedError):  # it learns only now that a group has removed it
+                await cluster.call(
+                    id, execute(code, {"monday": str(backup)}, save_all=save_all, host=cluster.nodes[id].host)
+                )
+    names = re.findall(r"^group (\S+) of", succeed(fill(verify, {"monday": backup})), re.MULTILINE)
+    assert {*names} >= {name for name in cluster.layout if id in cluster.serving(name)}
+    cluster.kill(*cluster.nodes)
+    new = Deployment(cluster.root / "new", random, cluster.network, random.choice(LOGS), cluster.machine)
+    new.root.mkdir()
+    new.plan(dict.fromkeys(names, (1, 2, 3)))
+    new.written = cluster.written
+    for id, node in new.nodes.items():
+        words = [*fill(restore, {"monday": backup, "data-1": node.directory, "1": id}), "--log", node.log]
+        carry_out(cluster, words, node.directory, "holds groups already")
+    try:
+        await new.start(*new.nodes)
+        for name in names:
+            await new.check(name, required[name])
     finally:
         new.kill(*new.nodes, keep=False)
 
@@ -336,7 +368,7 @@ async def migrate_log(cluster):
     await restart(cluster, migrate)
 
 
-PROCEDURES = {one.__name__: one for one in (restore, recover, move, replace, restart, migrate_log)}
+PROCEDURES = {one.__name__: one for one in (restore, restore_all, recover, move, replace, restart, migrate_log)}
 
 
 def run_seed(procedure, seed, root):

@@ -3,8 +3,8 @@
 import pytest
 from procedures import PROCEDURES, run_seed
 
-QUICK = {"restore": 0, "recover": 1, "move": 18, "replace": 1, "restart": 0, "migrate_log": 36}
-MORE = {"restore": 3, "recover": 9, "move": 2, "replace": 2, "restart": 1, "migrate_log": 2}
+QUICK = {"restore": 0, "restore_all": 1, "recover": 1, "move": 18, "replace": 1, "restart": 0, "migrate_log": 36}
+MORE = {"restore": 3, "restore_all": 1, "recover": 9, "move": 2, "replace": 2, "restart": 1, "migrate_log": 2}
 
 
 @pytest.mark.long

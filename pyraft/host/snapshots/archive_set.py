@@ -1,0 +1,132 @@
+"""A set: the archives of several groups in a directory, and a list of them.
+
+    contents.json    for each file: its group, its size, and the digest of its manifest, which covers all its data
+    GROUP.backup     an archive
+
+The list is written last, so a set that has one was complete.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from hashlib import blake2b
+from pathlib import Path
+from typing import Final
+from urllib.parse import quote
+
+from pyraft.host.log.directory import make_directory, sync_directory
+from pyraft.host.snapshots.archive import Archive, ArchiveError
+from pyraft.user_input import StrPath, as_path
+
+_CONTENTS: Final = "contents.json"
+_SUFFIX: Final = ".backup"
+_VERSION: Final = 1
+
+
+class SetWriter:
+    """Makes a set of archives that come from elsewhere: write each to `path(group)`, then call `finish`. A set that is
+    in the directory already stays whole until then. All methods wait for the disk, and raise OSError.
+    """
+
+    def __init__(self, directory: StrPath) -> None:
+        self._directory = self._place = as_path(directory, "directory")
+        self._directory.mkdir(mode=0o700, exist_ok=True)
+        self.replaces = (self._directory / _CONTENTS).exists()
+        """True if the directory has a set already."""
+        if self.replaces:
+            self._place = self._directory / "unfinished"
+            shutil.rmtree(self._place, ignore_errors=True)
+
+    def path(self, group: str) -> Path:
+        """Return where the archive of a group is to be written."""
+        self._place.mkdir(mode=0o700, exist_ok=True)
+        return self._place / _file_name(group)
+
+    def finish(self, groups: Iterable[str]) -> None:
+        """Make the archives of `groups` the set. Other archives in the directory get `.old` behind their names. Also
+        raises ArchiveError.
+        """
+        directory = self._directory
+        files = {name: _describe(self._place / name) for name in sorted(map(_file_name, groups))}
+        unfinished = directory / f"{_CONTENTS}.part"
+        unfinished.write_text(json.dumps({"version": _VERSION, "files": files}, indent=1), "ascii")
+        sync_directory(unfinished)
+        for name in _archives(directory) - files.keys():
+            (directory / name).replace(directory / f"{name}.old")
+        if self.replaces:
+            for name in files:
+                (self._place / name).replace(directory / name)
+            shutil.rmtree(self._place, ignore_errors=True)
+        make_directory(directory)
+        sync_directory(directory)
+        unfinished.replace(directory / _CONTENTS)
+        sync_directory(directory)
+
+
+def files_of(directory: Path, *, unlisted: bool) -> list[Path]:
+    """Return the archives of a set, after comparing their beginnings with its list. `unlisted`: it need not have a
+    list. Raises ArchiveError, OSError.
+    """
+    present = _archives(directory) if directory.exists() else set()
+    if not present and not (directory / _CONTENTS).exists():
+        raise ArchiveError(f"expected a directory with files *{_SUFFIX}, got none")
+    listed = None if unlisted and not (directory / _CONTENTS).exists() else _read_list(directory)
+    if listed is not None and (missing := sorted(listed.keys() - present)):
+        raise ArchiveError(f"{missing[0]} is missing; {len(missing)} of {len(listed)} files are")
+    if listed is not None and (extra := sorted(present - listed.keys())):
+        raise ArchiveError(f"{extra[0]} is not in {_CONTENTS}: it is no part of this backup")
+    found = {name: _describe(directory / name) for name in sorted(present)}
+    for name, entry in found.items():
+        if listed is not None and entry != listed[name]:
+            raise ArchiveError(f"{name} is not the file in {_CONTENTS}: it is damaged, or of another backup or group")
+    if len({entry["cluster"] for entry in found.values()}) > 1:
+        raise ArchiveError("its files are of different clusters")
+    if len({entry["group"] for entry in found.values()}) < len(found):
+        raise ArchiveError("two of its files are of the same group")
+    return [directory / name for name in found]
+
+
+@contextmanager
+def reading(path: Path) -> Iterator[Archive]:
+    """Open an archive of a set; each ArchiveError names it."""
+    try:
+        with path.open("rb") as file:
+            yield Archive(file)
+    except ArchiveError as error:
+        raise ArchiveError(f"{path.name}: {error}") from None
+
+
+def _archives(directory: Path) -> set[str]:
+    return {path.name for path in directory.iterdir() if path.suffix == _SUFFIX and not path.name.startswith(".")}
+
+
+def _read_list(directory: Path) -> dict[str, object]:
+    try:
+        contents = json.loads((directory / _CONTENTS).read_bytes())
+        if contents["version"] != _VERSION or not contents["files"]:
+            raise ValueError(f"expected version {_VERSION}, and some files")
+        return dict(contents["files"].items())
+    except FileNotFoundError:
+        raise ArchiveError(
+            f"it has no {_CONTENTS}, so groups may be missing: the backup did not end, was of chosen groups, or was "
+            "made by an earlier release. --unlisted takes the files that are there"
+        ) from None
+    except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
+        raise ArchiveError(f"{_CONTENTS} is damaged: {error}") from None
+
+
+def _describe(path: Path) -> dict[str, object]:
+    with reading(path) as archive:
+        about, digest = archive.about, archive.manifest.reference().digest.hex()
+    return {"cluster": about.cluster, "group": about.group, "bytes": path.stat().st_size, "manifest": digest}
+
+
+def _file_name(group: str) -> str:
+    """Return a name that no other group gets, also where letter case does not count."""
+    name = quote(group, safe="")
+    if name != name.lower() or len(name) > 100 or not name[:1].isalnum():
+        name = f"{name[:100].lstrip('.-')}~{blake2b(group.encode(), digest_size=6).hexdigest()}"
+    return f"{name}{_SUFFIX}"

@@ -1,0 +1,161 @@
+"""Backups of all groups: which sets are refused, and what an interrupted backup or restore leaves."""
+
+import asyncio
+import shutil
+
+import pytest
+from deployment import LOGS, Deployment, simulate
+from manual import at_each_write, copy_now, records, run, succeed
+
+from pyraft.host import DataDirectoryError, Host, HostOptions, NotServedError
+from pyraft.host.backup import restore_all, save_all, verify_all
+from pyraft.processes import free_ports
+
+LAYOUT = {"a": [1], "b": [1, 2], "c": [1, 2]}
+FOUNDERS = {1: "10.0.0.1:9021", 2: "10.0.0.2:9021"}
+
+
+@pytest.fixture(scope="module")
+def sets(tmp_path_factory):
+    """Two backups of one node, with writes between them."""
+    root = tmp_path_factory.mktemp("sets")
+
+    async def scenario(cluster):
+        await cluster.found(LAYOUT)
+        for day in ("monday", "tuesday"):
+            await cluster.write("b")
+            await cluster.call(1, save_all(cluster.nodes[1].host, root / day))
+
+    simulate(scenario, root / "old")
+    return root
+
+
+def restoring(source, directory, *more):
+    return ["pyraft", "restore", str(source), str(directory), "--name=shop", "--node=1", "1=10.0.0.1:9021", *more]
+
+
+def swap(one, other):
+    data = one.read_bytes()
+    one.write_bytes(other.read_bytes())
+    other.write_bytes(data)
+
+
+def change(path, how):
+    path.write_bytes(how(path.read_bytes()))
+
+
+DAMAGE = {
+    "b.backup is missing": lambda here, _: (here / "b.backup").unlink(),
+    "d.backup is not in contents": lambda here, _: shutil.copy(here / "a.backup", here / "d.backup"),
+    "b.backup is not the file": lambda here, _: swap(here / "b.backup", here / "c.backup"),
+    "of another backup": lambda here, sets: shutil.copy(sets / "tuesday" / "b.backup", here),
+    "c.backup is not the file": lambda here, _: change(here / "c.backup", lambda data: data[:-512]),
+    "c.backup: machine/state is damaged": lambda here, _: change(
+        here / "c.backup", lambda data: data.replace(b"shop-", b"shoe-")
+    ),
+    "contents.json is damaged": lambda here, _: change(here / "contents.json", lambda data: data[:-9]),
+    "has no contents.json": lambda here, _: (here / "contents.json").unlink(),
+}
+
+
+@pytest.mark.parametrize("reason", DAMAGE)
+def test_a_damaged_set_is_refused_before_anything_is_written(reason, sets, tmp_path):
+    here = shutil.copytree(sets / "monday", tmp_path / "set")
+    DAMAGE[reason](here, sets)
+    for words in (["pyraft", "verify", str(here)], restoring(here, tmp_path / "new")):
+        result = run(words)
+        assert (result.code, reason in result.text) == (1, True), result.text
+    assert not (tmp_path / "new").exists()
+
+
+def test_a_set_without_a_list_is_restored_on_request(sets, tmp_path):
+    here = shutil.copytree(sets / "monday", tmp_path / "set")
+    (here / "contents.json").unlink()
+    assert "groups may be missing: 3 groups" in succeed(["pyraft", "verify", str(here), "--unlisted"])
+    assert "restored 3 groups" in succeed(restoring(here, tmp_path / "new", "--unlisted"))
+    shutil.copy(sets / "tuesday" / "b.backup", here / "d.backup")
+    assert "of the same group" in run(restoring(here, tmp_path / "other", "--unlisted")).text
+
+
+def test_groups_keep_their_voters_on_request(sets, tmp_path):
+    assert "had the voter 2" in run(restoring(sets / "monday", tmp_path / "data-1", "--keep-voters")).text
+    steps = []
+
+    async def scenario(cluster: Deployment):
+        cluster.plan(LAYOUT)
+        cluster.written = 100
+        for id, node in cluster.nodes.items():
+            new = {"cluster": "shop", "node": id, "founders": FOUNDERS, "keep_voters": True}
+            got = restore_all(sets / "monday", node.directory, **new, progress=lambda *step: steps.append(step))
+            assert [backup.group for backup in got] == node.groups
+        await cluster.start(1, 2)
+        for name, voters in LAYOUT.items():
+            assert (await cluster.settled(name)).voters == {*voters}
+        assert (await cluster.history(2, "b"))[:3] == [b"shop-3", b"shop-4", b"shop-7"]
+
+    simulate(scenario, tmp_path)
+    assert steps == [(done, 6) for done in range(1, 7)] * 2
+
+
+def test_founders_of_different_backups_are_of_different_clusters(sets, tmp_path):
+    async def scenario(cluster):
+        cluster.plan(dict.fromkeys(LAYOUT, (1, 2)))
+        for id, day in ((1, "monday"), (2, "tuesday")):
+            restore_all(sets / day, cluster.nodes[id].directory, cluster="shop", node=id, founders=FOUNDERS)
+        await cluster.start(1, 2)
+        assert cluster.nodes[1].host.cluster_id != cluster.nodes[2].host.cluster_id
+
+    simulate(scenario, tmp_path)
+
+
+def test_a_backup_replaces_the_one_before_only_when_it_is_complete(sets, tmp_path):
+    here = shutil.copytree(sets / "monday", tmp_path / "set")
+    before = verify_all(here)
+
+    async def scenario(cluster):
+        await cluster.found({"a": [1], "b": [1, 2]})
+        await cluster.write("a")
+        cluster.kill(2)
+        with pytest.raises(NotServedError):
+            await cluster.call(1, save_all(cluster.nodes[1].host, here))
+        assert verify_all(here) == before
+        await cluster.start(2)
+        await cluster.write("b")
+        await cluster.call(1, save_all(cluster.nodes[1].host, here))
+
+    simulate(scenario, tmp_path / "nodes")
+    assert [backup.group for backup in verify_all(here)] == ["a", "b"]
+    assert sorted(path.name for path in here.iterdir()) == ["a.backup", "b.backup", "c.backup.old", "contents.json"]
+
+
+@pytest.mark.parametrize("log", [LOGS[0], *(pytest.param(log, marks=pytest.mark.long) for log in LOGS[1:])])
+def test_no_node_starts_on_a_part_of_a_restore(log, sets, tmp_path):
+    directory, images = tmp_path / "new", {}
+
+    def look(count):
+        names = frozenset(
+            path.relative_to(directory) for path in directory.rglob("*") if path.is_file() and path.stat().st_size
+        )
+        outer = frozenset(name for name in names if len(name.parts) == 1 and name.name != "raft.lock")
+        key = (outer, frozenset(name.parts[:2] for name in names if name.parts[0] == "snapshots"))
+        if any(key) and key not in images:
+            copy_now(directory, images.setdefault(key, tmp_path / f"image-{count}"))
+
+    async def start(image):
+        await (
+            await Host.open(
+                HostOptions(
+                    cluster="shop", node=1, founders={1: f"127.0.0.1:{free_ports(1)[0]}"}, data_dir=image, log=log
+                )
+            )
+        ).close()
+
+    assert at_each_write(restoring(sets / "monday", directory, f"--log={log}"), look).code == 0
+    whole = records(directory)[1]
+    assert len(images) >= 6
+    for image in images.values():
+        if not (image / "raft.mark").exists():
+            with pytest.raises(DataDirectoryError):
+                asyncio.run(start(image))
+            succeed(restoring(sets / "monday", image, f"--log={log}"))
+        assert records(image)[1] == whole
