@@ -60,6 +60,7 @@ nav:
       - Operating the store: operating-the-store.md
       - Converting old directories: converting.md
       - shardkv: shardkv.md
+      - Backups of shardkv: shardkv-backup.md
       - Recordings of real nodes: recording.md
       - Upgrading: upgrading.md
   - How it is made:

@@ -2,6 +2,8 @@
 
     shardkv local --hosts 3 --groups 4      a cluster on this machine
     shardkv ctl status                      everything else, from the shell
+    shardkv backup FILE                     all pairs of a running store; `verify` checks the file
+    shardkv restore FILE --id 1 ...         the directory of one founder of a new store
     shardkv chaos --seconds 60              proof that nothing is lost when nodes die and slots move
     shardkv load                            writes a second: one group, and all of them
     shardkv fill                            1 GiB on three nodes: memory, a restart, a group that joins
@@ -20,6 +22,8 @@ from pyraft.command import run_command
 
 def main(arguments: list[str]) -> int:
     """Do what the first word says; return the status to exit with."""
+    if arguments and arguments[0] in ("backup", "verify", "restore"):
+        return int(importlib.import_module(".backup_commands", __package__).main(arguments))
     if not arguments or arguments[0] not in ("local", "ctl", "chaos", "load", "fill", "serve"):
         print(__doc__)
         return 0 if arguments and arguments[0] in ("-h", "--help", "help") else 2

@@ -1,0 +1,118 @@
+"""`shardkv backup`, `shardkv verify` and `shardkv restore`."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+import sqlite3
+import sys
+import time
+from argparse import ArgumentParser, Namespace
+from pathlib import Path
+from typing import Final
+
+from pyraft.host import DataDirectoryError, HostOptions, LogError, NotServedError
+from pyraft.host.backup import ArchiveError
+from pyraft.user_input import argument, printable, typed_choice, typed_list, typed_members, typed_path
+
+from . import certificates
+from .backup import save
+from .backup_file import Progress, read_contents
+from .backup_restore import restore
+from .routes import Routes
+from .serve import CLUSTER, SERVERS
+from .settings import LOGS
+from .shard.operations import PAIR
+
+_PROGRESS_SECONDS: Final = 2.0
+_REQUEST_SECONDS: Final = 10.0
+
+
+def main(arguments: list[str]) -> int:
+    """Do what the first word says; return the status to exit with."""
+    given = _parser().parse_args(arguments)
+    try:
+        print(printable(given.run(given)))
+    except ArchiveError as error:
+        print(printable(f"{given.file}: {error}"), file=sys.stderr)
+        return 1
+    except (NotServedError, DataDirectoryError, LogError, ValueError, OSError, sqlite3.Error) as error:
+        print(printable(str(error)), file=sys.stderr)
+        return 1
+    except KeyboardInterrupt:
+        print("interrupted; run the same command again", file=sys.stderr)
+        return 130
+    return 0
+
+
+def _parser() -> ArgumentParser:
+    parser, path = ArgumentParser(prog="shardkv"), argument(typed_path)
+    commands = parser.add_subparsers(required=True)
+
+    def command(name: str, run: object, text: str) -> ArgumentParser:
+        one = commands.add_parser(name, description=text)
+        one.set_defaults(run=run)
+        one.add_argument("file", type=path)
+        return one
+
+    backup = command("backup", _backup, "Write all pairs of a running store to a file here.")
+    add, default = backup.add_argument, os.environ.get("SHARDKV_SERVERS", SERVERS)
+    add("--servers", type=typed_list, default=default, help="HOST:PORT of nodes (SHARDKV_SERVERS, or %(default)s)")
+    add("--seconds", type=float, default=60.0, help="how long a slot may be served by nobody (%(default)s)")
+    certificates.add_arguments(backup)
+    command("verify", _verify, "Read a backup, and check that it is complete.")
+    add = command("restore", _restore, "Create the data directory of one founder of a new store.").add_argument
+    add("--id", type=int, required=True, help="the founder's")
+    add("--cluster", type=argument(typed_members), default=CLUSTER, help="ID=HOST:PORT of all founders (%(default)s)")
+    add("--servers", type=typed_list, default=SERVERS, help="where each serves clients, in that order (%(default)s)")
+    add("--data-dir", type=path, help="an empty one (shardkv-1 for node 1, and so on)")
+    add("--log", type=argument(typed_choice, LOGS), default=LOGS[0], metavar="|".join(LOGS), help="(%(default)s)")
+    return parser
+
+
+def _backup(given: Namespace) -> str:
+    if not 0 < given.seconds < math.inf:
+        raise ValueError(f"expected more than 0 seconds, got {given.seconds}")
+
+    async def work() -> None:
+        async with Routes(given.servers, min(given.seconds, _REQUEST_SECONDS), certificates.read(given)) as routes:
+            await save(routes, given.file, seconds=given.seconds, progress=_progress("read"))
+
+    asyncio.run(work())
+    return _verify(given)
+
+
+def _verify(given: Namespace) -> str:
+    with given.file.open("rb") as file:
+        contents, progress = read_contents(file, _progress("checked")), _progress("counted")
+        found, pairs = contents.map, 0
+        for slot in range(len(found.owners)):
+            pairs += sum(key.startswith(PAIR) for key, _ in contents.records(slot))
+            progress(slot, len(found.owners))
+    return f"{given.file} is whole: {pairs} pairs in {len(found.owners)} slots, for {len(found.staying())} groups"
+
+
+def _restore(given: Namespace) -> str:
+    founders, directory = given.cluster, given.data_dir or Path(f"shardkv-{given.id}")
+    if given.id not in founders:
+        raise ValueError(f"node {given.id} is not among the founders {sorted(founders)}")
+    if len({*given.servers}) != len(founders) or len(given.servers) != len(founders):
+        raise ValueError(f"expected {len(founders)} different addresses in --servers, one for each node of --cluster")
+    options = HostOptions(cluster="shardkv", node=given.id, founders=founders, data_dir=directory, log=given.log)
+    new = restore(given.file, options, dict(zip(founders, given.servers, strict=True)), progress=_progress("restored"))
+    own = ", ".join(["meta", *(str(number) for number, group in new.groups.items() if given.id in group.nodes)])
+    return f"restored the groups {own} in {directory}; do the same for each founder, then start them"
+
+
+def _progress(verb: str) -> Progress:
+    """Return what says now and then how much is done."""
+    said_at = time.monotonic()
+
+    def say(done: int, total: int) -> None:
+        nonlocal said_at
+        if done < total and time.monotonic() - said_at >= _PROGRESS_SECONDS:
+            said_at = time.monotonic()
+            print(f"{100 * done // total} % {verb}", file=sys.stderr, flush=True)
+
+    return say
