@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from itertools import count
@@ -29,6 +30,7 @@ from pyraft.host import (
 from pyraft.host.support import has_log, refuse_traces
 
 from .agent import Agent
+from .exits import as_system_error
 from .map_file import MapFile
 from .meta import Meta
 from .meta.cluster_map import ClusterMap
@@ -109,8 +111,8 @@ class Node:
         )
         try:
             await node._start()
-        except BaseException:
-            await node.close()
+        except BaseException as error:
+            await node._close_after(error)
             raise
         return node
 
@@ -171,7 +173,7 @@ class Node:
     def _note_end(self, task: asyncio.Task[None]) -> None:
         """Fail as a whole if the agent has failed: a node that does not follow the map would look well."""
         if not task.cancelled() and isinstance(error := task.exception(), Exception):
-            self.host.fail(error)
+            self.host.fail(as_system_error(error))
 
     async def __aenter__(self) -> Node:
         return self
@@ -179,7 +181,15 @@ class Node:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self.close()
+        await self._close_after(error)
+
+    async def _close_after(self, error: BaseException | None) -> None:
+        """Close the node. After an error of the disk that fails too, and the first error is the one to report."""
+        try:
+            await self.close()
+        except Exception:
+            if not isinstance(error, Exception):
+                raise
 
     async def close(self) -> None:
         """Stop in good order. Raises as `Host.close`."""
@@ -192,7 +202,8 @@ class Node:
         try:
             await self.host.close()
         except LogError:  # unlike after a timeout, no thread uses the states any more
-            self.states.close()
+            with suppress(Exception):
+                self.states.close()
             raise
         self.states.close()
 

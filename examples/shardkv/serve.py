@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import signal
-import sqlite3
 from argparse import ArgumentParser, Namespace
 from collections.abc import Coroutine
 from contextlib import AsyncExitStack
@@ -13,10 +13,10 @@ from functools import partial
 from importlib import import_module
 from typing import Final
 
-from pyraft.host import DataDirectoryError, GroupOptions, Host, HostError, HostOptions, LogError, new_event_loop
+from pyraft.host import DataDirectoryError, GroupOptions, Host, HostOptions, new_event_loop
 from pyraft.user_input import argument, escape_record, typed_list, typed_members, typed_path, typed_text
 
-from . import certificates, settings
+from . import certificates, exits, settings
 from .node import MAX_CONNECTIONS, Node
 from .routes import Routes
 from .states import StateOptions
@@ -46,9 +46,8 @@ def main(arguments: list[str]) -> int:
         options, group_options, state = settings.read(given)
     except ValueError as error:
         parser.error(str(error))
-    except DataDirectoryError as error:
-        logging.error("node %d stops: %s", given.id, error)
-        return 1
+    except (DataDirectoryError, OSError) as error:
+        return exits.report(given.id, error)
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         return runner.run(_run_until_signal(_run(options, group_options, state, given), options.node))
 
@@ -126,7 +125,11 @@ async def _run(options: HostOptions, group_options: GroupOptions, state: StateOp
             routes = await stack.enter_async_context(Routes(servers, tls=options.tls))
             for known in (node.meta.map, node.agent.map):  # keys are served although the meta group may have no quorum
                 routes.learn(known)
-            server, _ = await serve(routes, given.grpc, credentials)
+            try:
+                server, _ = await serve(routes, given.grpc, credentials)
+            except RuntimeError:
+                text = f"cannot listen at {given.grpc}: it is in use, or no address of this machine"
+                raise OSError(errno.EADDRINUSE, text) from None
             stack.push_async_callback(server.stop, _GRACE_SECONDS)
         if given.http:
             from . import page
@@ -159,15 +162,6 @@ async def _run_until_signal(work: Coroutine[None, None, None], node: int) -> int
         await task
     except asyncio.CancelledError:
         return 0
-    except (
-        OSError,
-        ValueError,
-        RuntimeError,
-        ImportError,
-        DataDirectoryError,
-        LogError,
-        HostError,
-        sqlite3.Error,
-    ) as error:
-        logging.error("node %d stops: %s", node, error)
-    return 1
+    except Exception as error:
+        return exits.report(node, error)
+    return exits.BUG  # the work only ends by an error

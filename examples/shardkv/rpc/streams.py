@@ -7,6 +7,7 @@ of its own, so that heartbeats never wait behind a snapshot. Nothing here is par
 from __future__ import annotations
 
 import asyncio
+import errno
 import ssl
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -121,7 +122,8 @@ class GrpcStreams:
             else:
                 port = server.add_secure_port(address, _server_credentials(self._files))
         except RuntimeError:
-            raise OSError(f"cannot listen at {address}: it is in use, or no address of this machine") from None
+            text = f"cannot listen at {address}: it is in use, or no address of this machine"
+            raise OSError(errno.EADDRINUSE, text) from None
         await server.start()
         return _Server(f"{address.rpartition(':')[0]}:{port}", server)
 

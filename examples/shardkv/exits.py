@@ -1,0 +1,61 @@
+"""Exits: the line and the status with which `serve` ends, by cause. They are those of raftexample."""
+
+from __future__ import annotations
+
+import errno
+import logging
+import os
+import socket
+import sqlite3
+from typing import Final
+
+from pyraft import NodeFailedError
+from pyraft.host import DataDirectoryError, GroupError, HostError, LogError
+
+REFUSED: Final = 1
+"""Another start would end in the same way: a damaged or locked directory, a file that cannot be read."""
+BUG: Final = 70
+DISK: Final = 74
+"""The disk is full, fails or hangs."""
+TRY_AGAIN: Final = 75
+"""A port is taken, or an address or a name is not there yet."""
+
+_DISK_ERRORS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
+_ADDRESS_ERRORS: Final = (errno.EADDRINUSE, errno.EADDRNOTAVAIL)
+_SQLITE_NAMES: Final = {errno.ENOSPC: "SQLITE_FULL", errno.EIO: "SQLITE_IOERR"}
+_OF_FILES: Final = ("SQLITE_CORRUPT", "SQLITE_NOTADB", "SQLITE_CANTOPEN", "Corruption", "IO error")
+
+
+def report(node: int, error: BaseException) -> int:
+    """Log why a node stops, and return the status for that cause. Only a bug gets a traceback."""
+    if isinstance(error, GroupError) and error.__cause__ is not None:  # the group has failed while it was opened
+        error = error.__cause__
+    if isinstance(error, NodeFailedError):
+        error = error.cause
+    error = as_system_error(error)
+    status = _status(error)
+    logging.error("node %d stops: %s", node, error, exc_info=error if status == BUG else None)
+    return status
+
+
+def _status(error: BaseException) -> int:
+    if isinstance(error, DataDirectoryError):
+        return DISK if error.is_disk_failure else REFUSED
+    if isinstance(error, LogError):
+        return DISK
+    if isinstance(error, OSError):
+        if isinstance(error, socket.gaierror) or error.errno in _ADDRESS_ERRORS:
+            return TRY_AGAIN
+        return DISK if error.errno in _DISK_ERRORS or isinstance(error, TimeoutError) else REFUSED
+    return REFUSED if isinstance(error, ValueError | ImportError | HostError) else BUG
+
+
+def as_system_error(error: BaseException) -> BaseException:
+    """Return an OSError for an error of a database that comes from its disk or its files; any other as it is."""
+    if not isinstance(error, sqlite3.Error) and type(error) is not Exception:  # RocksDB's binding has no other kind
+        return error
+    name, text = getattr(error, "sqlite_errorname", ""), str(error)
+    for number in _DISK_ERRORS:
+        if name.startswith(_SQLITE_NAMES.get(number, ())) or os.strerror(number) in text:
+            return OSError(number, text)
+    return OSError(text) if (name or text).startswith(_OF_FILES) else error
