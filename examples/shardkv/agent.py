@@ -107,7 +107,6 @@ class Agent:
             with suppress(GroupError):  # the next map decides what becomes of it
                 await self._open_own(self.map)
             while True:
-                self._states.measure()
                 await self._look()
                 await asyncio.sleep(_LOOK_SECONDS)
         finally:

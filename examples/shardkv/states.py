@@ -12,7 +12,7 @@ import logging
 import shutil
 import threading
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -131,17 +131,21 @@ class States:
             await asyncio.to_thread(work)
 
     def close(self) -> None:
-        """Close all files."""
-        with self._lock:
+        """Close all files, also if some of them raise."""
+        with self._lock, ExitStack() as closing:
             while self._durable:
-                self._durable.popitem()[1].close()
+                closing.callback(self._durable.popitem()[1].close)
 
     def measure(self) -> None:
-        """Look how much space the disks have."""
+        """Look how much space the disks have. Free pages within the databases count, up to half of what is needed: logs
+        and other groups cannot use them.
+        """
         shortage, least = "", self._options.min_free_bytes
+        reusable = min(least // 2, sum(shard.reusable_bytes() for shard in list(self._durable.values())))
         for path in self._disks:
             with suppress(OSError):  # it is not made yet
-                if shutil.disk_usage(path).free < least:
+                has_states = reusable > 0 and path.stat().st_dev == self._disks[-1].stat().st_dev
+                if shutil.disk_usage(path).free + (reusable if has_states else 0) < least:
                     shortage = f"node {self._node} has less than {least} bytes free at {path}"
         if shortage != self.shortage:
             logger.warning(

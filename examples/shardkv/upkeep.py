@@ -53,6 +53,7 @@ class Upkeep:
         tasks: dict[int, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as running:
             while True:
+                self._states.measure()
                 tasks = {number: task for number, task in tasks.items() if not task.done()}
                 tasks |= {number: running.create_task(_attempt(work)) for number, work in self._due(tasks.keys())}
                 await asyncio.sleep(_LOOK_SECONDS)

@@ -1,8 +1,11 @@
 """A shard on the disk does what one in memory does, and their snapshots are the same bytes."""
 
+import asyncio
 import importlib.util
+import shutil
 from contextlib import ExitStack, closing
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
@@ -10,9 +13,10 @@ from examples.shardkv.levels import LEVELS
 from examples.shardkv.shard import Shard, durable, machine, records, table
 from examples.shardkv.shard.commands import NO_COMMAND, Code, Kind, Operation, Order, Reply, Step
 from examples.shardkv.shard.durable import DurableShard
+from examples.shardkv.shard.in_sqlite import SqliteDatabase
 from examples.shardkv.shard.records import ALL_BUCKETS, Page
 from examples.shardkv.slots import slot_of
-from examples.shardkv.states import database_of
+from examples.shardkv.states import StateOptions, States, database_of
 from pyraft.host import Members, MemoryFiles, NewerVersionError, Request, SnapshotStore
 from raftpb import SnapshotMetadata
 
@@ -150,3 +154,15 @@ def test_a_page_of_few_buckets_does_not_read_a_whole_slot(monkeypatch):
         copy.replace(page)
     assert len(pages) > 10
     assert copy.sums()[:16] == source.sums()[:16] != bytes(16)
+
+
+@pytest.mark.parametrize(("free", "is_short"), [(900, False), (400, True)])
+def test_free_pages_count_for_up_to_half_of_the_space_that_is_needed(tmp_path, monkeypatch, free, is_short):
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=free))
+    with closing(States(StateOptions(min_free_bytes=1000), 1, tmp_path)) as states:
+        asyncio.run(states.open(1))
+        states.measure()
+        assert states.shortage
+        monkeypatch.setattr(SqliteDatabase, "reusable_bytes", lambda _: 5000)
+        states.measure()
+        assert bool(states.shortage) == is_short

@@ -77,6 +77,14 @@ class Database(Table, Protocol):
         """As in DurableStateMachine."""
         ...
 
+    def reclaim_space(self) -> bool:
+        """As in DurableStateMachine."""
+        ...
+
+    def reusable_bytes(self) -> int:
+        """Return how much of its files is free for new rows."""
+        ...
+
     def close(self) -> None:
         """Close the files."""
         ...
@@ -181,6 +189,14 @@ class DurableShard(BaseShard):
     def sync(self) -> None:
         """As in DurableStateMachine."""
         self._database.sync()
+
+    def reclaim_space(self) -> bool:
+        """As in DurableStateMachine."""
+        return self._database.reclaim_space()
+
+    def reusable_bytes(self) -> int:
+        """Return how much of the database's files is free for new rows."""
+        return self._database.reusable_bytes()
 
     def close(self) -> None:
         """Close the files."""

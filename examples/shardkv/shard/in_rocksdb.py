@@ -38,6 +38,10 @@ class RocksDatabase(RocksStateMachine):
         """As in Rows."""
         return self.pairs.items(first, end)
 
+    def reusable_bytes(self) -> int:
+        """As in Database. RocksDB writes no file twice."""
+        return 0
+
     def freeze(self) -> Frozen:
         """As in Database."""
         return self.capture()
