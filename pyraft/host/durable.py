@@ -27,6 +27,7 @@ from typing import Final, TypeVar
 
 from pyraft.host.base import forks
 from pyraft.host.durable_connection import StateConnection
+from pyraft.host.durable_settings import Query
 from pyraft.host.log.directory import DataDirectoryError, holds_data, sync_directory
 from pyraft.host.log.watch import Watch
 from pyraft.host.machine import Request
@@ -105,7 +106,7 @@ class SqliteStateMachine(ABC):
         if holds_data(path.with_name(f"{path.name}-wal")) and not holds_data(path):  # SQLite would delete it
             raise state_error(path, "is missing or empty, but its write-ahead log is there")
         try:
-            database = _Database(path, self.schema)
+            database = _Database(path, self)
         except sqlite3.DatabaseError as error:
             if getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
                 raise state_error(path, f"is damaged: {error}") from error
@@ -114,6 +115,17 @@ class SqliteStateMachine(ABC):
             if _OWN.fullmatch(name) and not name.startswith(path.name):
                 (self._directory / name).unlink()
         return generation, database
+
+    def set_up_connection(self, connection: sqlite3.Connection) -> None:  # noqa: B027
+        """Set pragmas, functions, collations and the like. Called for each new connection, before `schema` is run:
+        first within `__init__`, later in other threads.
+        """
+
+    def reply_to_violation(self, request: Request, error: sqlite3.IntegrityError) -> bytes:
+        """Return the reply to a request that has left a deferred constraint violated without calling `commit`. What it
+        has done since its last `commit` is undone.
+        """
+        return str(error).encode()
 
     @abstractmethod
     def apply_request(self, connection: sqlite3.Connection, request: Request) -> bytes:
@@ -125,13 +137,19 @@ class SqliteStateMachine(ABC):
         """As in StateMachine."""
         self._database.check_files()
         connection = self._database.connection
+        for replaced in self._replaced:  # its transaction may lock an attached database
+            sqlite3.Connection.rollback(replaced.connection)
+        if self._database.is_read:
+            self._database.is_read = False
+            connection.finish_cursors()
         connection.hold()
-        return [connection.run_request(self.apply_request, request) for request in requests]
+        return [connection.run_request(self.apply_request, request, self.reply_to_violation) for request in requests]
 
     def saved(self) -> bytes:
         """As in DurableStateMachine."""
-        row = self.connection.execute("SELECT data FROM pyraft_saved WHERE id = 1").fetchone()
-        return b"" if row is None else bytes(row[0])
+        self._database.connection.check()
+        rows = self._database.connection.query("SELECT data FROM pyraft_saved WHERE id = 1")
+        return bytes(rows[0][0]) if rows else b""
 
     def save(self, saved: bytes) -> None:
         """As in DurableStateMachine."""
@@ -142,19 +160,18 @@ class SqliteStateMachine(ABC):
             # SQLite begins the write-ahead log anew only if a transaction finds all of it in the database. While
             # requests come without a pause, that can be between two transactions alone, which is here.
             self._is_long = False
-            self._database.checkpoint(self.connection, wait=False)
+            with _unless_in_use():
+                self._database.checkpoint(self._database.connection.query, wait=False)
 
     def reclaim_space(self) -> bool:
         """As in DurableStateMachine."""
         forks.check(self)
         self._close(self._unused)
         self._close(self._replaced)
-        try:
-            return self._database.reclaim_space()
-        except sqlite3.OperationalError as error:  # these leave the state as it was
-            if error.sqlite_errorcode & 0xFF not in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
-                raise
-            return True
+        has_more = True
+        with _unless_in_use():
+            has_more = self._database.reclaim_space()
+        return has_more
 
     def reusable_bytes(self) -> int:
         """Return how much of the database's file was free at the last commit. New rows go there first."""
@@ -173,7 +190,7 @@ class SqliteStateMachine(ABC):
         with closing(_connect(path, "rw", sqlite3.Connection)) as connection:
             connection.execute("PRAGMA synchronous=FULL")
             for _ in range(_CHECKPOINTS):  # until it has overtaken what is committed meanwhile
-                written, emptied = database.checkpoint(connection, wait=True)
+                written, emptied = database.checkpoint(lambda sql: connection.execute(sql).fetchall(), wait=True)
                 if written == emptied:
                     (pages,) = connection.execute("PRAGMA page_count").fetchone()
                     most = max(_LONG_PAGES, pages // _LONG_SHARE)
@@ -183,7 +200,9 @@ class SqliteStateMachine(ABC):
 
     def capture(self) -> _Capture:
         """As in FileStateMachine."""
-        return _Capture(self._database.path, self._directory / f"snapshot-{next(self._numbers)}.db")
+        return _Capture(
+            self._database.path, self._directory / f"snapshot-{next(self._numbers)}.db", self.set_up_connection
+        )
 
     def install_files(self, reader: SnapshotReader) -> None:
         """As in FileStateMachine."""
@@ -211,19 +230,19 @@ class SqliteStateMachine(ABC):
         _remove(arriving)
         try:
             copy(arriving)
-            with closing(_Database(arriving, self.schema)) as database:
+            with closing(_Database(arriving, self)) as database:
                 database.connection.execute("BEGIN")
                 fill(database.connection)
                 database.save(saved)
-                database.connection.execute("PRAGMA synchronous=FULL")
-                database.connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+                database.connection.query("PRAGMA synchronous=FULL")
+                database.connection.query("PRAGMA wal_checkpoint(TRUNCATE)")
             self._place.rename(arriving, path)
         except BaseException:  # perhaps there is no space: it must not be in the way of the log as well
             _remove(arriving)
             raise
         self._generation += 1
         sync_directory(self._directory)
-        replaced, self._database = self._database, _Database(path, self.schema)
+        replaced, self._database = self._database, _Database(path, self, self._database.connection)
         self.connection = self._database.connection
         self._replaced.append(replaced)
 
@@ -248,11 +267,13 @@ class SqliteStateMachine(ABC):
 class _Database:
     """An open database, and the index of its write-ahead log."""
 
-    def __init__(self, path: Path, schema: str) -> None:
+    def __init__(self, path: Path, machine: SqliteStateMachine, before: StateConnection | None = None) -> None:
         self.path = path
         self._checkpointing = threading.Lock()
         self._index = -1
         self.reusable_bytes = 0
+        self.is_read = False
+        """A reader has kept the write-ahead log from being emptied: perhaps a cursor of `connection`."""
         self._written = 0
         """The pages in the write-ahead log at the last `reclaim_space`."""
         self._keeps_wal = holds_data(path.with_name(f"{path.name}-wal"))
@@ -270,8 +291,11 @@ class _Database:
             connection.execute(_SAVED)
             if connection.execute("SELECT 1 FROM pyraft_saved WHERE id = 2").fetchone():
                 raise state_error(path, "has requests without their index: the application has committed them itself")
-            connection.executescript(schema)
-            connection.execute("PRAGMA wal_autocheckpoint=0")  # whatever the schema says: see `checkpoint`
+            machine.set_up_connection(connection)
+            connection.executescript(machine.schema)
+            if before is not None:
+                before.hand_over(connection)
+            connection.query("PRAGMA wal_autocheckpoint=0")  # whatever the schema says: see `checkpoint`
             # It stays open. To close a file gives up all locks of the process on it, and SQLite has some on this one;
             # then the next process that looks at the database empties the index under us
             # (sqlite.org/howtocorrupt.html, 2.2).
@@ -321,6 +345,7 @@ class _Database:
             with closing(_connect(self.path, "rw", sqlite3.Connection)) as connection:
                 connection.execute("PRAGMA busy_timeout=0")
                 is_busy, self._written, _ = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
+            self.is_read = bool(is_busy)
             return not is_busy
         except sqlite3.OperationalError as error:
             if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_CANTOPEN:  # perhaps there is no file descriptor left
@@ -334,7 +359,7 @@ class _Database:
         last, copied = self._pages()
         return last - copied
 
-    def checkpoint(self, connection: sqlite3.Connection, *, wait: bool) -> tuple[int, int]:
+    def checkpoint(self, query: Query, *, wait: bool) -> tuple[int, int]:
         """Copy pages into the database; return how many the write-ahead log has, and how many of them are copied. Do
         nothing if another thread is at it, unless told to `wait`.
 
@@ -347,7 +372,7 @@ class _Database:
         try:
             last, copied = self._pages() if self._index >= 0 else (0, 0)
             if last > copied:
-                _, last, copied = connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
+                _, last, copied = query("PRAGMA wal_checkpoint(PASSIVE)")[0]
             return last, copied
         finally:
             self._checkpointing.release()
@@ -379,11 +404,12 @@ class _Database:
 class _Capture:
     """The state as a read transaction sees it."""
 
-    def __init__(self, path: Path, copy: Path) -> None:
+    def __init__(self, path: Path, copy: Path, set_up: Callable[[sqlite3.Connection], None]) -> None:
         self._copy = copy
         forks.own(self)
         try:
             self._connection = _connect(path, "rw", sqlite3.Connection)
+            set_up(self._connection)
             self._connection.execute("BEGIN")
             self._connection.execute("SELECT data FROM pyraft_saved").fetchone()  # from here on it sees no change
         except sqlite3.OperationalError as error:  # perhaps there is no file descriptor left
@@ -421,6 +447,16 @@ class _Capture:
 
     def close(self) -> None:
         self._connection.close()
+
+
+@contextmanager
+def _unless_in_use() -> Iterator[None]:
+    """For work that can wait: ignore a reader in its way, and a full disk. The state stays as it was."""
+    try:
+        yield
+    except sqlite3.OperationalError as error:
+        if error.sqlite_errorcode & 0xFF not in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
+            raise
 
 
 def _connect(path: Path, mode: str, kind: type[C]) -> C:

@@ -9,6 +9,10 @@ back requests that were acknowledged. So each request runs in a savepoint, and t
     with connection:                 one of the two, as usual
     executescript()                  as commit(), then statement by statement
 
+A request finds the connection the same on every node: `last_insert_rowid` and the counts of changes begin anew, its
+pragmas and TEMP tables end with it, deferred constraints are checked when it commits, and other cursors are finished
+before they get in its way.
+
 If SQLite ends the transaction itself, or a statement fails for a reason that other nodes do not have, nothing more is
 applied or saved, even if the application has caught the error. The next start applies the log from the last save on.
 """
@@ -17,23 +21,40 @@ from __future__ import annotations
 
 import re
 import sqlite3
+from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import suppress
-from functools import lru_cache, wraps
+from contextlib import contextmanager, suppress
+from functools import lru_cache, partial, wraps
+from threading import get_ident
 from types import TracebackType
 from typing import Any, Final, Literal, Self
+from weakref import WeakSet
 
 from pyraft.host.base import forks
+from pyraft.host.durable_settings import Settings, temporary_tables
 
 _GAP: Final = r"(?>(?:[\s;\ufeff]++|--[^\n]*+|/\*.*?\*/)*)"
 _CONTROL: Final = re.compile(
     rf"{_GAP}(?:BEGIN|COMMIT|END|(?P<rollback>ROLLBACK)(?!(?:{_GAP}\w++){{0,2}}{_GAP}TO\b))\b",
     re.IGNORECASE | re.DOTALL,
 )
+_VERB: Final = re.compile(rf"{_GAP}(\w*)", re.DOTALL)
+_TEMP: Final = re.compile(r"\btemp(orary)?\b", re.IGNORECASE)
+_DEFINING: Final = frozenset({"CREATE", "DROP", "ALTER", "REINDEX", "ANALYZE", "PRAGMA"})
 _TOKEN: Final = re.compile(r"""'[^']*+'|"[^"]*+"|`[^`]*+`|\[[^]]*+]|--[^\n]*+|/\*.*?\*/|;""", re.DOTALL)
 _BEGIN_REQUEST: Final = "SAVEPOINT pyraft_request"
 _END_REQUEST: Final = "RELEASE pyraft_request"
 _UNDO_REQUEST: Final = "ROLLBACK TO pyraft_request"
+_PROBE: Final = (
+    "CREATE TEMP TABLE IF NOT EXISTS pyraft_parent (key TEXT COLLATE pyraft_probe PRIMARY KEY)",
+    "CREATE TEMP TABLE IF NOT EXISTS pyraft_child (id INTEGER PRIMARY KEY, "
+    "key TEXT REFERENCES pyraft_parent DEFERRABLE INITIALLY DEFERRED)",
+    "INSERT OR IGNORE INTO temp.pyraft_parent VALUES ('')",
+    "INSERT OR IGNORE INTO temp.pyraft_child VALUES (1, '')",
+)
+"""SQLite counts the violations of deferred constraints, but sqlite3 cannot ask for the count. When a foreign key is
+changed, SQLite looks its old value up only if the count is not zero (fkLookupParent in fkey.c). A collation sees
+that lookup."""
 _SAME_EVERYWHERE: Final = frozenset(
     {
         sqlite3.SQLITE_ERROR,
@@ -42,7 +63,6 @@ _SAME_EVERYWHERE: Final = frozenset(
         sqlite3.SQLITE_TOOBIG,
         sqlite3.SQLITE_RANGE,
         sqlite3.SQLITE_AUTH,
-        sqlite3.SQLITE_LOCKED,
         sqlite3.SQLITE_READONLY,
         sqlite3.SQLITE_INTERRUPT,
     }
@@ -59,6 +79,20 @@ _ENDED: Final = (
 _execute: Final = sqlite3.Connection.execute
 
 
+def _lasting(name: str, keys: int) -> Any:
+    """Return a method whose effect the next connection gets too. Its first `keys` arguments say what it replaces."""
+
+    def call(connection: StateConnection, *arguments: Any, **options: Any) -> Any:
+        connection = connection.present()
+        result = getattr(sqlite3.Connection, name)(connection, *arguments, **options)
+        key = (name, *arguments[:keys], *(options.get(one) for one in ("name", "narg", "n_arg")))
+        connection.calls.pop(key, None)
+        connection.calls[key] = lambda other: getattr(other, name)(*arguments, **options)
+        return result
+
+    return call
+
+
 class StateConnection(sqlite3.Connection):
     """An ordinary connection, except between `hold` and `save`."""
 
@@ -67,6 +101,32 @@ class StateConnection(sqlite3.Connection):
     _is_saving = False
     _is_applying = False
     _problem = ""
+    _next: StateConnection | None = None
+    """The connection to the snapshot that has replaced this state."""
+    _own_thread = 0
+    """The thread that runs a statement of the host, which is no matter for the application's authorizer."""
+    _has_defined = False
+    """The transaction may have changed a schema. Then each rollback to a savepoint ends all cursors."""
+    _comparisons = 0
+    _usual_comparisons = 0
+    """Those of the probe while no constraint is violated; 0 if foreign keys are off."""
+    _was_refused = False
+    """The request knows that what it has done breaks a deferred constraint."""
+    _settings: Settings | None = None
+    """As they were before the request, if it may have changed them."""
+    _temporary: list[str] | None = None
+    """The names of TEMP tables; None if they have to be read again."""
+    _changes_before = 0
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self.calls: dict[tuple[object, ...], Callable[[StateConnection], object]] = {}
+        """What the application has registered."""
+        self.cursors: WeakSet[_Cursor] = WeakSet()
+        """Those that may have rows left."""
+        self._request = 0
+        super().create_collation("pyraft_probe", self._compare)
+        super().create_function("total_changes", 0, lambda: self.total_changes)
 
     # -- for the state machine
 
@@ -79,22 +139,108 @@ class StateConnection(sqlite3.Connection):
             self._is_held = True
             # Only `save` deletes this row: it shows a commit that went past this class to the next start.
             _execute(self, "REPLACE INTO pyraft_saved VALUES (2, x'')")
+            had_probe, self._usual_comparisons, self._has_defined = self._usual_comparisons > 0, 0, False
+            if self.number("foreign_keys"):  # it cannot change within a transaction
+                if not had_probe:
+                    self.finish_cursors()
+                    self._has_defined = True
+                for statement in _PROBE:
+                    self.query(statement)
+                self._usual_comparisons = self._probe()
+            if self.number("defer_foreign_keys"):  # the next commit would end it
+                self.query("PRAGMA defer_foreign_keys=OFF")
 
-    def run_request(self, apply: Callable[[sqlite3.Connection, Any], bytes], request: object) -> bytes:
-        """Return what `apply` returns for `request`. Raises what that raises, and as `check`."""
-        self._is_applying = True
+    def run_request(
+        self,
+        apply: Callable[[sqlite3.Connection, Any], bytes],
+        request: object,
+        refuse: Callable[[Any, sqlite3.IntegrityError], bytes],
+    ) -> bytes:
+        """Return what `apply` returns for `request`, or `refuse` if it has left a deferred constraint violated. Raises
+        what they raise, and as `check`.
+        """
+        self._is_applying, self._was_refused = True, False
+        self._request += 1
         try:
+            _execute(self, "REPLACE INTO pyraft_saved VALUES (0, x'')")  # for last_insert_rowid() and changes()
+            self._changes_before = super().total_changes
             _execute(self, _BEGIN_REQUEST)
             reply = apply(self, request)
             self.check()
+            if self._is_violated():
+                self._before_rollback()
+                _execute(self, _UNDO_REQUEST)
+                reply = reply if self._was_refused else refuse(request, _violation())
+            if self._settings is not None:
+                self.finish_cursors(with_own=True)
+                self._end_deferring()
+                self._settings.put(self.query)
+                self._settings = self._temporary = None
             _execute(self, _END_REQUEST)
         except BaseException as error:
             self.check()
             self._problem = f"a request was applied in part: {error!r}"
             raise
         finally:
-            self._is_applying = False
+            self._is_applying, self._changes_before = False, 0
         return reply
+
+    def _compare(self, one: str, other: str) -> int:
+        self._comparisons += 1
+        return 0
+
+    def _probe(self) -> int:
+        self._comparisons = 0
+        self.query("UPDATE temp.pyraft_child SET key = key WHERE id = 1")
+        return self._comparisons
+
+    def _is_violated(self) -> bool:
+        if not self._usual_comparisons:
+            return False
+        if self._settings is None or not self.number("query_only"):
+            return self._probe() > self._usual_comparisons
+        self.query("PRAGMA query_only=OFF")
+        is_violated = self._is_violated()
+        self.query("PRAGMA query_only=ON")
+        return is_violated
+
+    def _before_rollback(self) -> None:
+        """Finish the request's cursors in any case: `_has_defined` differs between nodes."""
+        for cursor in list(self.cursors) if self.cursors else ():
+            if self._has_defined or self._is_own_cursor(cursor):
+                cursor.read_ahead()
+
+    def _end_deferring(self) -> None:
+        if self._settings is not None:
+            self.query("PRAGMA defer_foreign_keys=OFF")
+
+    def finish_cursors(self, *, with_own: bool = False) -> None:
+        """Read the rest of each cursor into memory; those of the present request only if told to."""
+        for cursor in list(self.cursors):
+            if with_own or not self._is_own_cursor(cursor):
+                cursor.read_ahead()
+
+    def _is_own_cursor(self, cursor: _Cursor) -> bool:
+        return self._is_applying and cursor.pyraft_request == self._request
+
+    def hand_over(self, to: StateConnection) -> None:
+        """Give `to` all that the application has set. From then on it gets all calls of this connection."""
+        for call in list(self.calls.values()):
+            call(to)
+        settings = Settings.of(self.query)
+        settings.put(to.query)
+        for name in settings.in_memory(self.query):
+            with self._as_host(), to._as_host():
+                to.deserialize(self.serialize(name=name), name=name)
+        to.row_factory, to.text_factory = self.row_factory, self.text_factory
+        self._next = to
+
+    def present(self) -> StateConnection:
+        """Return the connection to the present state: the application may have kept an earlier one."""
+        connection = self
+        while connection._next is not None:
+            connection = connection._next
+        return connection
 
     def save(self, saved: bytes) -> None:
         """Commit all requests together with `saved`, while other threads may read. Raises as `check`."""
@@ -111,15 +257,36 @@ class StateConnection(sqlite3.Connection):
             raise
         self._is_saving = False
 
+    def query(self, sql: str, *parameters: object) -> list[Any]:
+        """Return the rows of a statement of the host, whatever the application has set."""
+        factory, thread = self.text_factory, get_ident()
+        if factory is not str:  # the event loop may read meanwhile
+            self.text_factory = lambda text: text.decode() if get_ident() == thread else factory(text)
+        self._own_thread = thread
+        try:  # The comment keeps the application from finding it among the statements that are authorized already.
+            return sqlite3.Cursor(self).execute(f"{sql} -- pyraft", parameters).fetchall()
+        finally:
+            self._own_thread = 0
+            if factory is not str:
+                self.text_factory = factory
+
     def number(self, pragma: str) -> int:
-        """Return the value of a pragma, whatever the application's `row_factory` is."""
-        cursor = sqlite3.Cursor(self)
-        return int(cursor.execute(f"PRAGMA {pragma}").fetchall()[0][0])
+        """Return the value of a pragma."""
+        return int(self.query(f"PRAGMA {pragma}")[0][0])
 
     def shrink(self, pages: int) -> None:
         """Take so many free pages off the end of the database, after `save`."""
         if not self.in_transaction:
-            sqlite3.Cursor(self).executescript(f"PRAGMA incremental_vacuum({pages})")
+            with self._as_host():  # `execute` would stop after the first page
+                sqlite3.Cursor(self).executescript(f"PRAGMA incremental_vacuum({pages})")
+
+    @contextmanager
+    def _as_host(self) -> Iterator[None]:
+        self._own_thread = get_ident()
+        try:
+            yield
+        finally:
+            self._own_thread = 0
 
     def check(self) -> None:
         """Raise RuntimeError, from then on always, if the tables may differ from what the applied requests make."""
@@ -130,11 +297,14 @@ class StateConnection(sqlite3.Connection):
         if self._problem:
             raise RuntimeError(f"the SQLite state cannot be used until it is opened again: {self._problem}")
 
-    def note_error(self, error: Exception) -> None:
+    def note_error(self, error: Exception, verb: str = "") -> None:
         """Take note of an error that the application is about to get, and may catch."""
         code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR) & 0xFF
         if self._is_applying and not self._problem:
-            if isinstance(error, MemoryError) or code not in _SAME_EVERYWHERE:
+            if code == sqlite3.SQLITE_LOCKED:
+                if verb != "PRAGMA" and not any(map(self._is_own_cursor, self.cursors)):
+                    self._problem = f"a request has failed on this node alone: {error!r}; a blob or cursor is open"
+            elif isinstance(error, MemoryError) or code not in _SAME_EVERYWHERE:
                 self._problem = f"a request has failed on this node alone: {error!r}; check the disk and its space"
             elif not self.in_transaction:
                 self._problem = f"after {error!r}, {_ENDED}"
@@ -144,29 +314,100 @@ class StateConnection(sqlite3.Connection):
         self.check()
         control = _control(sql) if self._is_held or self._is_saving else None
         if control is not None and self._is_applying:
+            self._was_refused = _END_REQUEST in control and self._is_violated()
+            if self._was_refused:
+                raise _violation()
+            if _UNDO_REQUEST in control:
+                self._before_rollback()
             for statement in control:
                 _execute(self, statement)
+            self._end_deferring()
+            self._temporary = None if self._settings is not None else self._temporary
         return control is not None
+
+    def prepare(self, sql: str) -> str:
+        """Do what has to come before a statement of the application; return its first word."""
+        verb, names_temp = _kind(sql)
+        if verb == "SELECT":
+            return verb
+        if self._is_applying:
+            if verb in ("ATTACH", "DETACH"):
+                raise sqlite3.OperationalError(f"a request cannot {verb}: no snapshot would have that database")
+            if self._settings is None and (verb == "PRAGMA" or names_temp or self._names_temporary(sql)):
+                self._settings = Settings.of(self.query)
+            if verb in _DEFINING or self._settings is not None:
+                self._has_defined = True
+                self.finish_cursors()
+            if verb == "ROLLBACK":
+                self._before_rollback()
+        elif verb in _DEFINING:
+            self._temporary = None
+        return verb
+
+    def _names_temporary(self, sql: str) -> bool:
+        if self._temporary is None:
+            self._temporary = temporary_tables(self.query)
+        return bool(self._temporary) and any(name in sql.lower() for name in self._temporary)
+
+    def watch(self, cursor: _Cursor) -> None:
+        """Take note of a cursor that has rows to give."""
+        cursor.pyraft_request = self._request if self._is_applying else 0
+        self.cursors.add(cursor)
 
     # -- for the application
 
+    create_function = _lasting("create_function", 2)
+    create_aggregate = _lasting("create_aggregate", 2)
+    create_window_function = _lasting("create_window_function", 2)
+    create_collation = _lasting("create_collation", 1)
+    set_progress_handler = _lasting("set_progress_handler", 0)
+    set_trace_callback = _lasting("set_trace_callback", 0)
+    setlimit = _lasting("setlimit", 1)
+    setconfig = _lasting("setconfig", 1)
+    enable_load_extension = _lasting("enable_load_extension", 0)
+
+    def load_extension(self, path: str, /, **options: Any) -> None:
+        """As in sqlite3."""
+        sqlite3.Connection.load_extension(self, path, **options)
+
+        def load(other: StateConnection) -> None:
+            other.enable_load_extension(True)  # the application has perhaps switched it off since
+            other.load_extension(path, **options)
+
+        self.calls["load_extension", path] = load
+
+    def set_authorizer(self, authorizer_callback: Any) -> None:
+        """As in sqlite3."""
+        own = self.present()
+
+        def authorize(*arguments: Any) -> Any:
+            return sqlite3.SQLITE_OK if own._own_thread == get_ident() else authorizer_callback(*arguments)
+
+        sqlite3.Connection.set_authorizer(own, None if authorizer_callback is None else authorize)
+        own.calls["set_authorizer",] = partial(StateConnection.set_authorizer, authorizer_callback=authorizer_callback)
+
+    @property
+    def total_changes(self) -> int:
+        """As in sqlite3; within a request, since its start."""
+        return super().total_changes - self._changes_before if self._next is None else self._next.total_changes
+
     def cursor(self, factory: Any = sqlite3.Cursor) -> Any:
         """As in sqlite3."""
-        return super().cursor(_guarded(factory) if isinstance(factory, type) else factory)
+        return sqlite3.Connection.cursor(self.present(), _guarded(factory) if isinstance(factory, type) else factory)
 
     def execute(self, sql: str, parameters: Any = (), /) -> sqlite3.Cursor:
         """As in sqlite3."""
-        return super().cursor(_Cursor).execute(sql, parameters)
+        return sqlite3.Connection.cursor(self.present(), _Cursor).execute(sql, parameters)
 
     def executemany(self, sql: str, parameters: Any, /) -> sqlite3.Cursor:
         """As in sqlite3."""
-        cursor = super().cursor(_Cursor)
+        cursor = sqlite3.Connection.cursor(self.present(), _Cursor)
         cursor.executemany(sql, parameters)
         return cursor
 
     def executescript(self, script: str, /) -> sqlite3.Cursor:
         """As in sqlite3."""
-        cursor = super().cursor(_Cursor)
+        cursor = sqlite3.Connection.cursor(self.present(), _Cursor)
         cursor.executescript(script)
         return cursor
 
@@ -176,33 +417,49 @@ class StateConnection(sqlite3.Connection):
             # While a cursor is unfinished, as in the traceback of a failed request, closing would keep the lock.
             with suppress(sqlite3.Error):
                 super().rollback()
+            for cursor in list(self.cursors):  # or the files would stay open
+                with suppress(sqlite3.Error):
+                    sqlite3.Cursor.close(cursor)
             super().close()
 
     def commit(self) -> None:
         """Keep what the present request has done; the host commits it."""
-        if not self.take_control("COMMIT"):
-            super().commit()
+        if not self.present().take_control("COMMIT"):
+            sqlite3.Connection.commit(self.present())
 
     def rollback(self) -> None:
         """Undo what the present request has done since it began, or since its last `commit`."""
-        if not self.take_control("ROLLBACK"):
-            super().rollback()
+        if not self.present().take_control("ROLLBACK"):
+            sqlite3.Connection.rollback(self.present())
+
+    def __enter__(self) -> Any:
+        return sqlite3.Connection.__enter__(self.present())
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> Literal[False]:
-        if not self.take_control("COMMIT" if kind is None else "ROLLBACK"):
-            super().__exit__(kind, error, trace)
+        connection = self.present()
+        try:
+            if not connection.take_control("COMMIT" if kind is None else "ROLLBACK"):
+                sqlite3.Connection.__exit__(connection, kind, error, trace)
+        except sqlite3.IntegrityError:
+            connection.rollback()
+            raise
         return False
 
 
-def _noting(method: Callable[..., Any]) -> Any:
-    """Return a method of a cursor that tells the connection of its errors."""
+for _name in ("setconfig", "enable_load_extension", "load_extension"):
+    if not hasattr(sqlite3.Connection, _name):  # it depends on the version and the build of Python
+        delattr(StateConnection, _name)
+
+
+def _noting(method: Callable[..., Any], ahead: Callable[..., Any]) -> Any:
+    """Return a method of a cursor that tells the connection of its errors. `ahead` takes rows that were read ahead."""
 
     @wraps(method)
     def call(cursor: Any, *arguments: Any, **options: Any) -> Any:
         try:
-            return method(cursor, *arguments, **options)
+            return (method if cursor.pyraft_rows is None else ahead)(cursor, *arguments, **options)
         except (sqlite3.Error, MemoryError) as error:
             cursor.connection.note_error(error)
             raise
@@ -210,36 +467,116 @@ def _noting(method: Callable[..., Any]) -> Any:
     return call
 
 
+def _next_row(cursor: Any) -> Any:
+    if not cursor.pyraft_rows:
+        raise StopIteration
+    row = cursor.pyraft_rows.popleft()
+    if isinstance(row, _Failed):
+        raise row.error
+    return row
+
+
+def _next_rows(cursor: Any, size: int | None = None) -> list[Any]:
+    size, left = cursor.arraysize if size is None else size, len(cursor.pyraft_rows)
+    return [_next_row(cursor) for _ in range(min(size, left) if size >= 0 else left)]
+
+
+class _Failed:
+    """In place of a row that could not be read ahead."""
+
+    def __init__(self, error: Exception) -> None:
+        self.error = error
+
+
 class _Cursor(sqlite3.Cursor):
-    """A cursor that asks its connection before each statement."""
+    """A cursor that asks its connection before each statement. The application may derive from it."""
 
     connection: StateConnection
+    pyraft_request = 0
+    """The number of the request that has run its statement; 0 for a reader."""
+    pyraft_rows: deque[Any] | None = None
+    """The rest of its rows, if they were read ahead."""
 
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
-        connection = self.connection
+        connection, verb = _begin(self), ""
         try:
-            return self if connection.take_control(sql) else super().execute(sql, parameters)
+            if connection.take_control(sql):
+                return self
+            verb = connection.prepare(sql)
+            super().execute(sql, parameters)
+        except (sqlite3.Error, MemoryError) as error:
+            connection.note_error(error, verb)
+            raise
+        if self.description is not None:
+            connection.watch(self)
+            if verb != "SELECT" and (verb != "WITH" or "returning" in sql.lower()):
+                self.read_ahead()  # no savepoint can end beside an unfinished write
+        return self
+
+    def executemany(self, sql: str, parameters: Any, /) -> Self:
+        connection = _begin(self)
+        try:
+            connection.check()
+            connection.prepare(sql)
+            return super().executemany(sql, parameters)
         except (sqlite3.Error, MemoryError) as error:
             connection.note_error(error)
             raise
 
-    @_noting
-    def executemany(self, sql: str, parameters: Any, /) -> Self:
-        self.connection.check()
-        return super().executemany(sql, parameters)
-
-    @_noting
     def executescript(self, script: str, /) -> sqlite3.Cursor:
-        if not self.connection.take_control("COMMIT"):
+        connection = _begin(self)
+        if not connection.take_control("COMMIT"):
+            connection.prepare("CREATE")  # it may
             return super().executescript(script)
         for statement in _statements(script):
             _Cursor.execute(self, statement).fetchall()
         return self
 
-    fetchone = _noting(sqlite3.Cursor.fetchone)
-    fetchmany = _noting(sqlite3.Cursor.fetchmany)
-    fetchall = _noting(sqlite3.Cursor.fetchall)
-    __next__ = _noting(sqlite3.Cursor.__next__)
+    def read_ahead(self) -> None:
+        """Finish the statement, and keep its rows for whoever reads them."""
+        self.connection.cursors.discard(self)
+        if self.pyraft_rows is None:
+            rows: deque[Any] = deque()
+            self.pyraft_rows = rows
+            try:
+                rows.extend(iter(partial(sqlite3.Cursor.__next__, self), _Failed))
+            except Exception as error:
+                if self.pyraft_request:
+                    self.connection.note_error(error)
+                rows.append(_Failed(error))
+
+    fetchone = _noting(sqlite3.Cursor.fetchone, lambda cursor: _next_row(cursor) if cursor.pyraft_rows else None)
+    fetchmany = _noting(sqlite3.Cursor.fetchmany, _next_rows)
+    fetchall = _noting(sqlite3.Cursor.fetchall, partial(_next_rows, size=-1))
+    __next__ = _noting(sqlite3.Cursor.__next__, _next_row)
+
+
+def _begin(cursor: _Cursor) -> StateConnection:
+    """Make a cursor ready for a statement, and return its connection: another one after a snapshot was installed."""
+    connection = cursor.connection.present()
+    if connection is not cursor.connection:
+        factory, size = cursor.row_factory, cursor.arraysize
+        sqlite3.Cursor.__init__(cursor, connection)
+        cursor.row_factory, cursor.arraysize = factory, size
+    if cursor.pyraft_rows is not None:
+        cursor.pyraft_rows = None
+    return connection
+
+
+def _violation() -> sqlite3.IntegrityError:
+    error = sqlite3.IntegrityError("FOREIGN KEY constraint failed")
+    error.sqlite_errorcode, error.sqlite_errorname = (
+        sqlite3.SQLITE_CONSTRAINT_FOREIGNKEY,
+        "SQLITE_CONSTRAINT_FOREIGNKEY",
+    )
+    return error
+
+
+@lru_cache(maxsize=256)
+def _kind(sql: str) -> tuple[str, bool]:
+    """Return the first word of a statement, and whether it has the word TEMP."""
+    found = _VERB.match(sql)
+    return found[1].upper() if found else "", _TEMP.search(sql) is not None
 
 
 @lru_cache(maxsize=64)

@@ -167,6 +167,7 @@ class RocksStateMachine(ABC):
         self._generation += 1
         sync_directory(self._directory)
         replaced, self.pairs = self.pairs, Pairs(path)
+        replaced.next = self.pairs
         self._replaced.append(replaced)
 
     def close(self) -> None:
@@ -197,6 +198,8 @@ class Pairs:
     def __init__(self, path: Path) -> None:
         """Open the database at `path`, or make one. Use `RocksStateMachine.pairs`."""
         self.path = path
+        self.next: Pairs | None = None
+        """The snapshot that has replaced this state. It gets the calls: the application may have kept this object."""
         forks.own(self)
         is_new = not (path / "CURRENT").exists()
         if is_new and has_records(path):  # RocksDB would begin a new database, and delete them
@@ -223,23 +226,34 @@ class Pairs:
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of `key`; None if it has none."""
-        return self._get(_PAIR + key)
+        return self._present()._get(_PAIR + key)
 
     def put(self, key: bytes, value: bytes) -> None:
         """Give `key` a value. Called by `apply_request` alone."""
-        self._changes[_PAIR + key] = self._unsaved[_PAIR + key] = value
+        # Any other type would be read back as it is until the next commit, which each node makes at another time.
+        self._present()._change(key, value if type(value) is bytes or value is None else bytes(memoryview(value)))
 
     def delete(self, key: bytes) -> None:
         """Take its value from `key`, if it has one. Called by `apply_request` alone."""
-        self._changes[_PAIR + key] = self._unsaved[_PAIR + key] = None
+        self._present()._change(key, None)
+
+    def _change(self, key: bytes, value: bytes | None) -> None:
+        self._changes[_PAIR + key] = self._unsaved[_PAIR + key] = value
+
+    def _present(self) -> Pairs:
+        pairs = self
+        while pairs.next is not None:
+            pairs = pairs.next
+        return pairs
 
     def items(self, first: bytes = b"", end: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the pairs from key `first` on, up to `end` and without it. Change nothing meanwhile."""
+        """Yield the pairs from key `first` on, up to `end` and without it. They are those at the first step."""
         first, last = _PAIR + first, b"q" if end is None else _PAIR + end
-        changes = self._changes
-        changed = sorted(key for key in changes if first <= key < last)
+        pairs = self._present()
+        changes = {key: value for key, value in pairs._changes.items() if first <= key < last}
+        changed = sorted(changes)
         at = 0
-        for key, value in self._stored(first, last):
+        for key, value in pairs._stored(first, last):
             while at < len(changed) and changed[at] < key:
                 yield from _pair(changed[at], changes)
                 at += 1

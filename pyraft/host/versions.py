@@ -13,7 +13,7 @@ which work in the same way: the machine has a second `Versions` in `format_level
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from pyraft.host.errors import NewerVersionError
 
@@ -83,6 +83,14 @@ def levels_of(machine: object) -> Versions | None:
     """Return the levels of formats that a state machine knows; None if it has none."""
     levels = getattr(machine, "format_levels", None)
     return levels if isinstance(levels, Versions) else None
+
+
+def check_state(machine: Any) -> None:
+    """Raise NewerVersionError if the state of a state machine is of a version or level that its program lacks."""
+    if isinstance(versions := getattr(machine, "versions", None), Versions):
+        versions.check(machine.version, "a state of")
+    if levels := levels_of(machine):
+        levels.check(machine.format_level, "a state of")
 
 
 @dataclass(frozen=True, slots=True)

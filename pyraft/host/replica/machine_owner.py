@@ -64,7 +64,7 @@ class MachineOwner:
 
     @property
     def is_settled(self) -> bool:
-        """True if no job runs, and a durable state machine has committed all that is applied and reclaimed its space."""
+        """True if no job runs, and a durable state machine has committed all, and reclaimed its space."""
         state = self.state
         is_saved = state.durable is None or state.saved_index == state.index
         return self.access.mode is Mode.APPLYING and is_saved and not state.may_reclaim

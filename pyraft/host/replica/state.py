@@ -21,6 +21,7 @@ from pyraft.host.membership import Context, Goal, Members
 from pyraft.host.replica.snapshots.capture import Captured, OnePiece
 from pyraft.host.snapshots.saved import SavedState, encode_host, encode_saved, read_saved
 from pyraft.host.snapshots.store import SnapshotReader
+from pyraft.host.versions import check_state
 from raftpb import ConfState, Entry, EntryType, decode_change
 
 Machine = StateMachine | FileStateMachine
@@ -327,6 +328,7 @@ class ReplicaState:
         """
         state = read_saved(reader)
         self._machine.install_files(reader)
+        check_state(self.machine)
         return state
 
     def install_snapshot(self, restored: SavedState) -> None:

@@ -20,6 +20,7 @@ from pyraft.host.snapshots.inline import with_files
 from pyraft.host.snapshots.manifest import Reference
 from pyraft.host.snapshots.saved import SavedState, decode_saved
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotStore
+from pyraft.host.versions import check_state
 from raftpb import HardState, Snapshot
 
 
@@ -59,6 +60,7 @@ def _load(group: int, storage: WritableStorage, snapshot: Snapshot, machine: Mac
             _check_replaceable(held, snapshot)
         is_foreign = is_foreign or _is_of_another_cluster(held, group, snapshot, store)
         if held.index >= storage.first_index() - 1 and not is_foreign:
+            check_state(machine)
             state.install_snapshot(held)
             hard_state, _ = storage.initial_state()
             if held.index > hard_state.commit:  # the log writes it later

@@ -22,7 +22,7 @@ from pyraft.host.replica.flag import Flag
 from pyraft.host.replica.lifecycle import Lifecycle
 from pyraft.host.replica.machine_owner import MachineOwner
 from pyraft.host.replica.snapshots.capture import Captured
-from pyraft.host.replica.snapshots.state_files import StateFiles
+from pyraft.host.replica.snapshots.state_files import KEPT_SECONDS, StateFiles
 from pyraft.host.snapshots.manifest import Reference
 from pyraft.host.snapshots.saved import SavedState
 from pyraft.host.snapshots.store import SnapshotStore
@@ -114,9 +114,12 @@ class Snapshots:
         self.files = StateFiles(
             group, owner, storage, store, life, lambda: self._task is None and not self.is_installing
         )
+        named = storage.snapshot()
+        self._names_copy = self._state.durable is not None and not named.is_empty() and self.files.has_files(named)
+        """The last one is a whole copy of a durable state, from a leader or a backup. The next one frees its space."""
         self._uncounted = range(storage.snapshot().metadata.index + 1, self._state.index + 1)
         """Entries since the last one that a durable state machine had applied before this start."""
-        if self._uncounted:
+        if self._uncounted and self._state.durable is not None:
             self._scope.spawn(self._count_earlier())
 
     async def _count_earlier(self) -> None:
@@ -154,8 +157,9 @@ class Snapshots:
         """Count an entry that was applied since the last one."""
         self._entries += 1
         self._bytes += entry.encoded_size()
-        if self._options.snapshot_seconds and self._timer is None and entry.data:  # a new leader's entry has none
-            self._timer = asyncio.get_running_loop().call_later(self._options.snapshot_seconds, self._note_time)
+        seconds = self._options.snapshot_seconds or (KEPT_SECONDS if self._names_copy else 0)
+        if seconds and self._timer is None and entry.data:  # a new leader's entry has none
+            self._timer = asyncio.get_running_loop().call_later(seconds, self._note_time)
 
     def _note_time(self) -> None:
         if not self._life.reason:
@@ -250,6 +254,7 @@ class Snapshots:
             self._timer.cancel()
             self._timer = None
         self.wanted = False
+        self._names_copy = False
         self._uncounted = range(0)
         self._entries = 0
         self._bytes = 0
@@ -364,6 +369,7 @@ class Snapshots:
         self.made.set()
         self._failure = ""
         self._restart()
+        self._names_copy = self._state.durable is not None
 
     def request(self) -> None:
         """Make a snapshot soon, however little was applied since the last one."""

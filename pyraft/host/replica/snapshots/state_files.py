@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from pyraft import WritableStorage
@@ -17,7 +18,7 @@ from pyraft.host.replica.machine_owner import MachineOwner
 from pyraft.host.replica.snapshots.begun import BegunSnapshots
 from pyraft.host.snapshots.inline import is_inline
 from pyraft.host.snapshots.manifest import Reference
-from pyraft.host.snapshots.store import SnapshotReader, SnapshotStore
+from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotReader, SnapshotStore
 from raftpb import Snapshot
 
 logger = logging.getLogger("pyraft.host.snapshots.making")
@@ -25,6 +26,8 @@ logger = logging.getLogger("pyraft.host.snapshots.making")
 _WRITING: Final = "writing a snapshot"
 _READING: Final = "reading a snapshot"
 _REMOVING: Final = "removing snapshots"
+KEPT_SECONDS: Final = 60.0
+"""A copy of the whole state is kept for so long after it was last asked for."""
 
 
 class StateFiles:
@@ -53,6 +56,7 @@ class StateFiles:
         self._files: SnapshotReader | None = None
         """The last one that was made for followers, of a durable state machine."""
         self._making_files: asyncio.Task[None] | None = None
+        self._timer: asyncio.TimerHandle | None = None
         self.is_clearing = False
         """One that was made for followers is being removed. None is begun meanwhile: it could be equal."""
 
@@ -113,7 +117,27 @@ class StateFiles:
             await asyncio.wait([making])  # others may wait for it too, and want a newer one
             self._check_open()
             making.result()
+        self._keep()
         return self._files.again()
+
+    def _keep(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = asyncio.get_running_loop().call_later(KEPT_SECONDS, self._expire)
+
+    def _expire(self) -> None:
+        if self._files is None or self._life.reason:
+            return
+        if self.is_making or len(self.begun) or not self._may_clear():
+            self._keep()
+        else:  # whoever asks meanwhile waits for it
+            self._making_files = self._scope.start(self._clear_unless_read(self._files))
+
+    async def _clear_unless_read(self, files: SnapshotReader) -> None:
+        await self._clear_files()
+        with suppress(SnapshotDamagedError, OSError):  # they are gone
+            self._files = await self._open(files.snapshot())
+            self._keep()
 
     async def _make_files(self) -> None:
         await self._clear_files()  # first: the disk may have no space for both
@@ -123,6 +147,7 @@ class StateFiles:
             return self._store.open(self._group, captured.write(self._store, self._group, self._is_open))
 
         self._files = await self._scope.open(_WRITING, work, is_long=True, ended=captured.close)
+        self._keep()
 
     async def _clear_files(self) -> None:
         """Remove the files that were made last for others, unless somebody reads them."""
@@ -144,6 +169,8 @@ class StateFiles:
         return await self._scope.open(_READING, lambda: self._store.open(self._group, snapshot))
 
     def _drop_files(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
         if self._files is not None:
             self._files.close()
             self._files = None
