@@ -45,6 +45,7 @@ def test_each_part_and_each_operation(loop, log, machine, has_tls, blocking_shar
         steps.call_many(1)
         for seed, operation in enumerate(operations):
             steps.operate(operation, seed, loop)
+        steps.go_back(1, loop)
         assert steps.cluster.history(GROUP).acknowledged > 0
 
 

@@ -8,7 +8,7 @@ import shutil
 import tempfile
 import time
 from collections import Counter
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -18,13 +18,13 @@ from hypothesis import HealthCheck, Phase, reject, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 
-from pyraft.host import HostError
+from pyraft.host import Host, HostError, NewerVersionError, Versions
 from pyraft.host.backup import save
 from rafttest.host_sim.calls import ROWS, SiteEndedError
 
 from .blocking import BLOCKING_ROWS
 from .cluster import GROUP, PATIENCE_SECONDS, Cluster
-from .machines import KINDS
+from .machines import KINDS, Durable
 from .nodes import LOGS, LOOK_SECONDS
 from .offline import GOING_BACK, OPERATIONS, lose_state, restore
 
@@ -150,6 +150,31 @@ class Steps(RuleBasedStateMachine):
                 self._check()
         self._start(loop)
         self._run(cluster.settle())
+
+    @rule(seed=_SEEDS, loop=st.sampled_from(LOOPS))
+    def go_back(self, seed, loop):
+        """Raise the version of a durable state, and start a member with the program before: it must not open."""
+        cluster = self.cluster
+        if not issubclass(KINDS[cluster.machine], Durable):
+            return
+        self._run(cluster.settle())
+        node = self._random(seed).choice(self._members())
+        self._run(self._ask(node, lambda group: group.upgrade(2)))
+        self._run(self._ask(node, lambda group: group.require_version(2)))
+        self._run(self._ask(node, lambda group: group.snapshot()))  # so the upgrade is not applied again
+        self._stop()
+        cluster.count("go_back")
+        asyncio.run(self._open_as_before(node))
+        self._check()
+        self._start(loop)
+
+    async def _open_as_before(self, node):
+        with closing(KINDS[self.cluster.machine](node.state_directory(GROUP))) as machine:
+            machine.versions = Versions(newest=1)
+            async with await Host.open(node.options()) as host:
+                with suppress(NewerVersionError):
+                    await host.open_group(GROUP, machine)
+                    self.cluster.report("H4", f"node {node.id} opens version 2 with a program of version 1")
 
     def teardown(self):
         cluster = self.cluster
