@@ -48,7 +48,8 @@ FAULTS: Final[Mapping[str, tuple[float, float]]] = {
     "slow-apply": (2.5, 0.4),
     "latency": (4.0, 0.3),
     "burst": (4.0, 0.2),
-    "priority": (3.0, 0.3),
+    "replay": (2.5, 0.12),
+    "priority": (2.0, 0.3),
     "drain": (4.0, 0.25),
     "versions": (2.0, 0.3),
     "balance": (1.0, 0.2),
@@ -80,15 +81,15 @@ _THEMES: Final = (
     ("notes", "silence", "minority"),
     ("change", "aim", "slow-disk"),
     ("group", "stop", "cancel", "threads", "durable", "aim"),
-    ("slow-apply", "burst", "crash", "cut"),
-    ("slow-apply", "burst", "priority", "drain", "check"),
+    ("replay", "snapshot"),
+    ("replay", "priority", "check"),
     ("versions", "durable", "snapshot"),
 )
 """Faults that work on one part of the host. Most seeds have those of one theme, twice as often, and few others: among
 all faults together, a cluster seldom lasts long enough to get into a rare state."""
 _WITHOUT_THEME: Final = 6
 """Seeds that follow those with the themes."""
-_SLOW: Final = ("slow-apply", "slow-disk", "latency", "burst")
+_SLOW: Final = ("slow-apply", "slow-disk", "latency", "burst", "replay")
 NEWEST_VERSION: Final = 3
 """That of the newest program."""
 
@@ -136,12 +137,14 @@ def draw(seed: int, *, is_slow: bool = False) -> Options:
         faults |= {name: FAULTS[name][0] / 2 for name in theme}
     if is_slow:
         faults |= {name: FAULTS[name][0] / 2 for name in Random(f"{seed} slow").sample(_SLOW, 3)}
-    is_tiny = chance() < (0.2 if "check" in theme else 0.9 if "burst" in theme else 0.5)  # a long log is long to replay
-    is_patient = "latency" in faults and chance() < 0.7  # otherwise connections end before late data arrives
+    is_tiny = chance() < (
+        0.2 if "check" in theme else 1.0 if "replay" in theme else 0.5
+    )  # a long log is long to replay
+    is_patient = {"latency", "replay"} & faults.keys() and chance() < 0.8  # or connections end before late answers
     leases = chance() < 0.15
     return Options(
         seed=seed,
-        founders=max(random.choice((1, 2, 3, 3, 3, 3, 3, 4, 5)), 3 if {"timings", "notes", "burst"} & {*theme} else 1),
+        founders=max(random.choice((1, 2, 3, 3, 3, 3, 3, 4, 5)), 3 if {"timings", "notes", "replay"} & {*theme} else 1),
         seconds=random.uniform(4.0, 9.0),
         latency=random.choice((0.0005, 0.002, 0.02)),
         jitter=random.choice((0.2, 1.0, 5.0)),
@@ -156,8 +159,8 @@ def draw(seed: int, *, is_slow: bool = False) -> Options:
             election_ticks=5,
             request_seconds=random.choice((1.0, 2.0)),
             max_client_sessions=random.choice((1, 2, 100)),
-            batch_bytes=random.choice((100, 1 << 16)),
-            snapshot_entries=random.choice((5, 30)) if is_tiny else 10_000,
+            batch_bytes=1 << 16 if "replay" in theme else random.choice((100, 1 << 16)),
+            snapshot_entries=random.choice((100, 200) if "replay" in theme else (5, 30)) if is_tiny else 10_000,
             catch_up_entries=random.choice((0, 3)) if is_tiny else 5_000,
             slow_follower_bytes=random.choice((0, 1 << 20)) if is_tiny else 64 << 20,
             lease_reads=leases,

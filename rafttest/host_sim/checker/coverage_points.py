@@ -22,6 +22,7 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "processes with unworkable options": "such as a timeout below the latency",
     "calls cancelled": "at a drawn point",
     "state machines slowed down": "up to 0.15 s a request, also in later processes",
+    "nodes started with much to apply": "and their state machines are slow",
     "programs replaced": "by a newer or an older one",
     "old programs that stopped": "at a state or a request of a newer version",
     "nodes stopped as the check passed": "and the groups served",

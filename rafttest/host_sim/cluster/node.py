@@ -76,6 +76,7 @@ class Node:
         """The time that its state machines take for a request."""
         self.newest = 1 if "versions" in sim.options.faults and not sim.is_calm else NEWEST_VERSION
         """The newest version that the program of its next process knows."""
+        self._down_seconds = 0.0
         self._random = Random(f"{sim.options.seed} node {id}")
         has_own_clock = "clocks" in sim.options.faults
         self._clock_rate = Random(f"{sim.options.seed} clock {id}").uniform(0.91, 1.09) if has_own_clock else 1.0
@@ -225,9 +226,10 @@ class Node:
         """Let its next life be somewhere else."""
         self.given = replace(self.given, address=address)
 
-    def kill(self, *, loses_power: bool = False) -> None:
-        """End the process in the midst of whatever it does."""
+    def kill(self, *, loses_power: bool = False, down_seconds: float = 0.0) -> None:
+        """End the process in the midst of whatever it does. `down_seconds`: until the next starts; 0: a drawn time."""
         if self.process is not None:
+            self._down_seconds = down_seconds
             self.process.loses_power = loses_power
             self.process.die()
 
@@ -256,7 +258,8 @@ class Node:
             sim.count("commits lost with the power", self.disk.lose_power())
         self.check()
         self.process = self.host = self.program = None
-        sim.later(0.05 if sim.is_calm else sim.soon(0.3), self.start)
+        sim.later(self._down_seconds or (0.05 if sim.is_calm else sim.soon(0.3)), self.start)
+        self._down_seconds = 0.0
 
     # -- what it says
 

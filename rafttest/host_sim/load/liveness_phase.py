@@ -29,6 +29,8 @@ _SECONDS: Final = 40.0
 """The time that a group has for each step."""
 _LOOK_SECONDS: Final = 0.05
 _IDLE_LOOK_SECONDS: Final = 0.25
+_SLOW_SECONDS: Final = 3.0
+"""State machines stay slow for so long, while nodes start and catch up."""
 _REST_SECONDS: Final = 2.5
 
 
@@ -60,7 +62,7 @@ class LivenessPhase:
             sim.loses_notes = False
             await status_check.RollingRestart(self._cluster, self._clients, self._healthy).run()
         for node in nodes.values():
-            node.apply_seconds = 0.0
+            sim.later(_SLOW_SECONDS, partial(setattr, node, "apply_seconds", 0.0))
         way = sim.random.choice(("nodes", "group")) if "minority" in sim.options.faults else ""
         down = self._hold_minority() if way == "nodes" else []
         self._heal()

@@ -13,8 +13,9 @@ from typing import Final
 from rafttest.host_sim.calls import GroupFacts
 from rafttest.host_sim.cluster.cluster import Cluster
 from rafttest.host_sim.cluster.node import Node
+from rafttest.host_sim.load.clients import Clients
 from rafttest.host_sim.load.operator import Operator
-from rafttest.host_sim.simulation import SIDE
+from rafttest.host_sim.simulation import GROUP, SIDE
 
 _KINDS_OF_CALLS: Final = ("change", "priority", "transfer", "drain", "snapshot", "group", "stop")
 _EVENTS: Final = (
@@ -29,7 +30,8 @@ _AIM_PAUSE_SECONDS: Final = 0.3
 class Nemesis:
     """See the module."""
 
-    def __init__(self, cluster: Cluster, operator: Operator) -> None:
+    def __init__(self, cluster: Cluster, operator: Operator, clients: Clients) -> None:
+        self._clients = clients
         self._cluster = cluster
         self._operator = operator
         self._sim = cluster.sim
@@ -37,6 +39,7 @@ class Nemesis:
         self._targets: list[str] = []
         """The events at which faults aim."""
         self._aimed_at = 0.0
+        self._is_replaying = False
         self._causes: dict[str, Callable[[], None]] = {
             "crash": self._crash,
             "interrupt": self._interrupt,
@@ -53,7 +56,8 @@ class Nemesis:
             "raise": self._raise,
             "slow-apply": self._slow_apply,
             "latency": self._slow_links,
-            "burst": lambda: self._sim.begin(self._burst()),
+            "burst": lambda: self._sim.begin(self._burst(self._random.choice((15, 40)))),
+            "replay": lambda: self._sim.begin(self._replay()),
             "versions": operator.replace_programs,
             **{kind: partial(self._call, kind) for kind in _KINDS_OF_CALLS},
         }
@@ -130,12 +134,40 @@ class Nemesis:
             if not is_lasting:
                 self._sim.later(self._sim.soon(2.0), partial(setattr, node, "apply_seconds", 0.0))
 
-    async def _burst(self) -> None:
-        """Make many calls in a short time, so that a slow node falls behind."""
-        for _ in range(self._random.choice((15, 40))):
-            if not self._sim.is_calm:
-                self._cluster.play("load")
-                await asyncio.sleep(0.01)
+    async def _burst(self, requests: int) -> None:
+        """Make many requests in a short time, most in entries of their own, so that a slow node falls behind."""
+
+        async def propose(node: Node) -> None:
+            await self._clients.propose(node)
+
+        for _ in range(requests):
+            if not self._sim.is_calm and (nodes := self._cluster.serving()):
+                self._sim.begin(propose(min(nodes, key=lambda node: node.apply_seconds)))
+            await asyncio.sleep(0.01)
+
+    async def _replay(self) -> None:
+        """Start a node with a long log and slow state machines; it is one with a priority, if there is any. While it
+        is down, its leader goes on, and may shorten its own log.
+        """
+        sim, cluster, node = self._sim, self._cluster, self._some_node()
+        if node is None or self._is_replaying or not sim.history(GROUP).applied:
+            return
+        self._is_replaying = True
+        await self._burst(self._random.choice((30, 60)))
+        if not sim.is_calm:
+            node = next((one for one in cluster.up() if sim.members.priorities.get(one.id)), node)
+            node.apply_seconds = self._random.choice((0.04, 0.08, 0.15))
+            sim.note(f"slow {node.id} apply={node.apply_seconds}")
+            sim.count("nodes started with much to apply")
+            node.kill(down_seconds=self._random.choice((0.2, 1.2)))
+            await asyncio.sleep(0.1)
+            await self._burst(5)
+            await asyncio.sleep(0.8)
+            leader = cluster.leader_of(GROUP)
+            if "snapshot" in sim.options.faults and not sim.is_calm and leader and leader.program:
+                cluster.play("snapshot", (leader.program, GROUP))
+            await asyncio.sleep(2.0)
+        self._is_replaying = False
 
     def _crash(self) -> None:
         """Kill a process: now, between two of its next steps, or in the midst of one."""

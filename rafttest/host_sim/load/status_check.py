@@ -2,7 +2,7 @@
 
     the check passes ─> one node stops ─> each group of three or more voters serves ─> the node starts ─> again
 
-State machines stay as slow as they were, so a node that starts has to replay for a while.
+State machines stay as slow as they were, and one that starts is as slow as any: it has to replay for a while.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class RollingRestart:
         """Stop and start some nodes, each as soon as the check passes."""
         sim, cluster = self._sim, self._cluster
         await cluster.wait_for_operators()
-        for _ in range(sim.random.randint(1, 3)):
+        for _ in range(sim.random.randint(2, 3)):
             end = sim.loop.now + _GREEN_SECONDS
             while True:
                 crashes, names = sim.counts.get("crashes", 0), self._healthy()
@@ -95,6 +95,7 @@ class RollingRestart:
 
         await asyncio.gather(*(self._expect_service(name, node, is_alone) for name in names))
         sim.count("nodes stopped as the check passed", int(is_alone()))
+        node.apply_seconds = max(one.apply_seconds for one in cluster.nodes.values())
         node.is_held = False
         node.start()
 
