@@ -45,8 +45,10 @@ def test_links_with_long_round_trips_are_made_and_stay(latency, caplog):
     play(scenario, 2)
 
 
-def test_terms_without_a_winner_slow_the_clock_though_each_pre_vote_takes_four_timeouts():
+@pytest.mark.parametrize("seed", range(3))
+def test_terms_without_a_winner_slow_the_clock_though_each_pre_vote_takes_four_timeouts(seed):
     async def scenario(hosts):
+        hosts._random.seed(seed)
         hosts.latency = 2.0
         await hosts.start_all("main")
         await hosts.until(lambda: all(hosts.group(id).leader for id in hosts.hosts), 120)
