@@ -25,8 +25,8 @@ async def main():
         if "write" in sys.argv:
             await group.change(priorities={1: 5})
             await group.propose(b"x")
-        if "snapshot" in sys.argv:
-            await group.snapshot()
+            while not group.status().events["snapshot_made"]:  # nobody has asked for it
+                await asyncio.sleep(0.01)
         members = group.members
         print(machine.count, members.version, dict(getattr(members, "priorities", {})))
 
@@ -38,13 +38,9 @@ def look(version, directory, *more):
     return run(version, "-c", LOOK, directory, *more).splitlines()[-1]
 
 
-@pytest.mark.parametrize("place", ["log", "snapshot"])
-def test_bcd9ed3_has_them_and_1069777_leaves_them_in_the_directory(tmp_path, place):
-    written = look(TODAY, tmp_path, "write", place)
+def test_bcd9ed3_has_them_and_1069777_refuses_the_directory(tmp_path):
+    written = look(TODAY, tmp_path, "write")
     assert written == "1 2 {1: 5}"
     assert look(THIRD, tmp_path) == written
-    if place == "log":  # it takes the change for a refused one, and has another version of the members
-        assert look(SECOND, tmp_path) == "1 1 {}"
-    else:
-        assert "the manifest is not the one that was written" in run(SECOND, "-c", LOOK, tmp_path, code=1)
+    assert "the manifest is not the one that was written" in run(SECOND, "-c", LOOK, tmp_path, code=1)
     assert look(TODAY, tmp_path) == written

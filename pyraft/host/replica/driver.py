@@ -958,6 +958,8 @@ class Driver(Duties):
                 self.outbox.lose_session()
         self.leadership.applied(entries[-1].term)
         if self.state.members is not before:
+            if state.members.has_priorities and not before.has_priorities:
+                self.snapshots.request()  # release 0.2 refuses a snapshot with priorities, but would replay a log
             self._on_members_changed(before)
         return seconds
 
