@@ -348,3 +348,26 @@ def test_only_a_leader_refuses_writes_for_lack_of_space(tmp_path: Path) -> None:
             await client.put(KEYS[0], b"z")
 
     run(scenario())
+
+
+@pytest.mark.long
+def test_a_group_whose_node_is_lost_at_once_can_leave(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario() -> None:
+        async with store(tmp_path, 1) as (nodes, routes):
+            await routes.change("join 1")
+            client = ShardClient(routes)
+            sums = {key: await client.add(key, 1) for key in KEYS}
+            await rest(routes)
+            async with newcomer(tmp_path, nodes, routes):
+                pass
+            await routes.change("join 4")
+            await routes.change("leave 2")
+            await rest(routes)
+            assert list(routes.map.groups) == [1]
+            await routes.change("join 1")
+            await rest(routes)
+            assert routes.map.owners.count(3) == SLOTS // 2
+            assert {key: int(value) async for key, value in client.pairs()} == sums
+
+    monkeypatch.setattr("examples.shardkv.node.REQUEST_SECONDS", 1.0)
+    run(scenario())
