@@ -232,8 +232,11 @@ class StateConnection(sqlite3.Connection):
         for name in settings.in_memory(self.query):
             with self._as_host(), to._as_host():
                 to.deserialize(self.serialize(name=name), name=name)
-        to.row_factory, to.text_factory = self.row_factory, self.text_factory
+        to._take_factories(self)
         self._next = to
+
+    def _take_factories(self, other: StateConnection) -> None:
+        self.row_factory, self.text_factory = other.row_factory, other.text_factory
 
     def present(self) -> StateConnection:
         """Return the connection to the present state: the application may have kept an earlier one."""
@@ -349,10 +352,10 @@ class StateConnection(sqlite3.Connection):
             self._temporary = temporary_tables(self.query)
         return bool(self._temporary) and any(name in sql.lower() for name in self._temporary)
 
-    def watch(self, cursor: _Cursor) -> None:
-        """Take note of a cursor that has rows to give."""
-        cursor.pyraft_request = self._request if self._is_applying else 0
+    def watch(self, cursor: _Cursor) -> int:
+        """Take note of a cursor that has rows to give; return the number of its request, or 0."""
         self.cursors.add(cursor)
+        return self._request if self._is_applying else 0
 
     # -- for the application
 
@@ -498,7 +501,7 @@ class _Cursor(sqlite3.Cursor):
     """The rest of its rows, if they were read ahead."""
 
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
-        connection, verb = _begin(self), ""
+        connection, verb = self._pyraft_begin(), ""
         try:
             if connection.take_control(sql):
                 return self
@@ -508,13 +511,13 @@ class _Cursor(sqlite3.Cursor):
             connection.note_error(error, verb)
             raise
         if self.description is not None:
-            connection.watch(self)
+            self.pyraft_request = connection.watch(self)
             if verb != "SELECT" and (verb != "WITH" or "returning" in sql.lower()):
                 self.read_ahead()  # no savepoint can end beside an unfinished write
         return self
 
     def executemany(self, sql: str, parameters: Any, /) -> Self:
-        connection = _begin(self)
+        connection = self._pyraft_begin()
         try:
             connection.check()
             connection.prepare(sql)
@@ -524,13 +527,24 @@ class _Cursor(sqlite3.Cursor):
             raise
 
     def executescript(self, script: str, /) -> sqlite3.Cursor:
-        connection = _begin(self)
+        connection = self._pyraft_begin()
         if not connection.take_control("COMMIT"):
             connection.prepare("CREATE")  # it may
             return super().executescript(script)
         for statement in _statements(script):
             _Cursor.execute(self, statement).fetchall()
         return self
+
+    def _pyraft_begin(self) -> StateConnection:
+        """Get ready for a statement, and return the connection: another one after a snapshot was installed."""
+        connection = self.connection.present()
+        if connection is not self.connection:
+            factory, size = self.row_factory, self.arraysize
+            sqlite3.Cursor.__init__(self, connection)
+            self.row_factory, self.arraysize = factory, size
+        if self.pyraft_rows is not None:
+            self.pyraft_rows = None
+        return connection
 
     def read_ahead(self) -> None:
         """Finish the statement, and keep its rows for whoever reads them."""
@@ -549,18 +563,6 @@ class _Cursor(sqlite3.Cursor):
     fetchmany = _noting(sqlite3.Cursor.fetchmany, _next_rows)
     fetchall = _noting(sqlite3.Cursor.fetchall, partial(_next_rows, size=-1))
     __next__ = _noting(sqlite3.Cursor.__next__, _next_row)
-
-
-def _begin(cursor: _Cursor) -> StateConnection:
-    """Make a cursor ready for a statement, and return its connection: another one after a snapshot was installed."""
-    connection = cursor.connection.present()
-    if connection is not cursor.connection:
-        factory, size = cursor.row_factory, cursor.arraysize
-        sqlite3.Cursor.__init__(cursor, connection)
-        cursor.row_factory, cursor.arraysize = factory, size
-    if cursor.pyraft_rows is not None:
-        cursor.pyraft_rows = None
-    return connection
 
 
 def _violation() -> sqlite3.IntegrityError:
