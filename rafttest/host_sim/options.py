@@ -83,11 +83,12 @@ _THEMES: Final = (
     ("group", "stop", "cancel", "threads", "durable", "aim"),
     ("replay", "snapshot"),
     ("replay", "priority", "check"),
-    ("versions", "durable", "snapshot"),
+    ("versions", "durable", "snapshot", "drain"),
+    ("silence", "slow-disk", "latency", "drain", "change"),
 )
 """Faults that work on one part of the host. Most seeds have those of one theme, twice as often, and few others: among
 all faults together, a cluster seldom lasts long enough to get into a rare state."""
-_WITHOUT_THEME: Final = 6
+_WITHOUT_THEME: Final = 5
 """Seeds that follow those with the themes."""
 _SLOW: Final = ("slow-apply", "slow-disk", "latency", "burst", "replay")
 NEWEST_VERSION: Final = 3

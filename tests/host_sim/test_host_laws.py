@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from pyraft.host import GroupStatus, Host, Request
+from pyraft.host import GroupStatus, Host, Request, Versions
 from pyraft.host.base.workers import Workers
 from pyraft.host.group import Group
 from pyraft.host.log.interface import Write
@@ -18,6 +18,7 @@ from pyraft.host.net.nodes import NodeTable
 from pyraft.host.replica.driver import Driver
 from pyraft.host.replica.leadership import Leadership
 from pyraft.host.replica.machine_owner import MachineOwner
+from pyraft.host.replica.snapshots.making import Snapshots
 from raftpb import Entry, EntryType, HardState, Snapshot, SnapshotMetadata
 from rafttest.host_sim import Application, Call, Ledger, Options, draw, run
 from rafttest.host_sim.checker.history import History, Report
@@ -31,6 +32,7 @@ from rafttest.sim.checker.violation import Violation
 
 CALM = replace(draw(1), founders=3, seconds=2.0, latency=0.002, jitter=0.2, clients=3, remote_clients=0, faults={})
 """Three nodes for two seconds, and nothing goes wrong."""
+LONG_LOG = replace(CALM, seconds=4.0, clients=1, group=replace(CALM.group, snapshot_entries=10_000))
 
 
 def entry(index: int, term: int, data: bytes = b"") -> Entry:
@@ -295,6 +297,33 @@ def a_closed_leader_is_not_told(patch: pytest.MonkeyPatch) -> tuple[Application,
     return Ledger(), replace(CALM, clients=0)
 
 
+def the_check_ignores_lag(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
+    pytest.importorskip("msgspec")
+    patch.setattr(Group, "why_unfit", lambda *_: "")
+    return Ledger(), replace(LONG_LOG, faults={"replay": 0.5, "check": 1.0})
+
+
+def nobody_is_ever_fit(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
+    pytest.importorskip("msgspec")
+    patch.setattr(Group, "why_unfit", lambda *_: "it is not")
+    return Ledger(), replace(CALM, founders=1, clients=0)
+
+
+def no_snapshot_is_ever_due(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
+    patch.setattr(Snapshots, "note_applied", lambda self, entry: None)
+    return Ledger(), replace(CALM, founders=1, group=replace(CALM.group, snapshot_entries=5))
+
+
+def a_node_that_replays_is_to_lead(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
+    patch.setattr(Driver, "is_behind", lambda *_: False)
+    return Ledger(), replace(LONG_LOG, faults={"replay": 1.0, "balance": 1.0, "drain": 0.5}, seconds=8.0)
+
+
+def versions_are_not_checked(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
+    patch.setattr(Versions, "check", lambda self, version, what="": version)
+    return Ledger(), replace(CALM, faults={"versions": 0.7}, seconds=6.0)
+
+
 WRONG = {
     members_disagree: "H7",
     a_host_fails: "H8",
@@ -312,6 +341,11 @@ WRONG = {
     a_task_is_left: "H18",
     the_port_is_left: "H18",
     a_closed_leader_is_not_told: "H19",
+    the_check_ignores_lag: "H23",
+    nobody_is_ever_fit: "H24",
+    no_snapshot_is_ever_due: "H25",
+    a_node_that_replays_is_to_lead: "H26",
+    versions_are_not_checked: "H27",
 }
 
 

@@ -67,11 +67,18 @@ def test_the_law_notices_an_election_that_never_ends(monkeypatch) -> None:
 
 
 def test_a_slow_seed_gives_the_same_run_each_time() -> None:
-    one = SeededRun(18, is_slow=True)
-    assert one.arguments() == "--seed 18 --slow"
+    one = SeededRun(20, is_slow=True)
+    assert one.arguments() == "--seed 20 --slow"
     first, second = simulate(one), simulate(one)
     assert first
     assert first.trace_hash == second.trace_hash
+
+
+def test_other_slow_seeds_have_faults_and_more_that_is_slow() -> None:
+    plain, slow = SeededRun(18).options(), SeededRun(18, is_slow=True).options()
+    assert plain.faults.keys() < slow.faults.keys()
+    assert not SeededRun(18, is_slow=True).is_only_slow
+    assert not SeededRun(20, until=30, is_slow=True).is_only_slow
 
 
 def test_the_page_has_the_laws() -> None:

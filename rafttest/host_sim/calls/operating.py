@@ -210,6 +210,10 @@ async def inspect(turn: Turn) -> None:
             turn.report("H9", f"the group says {said}, and its status {status}")
         if group.closed and group.leader:
             turn.report("H9", f"the group is closed, and names node {group.leader} as its leader")
+        for id in (0, *sorted(group.members.ids)):
+            is_out = not group.leader if id in (0, host.node) else id not in host.reachable()
+            if not group.why_unfit(id) and is_out:
+                turn.report("H9", f"node {id or host.node} is called fit, without a leader or a connection")
         if host.reachable() != {host.node} | {id for id, peer in host.peers().items() if peer.connected}:
             turn.report("H9", f"the host reaches {host.reachable()}, and its peers are {host.peers()}")
         if host.addresses_of(host.node).address != host.address or min(host.figures().values(), default=0) < 0:
