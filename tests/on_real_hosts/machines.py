@@ -258,7 +258,11 @@ def watched(kind, directory, world, node, group):
         place = machine.head()[0]
         if kind == "sqlite" and random.random() < 0.3:
             machine.begin_reading()
-        replies = inner_apply(requests)
+        try:
+            replies = inner_apply(requests)
+        except Exception as error:  # the host may close only this group, and the test would open it again
+            world.report("H8", f"node {node} cannot apply a request of group {group}", error)
+            raise
         chained = [at for at, one in enumerate(requests) if not one.data.startswith(Durable.versions.prefix)]
         numbered = [(int.from_bytes(requests[at].data[:8]), requests[at]) for at in chained]
         history.apply(node, place, numbered, [replies[at] for at in chained])
