@@ -27,7 +27,7 @@ from pyraft.host.base.workers import Workers
 from pyraft.host.errors import GroupError, NewerVersionError
 from pyraft.host.group import Group, NodeAddresses
 from pyraft.host.identity import MAX_ID, cluster_id, founding_number, group_number
-from pyraft.host.log.directory import DataDirectoryError
+from pyraft.host.log.directory import DataDirectoryError, is_of_disk
 from pyraft.host.log.interface import Admission, GroupRecord, LogStore, NodesRecord
 from pyraft.host.log.memory import MemoryLog
 from pyraft.host.log.writer import LogError, LogWriter
@@ -603,7 +603,7 @@ class Host:
                 "this node has stopped; end the process and start it again: %s: %s",
                 type(error).__name__,
                 error,
-                exc_info=None if is_explained else error,
+                exc_info=None if is_explained or is_of_disk(error) else error,
             )
             self._fail("this node has failed", error)
 
@@ -618,7 +618,7 @@ class Host:
         entry = self._table[failure.group]
         is_alone = entry.handle is not None and entry.handle.options.isolate_apply_errors
         who = entry.life.name if is_alone else "this node"
-        if isinstance(failure.error, NewerVersionError | DataDirectoryError):  # no bugs of `apply`
+        if isinstance(failure.error, NewerVersionError | DataDirectoryError) or is_of_disk(failure.error):  # no bugs
             logger.error("%s has stopped: %s: %s", who, failure, failure.error)
         else:
             logger.error(
@@ -694,7 +694,7 @@ class Host:
 
     def reachable(self) -> set[int]:
         """Return the nodes that a message would reach now, this one among them."""
-        return {self.node} | {id for id, peer in self._transport.peers().items() if peer.connected}
+        return {self.node, *self._transport.connected()}
 
     def addresses_of(self, id: int) -> NodeAddresses:
         """Return where a node is, as far as it is known here."""

@@ -31,10 +31,17 @@ def test_only_a_bug_has_a_traceback(error, has_traceback, caplog):
     assert (stop.exc_info is not None) == has_traceback
 
 
-def test_a_state_that_is_gone_is_not_blamed_on_apply(caplog):
+@pytest.mark.parametrize(
+    "error",
+    [
+        DataDirectoryError(Path("state"), "was deleted", "Put the original back."),
+        Exception("IO error: While appending to file: 000004.log: No space left on device"),
+    ],
+)
+def test_a_state_that_is_gone_or_full_is_not_blamed_on_apply(error, caplog):
     class Deleted(Notebook):
         def apply(self, requests):
-            raise DataDirectoryError(Path("state"), "was deleted", "Put the original back.")
+            raise error
 
     async def scenario():
         options = HostOptions(cluster="c", node=1, founders={1: f"127.0.0.1:{free_ports(1)[0]}"}, tick_seconds=0.01)
@@ -45,6 +52,6 @@ def test_a_state_that_is_gone_is_not_blamed_on_apply(caplog):
                     await group.propose(b"x")
 
     asyncio.run(scenario())
-    assert "Put the original back" in caplog.text
+    assert str(error) in caplog.text
     assert "correct `apply`" not in caplog.text
     assert "Traceback" not in caplog.text

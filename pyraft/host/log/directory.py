@@ -95,6 +95,11 @@ def errno_of(error: BaseException) -> int:
     return next((number for number in errno.errorcode if text.endswith(f": {os.strerror(number)}")), 0)
 
 
+def is_of_disk(error: BaseException) -> bool:
+    """Return True if an error, or its cause, says that the disk is full or fails."""
+    return any(errno_of(one) in _DISK_FAILURES for one in (error, error.__cause__ or error))
+
+
 def raise_as_system_error(error: Exception, path: Path | str) -> None:
     """Raise OSError if `error` is one of SQLite, or of RocksDB's binding, which raises plain exceptions."""
     if isinstance(error, sqlite3.Error) or type(error) is Exception:

@@ -261,6 +261,10 @@ class Transport:
         """Return every peer by id, and other nodes for as long as there is something to tell them."""
         return {id: self._status(id, link) for id, link in sorted(self._links.items())}
 
+    def connected(self) -> list[int]:
+        """Return the nodes that `peers` has as connected, at a fraction of its cost."""
+        return [id for id, link in self._links.items() if link.messages.connection is not None]
+
     def process_of(self, id: int) -> int:
         """Return the nonce of the process that runs as node `id`; 0 if nobody listens there, or none is known."""
         link, node = self._links.get(id), self._nodes.get(id)
