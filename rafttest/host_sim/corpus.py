@@ -24,7 +24,9 @@ class HostCase:
 HOST_CORPUS: Final = (
     HostCase(SeededRun(150), "H6", "a client called a request invalid whose first attempt was applied"),
     HostCase(SeededRun(19), "H10", "a cancelled call cancelled the shutdown, and the group could not be opened again"),
-    HostCase(SeededRun(51), "H17", "a group was closed while a thread still used its state machine"),
-    HostCase(SeededRun(84), "H3", "the backup of a member that lagged lacked a write"),
-    HostCase(SeededRun(66), "H15", "`change` failed with a small `max_request_bytes`"),
+    HostCase(SeededRun(133), "H17", "a group was closed while a thread still used its state machine"),
+    HostCase(SeededRun(32), "H3", "the backup of a member that lagged lacked a write"),
+    HostCase(SeededRun(61), "H15", "`change` failed with a small `max_request_bytes`"),
+    HostCase(SeededRun(5), "H23", "the check passed while a node that had just started had not opened the group"),
+    HostCase(SeededRun(136), "H25", "the log of a durable state grew across restarts"),
 )
