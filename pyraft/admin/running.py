@@ -198,6 +198,9 @@ async def _drain(client: AdminClient, status: ClusterStatus, options: Namespace)
         for group in status.groups
         if node.id in group.voters and 2 * len({*group.voters} - {*group.down, node.id}) <= len(group.voters)
     ]
+    if large := [group.name for group in status.groups if group.name in needed and len(group.voters) > 2]:
+        reason = f"node {node.id} is drained, but must not be stopped yet: {name_groups(large)} would have no quorum"
+        raise UnavailableError(reason, "unavailable")
     if needed:
         complain(f"{name_groups(needed)} will have no quorum while node {node.id} is stopped")
     leads = f"only {name_groups(kept)}, with no other voter" if kept else "nothing"

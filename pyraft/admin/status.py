@@ -90,7 +90,7 @@ def summarize(states: Mapping[str, NodeState], asked: list[int], failures: Mappi
     groups = [_group(views[name], urls, up) for name in sorted(views)]
     nodes = list(_nodes(states, groups, up, failures))
     draining = {node.id for node in nodes if node.is_draining}
-    problems = [*_node_problems(states.values(), nodes), *_group_problems(groups, views, draining)]
+    problems = [*_node_problems(states.values(), nodes), *_group_problems(groups, views, draining, set(urls))]
     return ClusterStatus(next(iter(states.values())).cluster, asked, nodes, groups, problems, list(_hints(groups)))
 
 
@@ -168,12 +168,12 @@ def _node_problems(states: Iterable[NodeState], nodes: list[NodeSummary]) -> Ite
 
 
 def _group_problems(
-    groups: list[GroupSummary], views: Mapping[str, Mapping[int, GroupState]], draining: set[int]
+    groups: list[GroupSummary], views: Mapping[str, Mapping[int, GroupState]], draining: set[int], answered: set[int]
 ) -> Iterator[str]:
     """Yield each problem once, with the groups that have it."""
     found: defaultdict[str, list[str]] = defaultdict(list)
     for group in groups:
-        for problem in _problems_of(group, views[group.name]):
+        for problem in _problems_of(group, views[group.name], answered):
             found[problem].append(group.name)
         if group.voters and draining.issuperset(group.voters):
             found["all voters are draining, so none is ready; use `pyraft drain ID --end`"].append(group.name)
@@ -181,7 +181,7 @@ def _group_problems(
         yield f"{name_groups(names)}: {problem}"
 
 
-def _problems_of(group: GroupSummary, views: Mapping[int, GroupState]) -> Iterator[str]:
+def _problems_of(group: GroupSummary, views: Mapping[int, GroupState], answered: set[int]) -> Iterator[str]:
     if not group.voters:
         yield "no members are known yet; a node that joins waits for `pyraft add` at a member"
     elif not group.has_quorum:
@@ -197,7 +197,9 @@ def _problems_of(group: GroupSummary, views: Mapping[int, GroupState]) -> Iterat
         view = views.get(one.node)
         if (one.lag or 0) > _BEHIND_ENTRIES:
             yield f"node {one.node} is more than {_BEHIND_ENTRIES} entries behind"
-        if view is not None and view.failure:
+        if view is None and one.node in answered:
+            yield f"node {one.node} has not opened the group"
+        elif view is not None and view.failure:
             yield f"stopped on node {one.node}: {view.failure}"
         elif view is not None and group.leader and not view.leader:
             yield f"node {one.node} knows no leader"

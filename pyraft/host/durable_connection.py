@@ -366,18 +366,21 @@ class StateConnection(sqlite3.Connection):
     set_progress_handler = _lasting("set_progress_handler", 0)
     set_trace_callback = _lasting("set_trace_callback", 0)
     setlimit = _lasting("setlimit", 1)
-    setconfig = _lasting("setconfig", 1)
-    enable_load_extension = _lasting("enable_load_extension", 0)
+    # These depend on the version and the build of Python.
+    if hasattr(sqlite3.Connection, "setconfig"):
+        setconfig = _lasting("setconfig", 1)
+    if hasattr(sqlite3.Connection, "load_extension"):
+        enable_load_extension = _lasting("enable_load_extension", 0)
 
-    def load_extension(self, path: str, /, **options: Any) -> None:
-        """As in sqlite3."""
-        sqlite3.Connection.load_extension(self, path, **options)
+        def load_extension(self, path: str, /, **options: Any) -> None:
+            """As in sqlite3."""
+            sqlite3.Connection.load_extension(self, path, **options)
 
-        def load(other: StateConnection) -> None:
-            other.enable_load_extension(True)  # the application has perhaps switched it off since
-            other.load_extension(path, **options)
+            def load(other: StateConnection) -> None:
+                other.enable_load_extension(True)  # the application has perhaps switched it off since
+                other.load_extension(path, **options)
 
-        self.calls["load_extension", path] = load
+            self.calls["load_extension", path] = load
 
     def set_authorizer(self, authorizer_callback: Any) -> None:
         """As in sqlite3."""
@@ -449,11 +452,6 @@ class StateConnection(sqlite3.Connection):
             connection.rollback()
             raise
         return False
-
-
-for _name in ("setconfig", "enable_load_extension", "load_extension"):
-    if not hasattr(sqlite3.Connection, _name):  # it depends on the version and the build of Python
-        delattr(StateConnection, _name)
 
 
 def _noting(method: Callable[..., Any], ahead: Callable[..., Any]) -> Any:

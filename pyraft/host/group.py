@@ -60,6 +60,7 @@ class Group:
         addresses: Callable[[int], NodeAddresses],
         cluster: str = "",
         versioned: HasVersions | None = None,
+        hears: Callable[[int], bool] = lambda _: True,
     ) -> None:
         """Use `Host.open_group`."""
         forks.own(self)
@@ -71,6 +72,7 @@ class Group:
         self._cluster = cluster
         self._life = driver.life
         self._versioned = versioned
+        self._hears = hears
 
     # -- insight
 
@@ -146,7 +148,7 @@ class Group:
         if id not in (0, driver.id):
             if id not in reachable:
                 return "it is not connected"
-            if driver.announced(id, HOST) and not driver.announced(id):
+            if not self._hears(id) or (driver.announced(id, HOST) and not driver.announced(id)):
                 return "it has not opened the group"
             return "it has not applied what the leader has committed" if driver.is_behind(id) else ""
         if reason := driver.why_unfit():

@@ -426,6 +426,7 @@ class Host:
             self.addresses_of,
             self.options.cluster,
             versioned,
+            self._transport.hears,
         )
         self._table.run(entry, driver, group)
         if number in self._groups:

@@ -137,3 +137,18 @@ def test_two_nodes_that_know_of_their_removal_do_not_pass_the_leadership_back_an
         assert hosts.group(1).term == term
 
     play(scenario)
+
+
+def test_a_node_that_has_started_and_opened_no_group_is_not_fit():
+    async def scenario(hosts: Hosts) -> None:
+        await hosts.start_all("main")
+        await hosts.lead(1)
+        await asyncio.sleep(1)
+        hosts.kill(3)
+        await hosts.start(3)
+        await asyncio.sleep(5)
+        assert hosts.group(1).why_unfit(3) == "it has not opened the group"
+        assert await problems(hosts)
+        assert await problems(hosts, 1)
+
+    play(scenario)

@@ -584,6 +584,7 @@ def test_a_transfer_to_the_dead_ends() -> None:
         cluster = Cluster()
         leader = await cluster.leader()
         others = [id for id in cluster.nodes if id != leader.id]
+        await cluster.until(lambda: not leader.group.why_unfit(others[0]))
         for id in others:
             await cluster.crash(id)
         before = asyncio.get_running_loop().time()

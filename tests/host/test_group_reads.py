@@ -228,6 +228,7 @@ def test_a_read_that_cannot_be_answered_ends() -> None:
     async def scenario() -> None:
         cluster = Cluster()
         follower = await cluster.follower()
+        await cluster.until(lambda: not follower.group.why_unfit())
         cluster.cut = {follower.id}
         with pytest.raises(NotServedError) as told:
             await follower.group.read()

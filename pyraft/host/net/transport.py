@@ -265,6 +265,10 @@ class Transport:
         """Return the nodes that `peers` has as connected, at a fraction of its cost."""
         return [id for id, link in self._links.items() if link.messages.connection is not None]
 
+    def hears(self, id: int) -> bool:
+        """Return True if node `id` can send to this one."""
+        return self._listener.hears(id)
+
     def process_of(self, id: int) -> int:
         """Return the nonce of the process that runs as node `id`; 0 if nobody listens there, or none is known."""
         link, node = self._links.get(id), self._nodes.get(id)

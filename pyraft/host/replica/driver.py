@@ -305,7 +305,7 @@ class Driver(Duties):
             digest=self.digests.last[1].hex(),
             differing=dict(self.digests.differing),
             waiting_requests=len(outbox),
-            waiting_reads=len(reads),
+            waiting_reads=max(0, len(reads) - self._is_asking_leader),
             dropped_proposals=self.dropped_proposals,
             foreign_entries=self.state.foreign_entries,
             why_waiting=self.suspended or why_waiting,

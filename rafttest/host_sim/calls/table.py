@@ -100,7 +100,7 @@ ROWS: Final = (
 
 REASONS: Final[Mapping[str, str]] = {
     "Host(options store snapshots make_node system) "
-    "Group(driver options tick_seconds reachable addresses cluster versioned)": (
+    "Group(driver options tick_seconds reachable addresses cluster versioned hears)": (
         "only `Host.open` and `Host.open_group` make them"
     ),
     "Host.open(options store snapshots make_node system)": "each world starts its processes with it",
