@@ -56,6 +56,10 @@ class ChangeRefusedError(HostError):
     """The membership change is not possible now; the text says why. Who acts: the operator."""
 
 
+class MembersChangedError(ChangeRefusedError):
+    """The members are not at the version that the change named. Who acts: the operator, who looks at them again."""
+
+
 class VersionError(HostError):
     """The request needs a version that is not in force yet, and has no effect. Who acts: the operator, who upgrades."""
 
@@ -74,3 +78,7 @@ class GroupError(HostError):
 
 class GroupBusyError(GroupError):
     """The group is being opened, closed or destroyed. Who acts: the application, which tries again."""
+
+
+class GroupDestroyedError(GroupError):
+    """The group was destroyed on this node, and cannot be opened again. Who acts: the application."""

@@ -24,7 +24,14 @@ from typing import Any, cast
 from pyraft.host.base import forks
 from pyraft.host.base.arguments import check_by_id, check_id, check_ids, check_is_number, check_type
 from pyraft.host.base.requests import ClientNumber, Kind, check_number
-from pyraft.host.errors import ChangeRefusedError, NotLeaderError, NotServedError, RemovedError, VersionError
+from pyraft.host.errors import (
+    ChangeRefusedError,
+    MembersChangedError,
+    NotLeaderError,
+    NotServedError,
+    RemovedError,
+    VersionError,
+)
 from pyraft.host.identity import normalize_address
 from pyraft.host.membership import ENDED_UNSEEN, Goal, Members, Wish, list_ids
 from pyraft.host.options import GroupOptions
@@ -439,7 +446,7 @@ class Group:
             await self.read()
             members = self.members
             if version not in (None, members.version):
-                raise ChangeRefusedError(f"expected version {members.version} of the members, got {version}")
+                raise MembersChangedError(f"expected version {members.version} of the members, got {version}")
             goal = replace(wish.goal_after(members), patience=patience)
             if members.goal is not None and wish.priorities and not (wish.add or wish.learners or wish.remove):
                 goal = replace(goal, patience=members.goal.patience)  # that change goes on as it was asked for
@@ -453,8 +460,10 @@ class Group:
             number, refusal = int.from_bytes(answer[:8]), answer[8:].decode()
             if number:
                 return number
-            if version is not None or self.members.version == members.version:
-                raise ChangeRefusedError(refusal)  # otherwise the members changed in between: look again
+            if self.members.version == members.version:
+                raise ChangeRefusedError(refusal)
+            if version is not None:
+                raise MembersChangedError(refusal)  # without a version, look at the new members
 
     def _check_priorities_known(self) -> None:
         """Raise ChangeRefusedError unless all members, and those who are being added, can apply priorities."""

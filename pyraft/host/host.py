@@ -24,7 +24,7 @@ from pyraft.host.base.arguments import check_ids, check_is_number, check_type
 from pyraft.host.base.figures import Figures
 from pyraft.host.base.system import System
 from pyraft.host.base.workers import Workers
-from pyraft.host.errors import GroupError, NewerVersionError
+from pyraft.host.errors import GroupDestroyedError, GroupError, NewerVersionError
 from pyraft.host.group import Group, NodeAddresses
 from pyraft.host.identity import MAX_ID, cluster_id, founding_number, group_number
 from pyraft.host.log.directory import DataDirectoryError, is_of_disk
@@ -383,7 +383,9 @@ class Host:
             await self._log.write()  # a record from the last opening may still be on its way
             record = self._store.groups.get(number)
             if record is not None and record.is_destroyed:
-                raise GroupError(f"group {name} was destroyed here and cannot be opened again; choose another name")
+                raise GroupDestroyedError(
+                    f"group {name} was destroyed here and cannot be opened again; choose another name"
+                )
             storage = await self._log.load(number)
         founding = None
         if storage.initial_state()[0].is_empty():

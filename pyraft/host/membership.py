@@ -24,7 +24,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from pyraft.host.errors import ChangeRefusedError
+from pyraft.host.errors import ChangeRefusedError, MembersChangedError
 from pyraft.host.identity import MAX_ID
 from raftpb import ConfState
 
@@ -140,7 +140,7 @@ class Members:
     def check(self, goal: Goal) -> None:
         """Raise ChangeRefusedError if `goal` cannot follow these members. Every member comes to the same answer."""
         if goal.version is not None and goal.version != self.version:
-            raise ChangeRefusedError(
+            raise MembersChangedError(
                 f"expected version {self.version} of the members, got {goal.version}: they have changed"
             )
         if not goal.voters:
