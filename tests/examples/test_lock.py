@@ -7,13 +7,11 @@ from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
 from random import Random
-from types import SimpleNamespace
-from typing import Any, cast
+from typing import cast
 
 import pytest
-from host_cluster import Cluster, Node
 from service_processes import Servers
-from virtual_time import run
+from virtual_cluster import NAME, Cluster, Node, simulate
 
 from examples.lock.client import LockClient
 from examples.lock.server import STEP, Clock, Locks
@@ -23,17 +21,17 @@ from pyraft.host import NotServedError, Request
 class LockCluster(Cluster):
     """Members in virtual time, each with a clock that puts steps of a second into the log."""
 
-    def __init__(self) -> None:
-        super().__init__(make_machine=lambda _: cast(Any, Locks()))
-        for node in self.nodes.values():
-            self.add_clock(node)
+    @classmethod
+    async def open(cls) -> LockCluster:
+        return await super().open(make_machine=lambda _: Locks())
 
-    def add_clock(self, node: Node) -> None:
-        """Let the node's clock hear who leads."""
-        host = cast(Any, SimpleNamespace(groups={"locks": node.group}))
-        clock = Clock(host, "locks", self.locks(node))
+    async def start(self, id: int) -> Node:
+        """Start a node, and let its clock hear who leads."""
+        node = await super().start(id)
+        clock = Clock(node.host, NAME, self.locks(node))
         for event in ("leader_started", "leader_stopped"):
             setattr(node.events, event, getattr(clock, event))
+        return node
 
     @staticmethod
     def locks(node: Node) -> Locks:
@@ -55,7 +53,7 @@ def now() -> float:
 
 def test_a_lease_ends_with_its_steps_and_not_before() -> None:
     async def scenario() -> None:
-        cluster = LockCluster()
+        cluster = await LockCluster.open()
         begin = now()
         first = await cluster.wait_for_lock("one")
         held_since = now()
@@ -65,7 +63,7 @@ def test_a_lease_ends_with_its_steps_and_not_before() -> None:
         assert now() - held_since <= 7
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 @pytest.mark.parametrize("seconds", [0.3, 0.95, 2.5, 4.9])
@@ -73,7 +71,7 @@ def test_a_lease_outlasts_its_leader(seconds: float) -> None:
     """No time passes while nobody leads; what a leader had not counted is lost, and never counted twice."""
 
     async def scenario() -> None:
-        cluster = LockCluster()
+        cluster = await LockCluster.open()
         leader = await cluster.leader()
         begin = now()
         assert await leader.group.propose(b"lock a one 5") == b"1"
@@ -81,20 +79,20 @@ def test_a_lease_outlasts_its_leader(seconds: float) -> None:
         await cluster.crash(leader.id)
         await cluster.wait_for_lock("two")
         assert 5 <= now() - begin <= 12
-        cluster.add_clock(cluster.start(leader.id))
+        await cluster.start(leader.id)
         await cluster.until(lambda: len({str(cluster.locks(node).held) for node in cluster.nodes.values()}) == 1)
         (held,) = cluster.locks(cluster.nodes[leader.id]).held.values()
         assert held.owner == "two", "who saw all of it long afterwards comes to the same result"
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_leader_that_was_replaced_counts_no_more() -> None:
     """It is cut off and goes on counting; none of its steps has an effect later."""
 
     async def scenario() -> None:
-        cluster = LockCluster()
+        cluster = await LockCluster.open()
         old = await cluster.leader()
         assert await old.group.propose(b"lock a one 20") == b"1"
         cluster.cut = {old.id}
@@ -107,7 +105,7 @@ def test_a_leader_that_was_replaced_counts_no_more() -> None:
         assert cluster.locks(new).held["a"].steps_left == left - 1
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 @pytest.mark.long
@@ -130,7 +128,7 @@ def test_owners_never_overlap_whatever_happens_to_leaders(seed: int) -> None:
             await asyncio.sleep(rng.random() / 2)
 
     async def scenario() -> None:
-        cluster, rng = LockCluster(), Random(seed)
+        cluster, rng = await LockCluster.open(), Random(seed)
         leases: list[tuple[float, float]] = []
         owners = [asyncio.create_task(own(cluster, owner, leases)) for owner in ("one", "two", "three")]
         for _ in range(12):
@@ -143,7 +141,7 @@ def test_owners_never_overlap_whatever_happens_to_leaders(seed: int) -> None:
             else:
                 await cluster.crash(victim)
                 await asyncio.sleep(2 * rng.random())
-                cluster.add_clock(cluster.start(victim))
+                await cluster.start(victim)
         await asyncio.sleep(20)
         for task in owners:
             task.cancel()
@@ -151,12 +149,12 @@ def test_owners_never_overlap_whatever_happens_to_leaders(seed: int) -> None:
         assert all(end <= begin for (_, end), (begin, _) in pairwise(leases))
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_while_nothing_is_locked_no_time_is_written_down() -> None:
     async def scenario() -> None:
-        cluster = LockCluster()
+        cluster = await LockCluster.open()
         leader = await cluster.leader()
         await leader.group.propose(b"lock a one 2")
         await asyncio.sleep(5)
@@ -165,7 +163,7 @@ def test_while_nothing_is_locked_no_time_is_written_down() -> None:
         assert leader.group.status().core.last_index == before
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def play(locks: Locks, *requests: bytes) -> list[bytes]:

@@ -6,8 +6,7 @@ import asyncio
 from types import SimpleNamespace
 from typing import Any
 
-from host_cluster import Cluster
-from virtual_time import run
+from virtual_cluster import Cluster, simulate
 
 from examples.shardkv.agent import Agent
 from examples.shardkv.meta.cluster_map import ClusterMap, ShardGroup
@@ -18,7 +17,7 @@ def test_a_change_that_was_held_up_does_not_undo_the_one_that_followed() -> None
     """The second change has ended, and node 4, which never joined, has deleted its replica for good."""
 
     async def scenario() -> None:
-        cluster, settled = Cluster(), list[str]()
+        cluster, settled = await Cluster.open(), list[str]()
 
         async def change(command: str) -> None:
             settled.append(command)
@@ -35,8 +34,8 @@ def test_a_change_that_was_held_up_does_not_undo_the_one_that_followed() -> None
 
         old, new = await cluster.leader(), await cluster.follower()
         staying = sorted({old.id, new.id})
-        cluster.start(4)
-        cluster.start(5)
+        await cluster.start(4)
+        await cluster.start(5)
         cluster.cut = {old.id}
         held_up = carry_out(old, [*staying, 4], 7)
         await cluster.until(lambda: new.group.leader not in (0, old.id))
@@ -45,10 +44,10 @@ def test_a_change_that_was_held_up_does_not_undo_the_one_that_followed() -> None
         await cluster.crash(4)
         cluster.cut = set()
         await held_up
-        await cluster.pass_time(5)
+        await asyncio.sleep(5)
         members = new.group.members
         assert members.ids == {*staying, 5}
         assert members.goal is None
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())

@@ -6,9 +6,9 @@ import asyncio
 from typing import Any, cast
 
 import pytest
-from host_cluster import Cluster, Notebook
+from host_cluster import Notebook
+from virtual_cluster import Cluster, simulate
 from virtual_hosts import play
-from virtual_time import run
 
 from pyraft.host import (
     Client,
@@ -47,7 +47,7 @@ class TestANumberOfAClient:
 )
 def test_what_cannot_be_encoded_is_refused(data: Any, term: int, error: type[Exception]) -> None:
     async def scenario() -> None:
-        cluster = Cluster(size=1)
+        cluster = await Cluster.open(size=1)
         group = (await cluster.leader()).group
         with pytest.raises(error):
             await group.propose(data, term=term)
@@ -56,33 +56,33 @@ def test_what_cannot_be_encoded_is_refused(data: Any, term: int, error: type[Exc
         assert await group.propose(b"next") == b"1", "nothing of it was applied, and the group works"
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_term_that_never_comes_is_refused_for_good() -> None:
     """Also by the compiled host, whose core has no terms from 2^63 on."""
 
     async def scenario() -> None:
-        cluster = Cluster(size=1)
+        cluster = await Cluster.open(size=1)
         group = (await cluster.leader()).group
         with pytest.raises(TermChangedError):
             await group.propose(b"x", term=2**63)
         assert await group.propose(b"next") == b"1"
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_requests_of_which_some_were_applied_may_not_be_sent_again() -> None:
     """They were two entries, and another node began to lead between them."""
 
     async def scenario() -> None:
-        cluster = Cluster(size=1)
+        cluster = await Cluster.open(size=1)
         group = (await cluster.leader()).group
-        driver = group.driver
+        driver = cluster.nodes[1].host.groups[group.name].driver
         driver.prepare = lambda: None  # type: ignore[method-assign]
         asked = asyncio.create_task(group.propose_all([b"a", b"b"], term=group.term))
-        await asyncio.sleep(0)
+        await asyncio.sleep(0.001)
         first, second = driver.outbox._waiting
         driver.outbox.take_outcomes([(first, b"1"), (second, Refusal.TERM_CHANGED)])
         with pytest.raises(NotServedError, match="1 of 2 requests were applied") as caught:
@@ -90,19 +90,19 @@ def test_requests_of_which_some_were_applied_may_not_be_sent_again() -> None:
         assert caught.value.may_still_happen
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_client_is_named_by_a_client_number() -> None:
     async def scenario() -> None:
-        cluster = Cluster(size=1)
+        cluster = await Cluster.open(size=1)
         group = (await cluster.leader()).group
         with pytest.raises(TypeError, match="expected client as a ClientNumber, got tuple"):
             await group.propose(b"x", client=cast(Any, (1, 2)))
         assert await group.propose(b"next") == b"1"
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 @pytest.mark.parametrize(
@@ -128,7 +128,7 @@ def test_a_client_is_named_by_a_client_number() -> None:
 )
 def test_an_argument_of_a_wrong_type_is_named_and_nothing_happens(call, given):
     async def scenario():
-        cluster = Cluster()
+        cluster = await Cluster.open()
         group = (await cluster.leader()).group
         await group.propose(b"x")
         before = group.status()
@@ -139,7 +139,7 @@ def test_an_argument_of_a_wrong_type_is_named_and_nothing_happens(call, given):
         assert (after.term, after.applied, after.snapshot_index) == (before.term, before.applied, 0)
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 @pytest.mark.parametrize(

@@ -3,21 +3,22 @@
 import logging
 
 import pytest
-from host_cluster import Cluster
-from virtual_time import run
+from virtual_cluster import Cluster, simulate
 
 from pyraft.host.replica.core_log import CoreLog
 
 
 def test_an_operator_reads_who_leads_and_no_more(caplog: pytest.LogCaptureFixture) -> None:
+    """Besides who is connected."""
+
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         await cluster.leader()
         await cluster.end()
 
     caplog.set_level(logging.INFO)
-    run(scenario())
-    assert {record.name for record in caplog.records} == {"pyraft.host.leadership"}
+    simulate(scenario())
+    assert {record.name for record in caplog.records} == {"pyraft.host.leadership", "pyraft.host.net.transport"}
 
 
 def test_what_goes_wrong_names_its_group(caplog: pytest.LogCaptureFixture) -> None:

@@ -7,8 +7,9 @@ from collections.abc import Callable
 from hashlib import blake2b
 
 import pytest
-from host_cluster import Cluster, Notebook
-from virtual_time import run
+from host_cluster import Notebook
+from virtual_cluster import Cluster, simulate
+from virtual_hosts import address
 
 from pyraft.host.membership import Members
 from pyraft.host.replica.digests import EVERY, Digests
@@ -101,12 +102,12 @@ def test_a_state_machine_that_is_not_deterministic_is_named(
         return Counting(5 if id == 3 else 0)
 
     async def scenario() -> None:
-        cluster = Cluster(make_machine=machine)
+        cluster = await Cluster.open(make_machine=machine)
         leader = await cluster.leader()
         await leader.group.propose(b"x")
         for round in range(2):
             if at == "a membership change":
-                await leader.group.change(learners={10 + round: f"node-{10 + round}:1"})
+                await leader.group.change(learners={10 + round: address(10 + round)})
             else:
                 for _ in range(EVERY):
                     leader.group.driver.node.propose(b"")
@@ -119,17 +120,17 @@ def test_a_state_machine_that_is_not_deterministic_is_named(
         await cluster.end()
 
     with caplog.at_level(logging.ERROR):
-        run(scenario())
+        simulate(scenario())
     said = [record.getMessage() for record in caplog.records if "differs from this one's" in record.getMessage()]
     assert len(said) == 4  # 1 and 2 say it of 3, and 3 of 1 and 2
 
 
 def test_equal_states_have_equal_digests_in_status() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader = await cluster.leader()
         await leader.group.propose(b"x")
-        await leader.group.change(learners={4: "node-4:1"})
+        await leader.group.change(learners={4: address(4)})
         for node in cluster.nodes.values():
             await node.group.read()
         known = {(node.group.status().digest_index, node.group.status().digest) for node in cluster.nodes.values()}
@@ -137,4 +138,4 @@ def test_equal_states_have_equal_digests_in_status() -> None:
         assert known.pop()[0] > 0
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())

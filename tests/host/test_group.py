@@ -7,8 +7,8 @@ import itertools
 import json
 
 import pytest
-from host_cluster import GROUP, TICK_SECONDS, Cluster
-from virtual_time import VirtualLoop, run
+from virtual_cluster import GROUP, TICK_SECONDS, Cluster, simulate
+from virtual_hosts import address
 
 from pyraft import Role, StepError
 from pyraft.host.errors import ChangeRefusedError, NotServedError
@@ -30,19 +30,19 @@ def requests_in(message: Message) -> bool:
 
 def test_every_node_takes_requests_and_all_end_equal() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         await cluster.leader()
         answers = [await node.group.propose(b"%d" % id) for id, node in cluster.nodes.items()]
         assert answers == [b"1", b"2", b"3"]
         assert await cluster.until_equal() == [b"1", b"2", b"3"]
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_the_first_request_does_not_wait_for_a_tick() -> None:
     async def scenario() -> None:
-        cluster = Cluster(1)
+        cluster = await Cluster.open(1)
         leader = await cluster.leader()
         await asyncio.sleep(10 * TICK_SECONDS + 0.01)
         begin = asyncio.get_running_loop().time()
@@ -50,12 +50,12 @@ def test_the_first_request_does_not_wait_for_a_tick() -> None:
         assert asyncio.get_running_loop().time() - begin < TICK_SECONDS / 2
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_requests_that_wait_together_go_into_one_entry() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader = await cluster.leader()
         for _ in range(2):  # entries grow as the state machine proves to be fast
             await leader.group.propose_all([b"x"] * 100)
@@ -65,12 +65,12 @@ def test_requests_that_wait_together_go_into_one_entry() -> None:
         assert leader.group.status().core.last_index - before <= 2
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_forwarded_request_that_was_lost_is_sent_again() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         follower = await cluster.follower()
         lost: list[Message] = []
 
@@ -86,13 +86,13 @@ def test_a_forwarded_request_that_was_lost_is_sent_again() -> None:
         assert await cluster.until_equal() == [b"once"]
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 @pytest.mark.parametrize("batch_bytes", [1, 1000], ids=["an entry each", "one entry"])
 def test_requests_proposed_together_are_applied_in_their_order_whatever_is_lost(batch_bytes: int) -> None:
     async def scenario() -> None:
-        cluster = Cluster(options=GroupOptions(batch_bytes=batch_bytes, request_seconds=30))
+        cluster = await Cluster.open(options=GroupOptions(batch_bytes=batch_bytes, request_seconds=30))
         follower = await cluster.follower()
         await follower.group.propose(b"first")
         lost: list[Message] = []
@@ -116,12 +116,12 @@ def test_requests_proposed_together_are_applied_in_their_order_whatever_is_lost(
         assert lost
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_request_nobody_waits_for_is_applied_all_the_same() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         follower, leader = await cluster.follower(), await cluster.leader()
         follower.group.submit(b"x")
         await cluster.crash(leader.id)
@@ -130,12 +130,12 @@ def test_a_request_nobody_waits_for_is_applied_all_the_same() -> None:
             follower.group.submit(b"x" * (3 << 20))
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_request_whose_copy_is_late_is_carried_out_once() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         follower, leader = await cluster.follower(), await cluster.leader()
         copies: list[Message] = []
 
@@ -155,28 +155,28 @@ def test_a_request_whose_copy_is_late_is_carried_out_once() -> None:
         assert await cluster.until_equal() == [b"first", b"second", b"third"]
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_requests_outlive_the_leader_that_they_were_sent_to() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         follower, leader = await cluster.follower(), await cluster.leader()
         waiting = [asyncio.create_task(follower.group.propose(b"%d" % number)) for number in range(20)]
-        await asyncio.sleep(cluster.seconds)
+        await asyncio.sleep(cluster.hosts.latency)
         await cluster.crash(leader.id)
         later = [asyncio.create_task(follower.group.propose(b"%d" % number)) for number in range(20, 40)]
         await asyncio.gather(*waiting, *later)
-        cluster.start(leader.id)
+        await cluster.start(leader.id)
         assert sorted(await cluster.until_equal(), key=int) == [b"%d" % number for number in range(40)]
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_deposed_leader_has_its_requests_carried_out_by_the_next() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         old = await cluster.leader()
         cluster.cut = {old.id}
         waiting = asyncio.create_task(old.group.propose(b"x"))
@@ -188,12 +188,12 @@ def test_a_deposed_leader_has_its_requests_carried_out_by_the_next() -> None:
         assert await cluster.until_equal() == [b"y", b"x"]
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_without_a_quorum_a_sent_request_may_still_happen() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader = await cluster.leader()
         await leader.group.propose(b"x")
         cluster.cut = {leader.id}
@@ -202,12 +202,12 @@ def test_without_a_quorum_a_sent_request_may_still_happen() -> None:
         assert told.value.may_still_happen
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_without_a_leader_an_unsent_request_never_happens() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader = await cluster.leader()
         for id in [id for id in cluster.nodes if id != leader.id]:
             await cluster.crash(id)
@@ -217,17 +217,17 @@ def test_without_a_leader_an_unsent_request_never_happens() -> None:
         assert not told.value.may_still_happen
         for id in cluster.urls:
             if id != leader.id:
-                cluster.start(id)
+                await cluster.start(id)
         assert await (await cluster.leader()).group.propose(b"x") == b"1"
         assert await cluster.until_equal() == [b"x"]
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_what_does_not_fit_is_refused_at_once() -> None:
     async def scenario() -> None:
-        cluster = Cluster(
+        cluster = await Cluster.open(
             options=GroupOptions(max_requests=2, max_reads=2, max_request_bytes=100, max_waiting_bytes=150)
         )
         leader = await cluster.leader()
@@ -260,12 +260,12 @@ def test_what_does_not_fit_is_refused_at_once() -> None:
         assert await group.propose(b"there is room again") in {b"2", b"3", b"4"}
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_entries_that_no_host_wrote_change_nothing() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader = await cluster.leader()
         for junk in (b"junk", b"\x01", b"\x01" + b"\xff" * 40):
             leader.group.driver.node.propose(junk)
@@ -274,7 +274,7 @@ def test_entries_that_no_host_wrote_change_nothing() -> None:
         assert leader.group.status().foreign_entries == 3
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 # -- the disk
@@ -282,7 +282,7 @@ def test_entries_that_no_host_wrote_change_nothing() -> None:
 
 def test_ticks_do_not_wait_for_the_disk() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         old = await cluster.leader()
         old.disk.is_stuck = True
         waiting = asyncio.create_task(old.group.propose(b"x"))
@@ -298,35 +298,33 @@ def test_ticks_do_not_wait_for_the_disk() -> None:
         assert await cluster.until_equal() == [b"y", b"x"]
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_after_a_disk_error_nothing_is_sent_or_answered() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         for node in cluster.nodes.values():
             leader = await cluster.leader()
-            leader.disk.is_broken = True
+            leader.disk.fail()
             waiting = asyncio.create_task(leader.group.propose(b"x"))
             assert isinstance(await leader.failure, LogError)
             cluster.sent.clear()
             await asyncio.sleep(1)
-            assert not waiting.done()
+            assert isinstance(waiting.exception(), NotServedError)
             assert not [message for message in cluster.sent if message.from_ == leader.id]
-            waiting.cancel()
-            leader.disk.is_broken = False
             await cluster.crash(leader.id)
-            cluster.start(leader.id)
+            await cluster.start(leader.id)
             del node
         assert set(await cluster.until_equal()) <= {b"x"}
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_commit_index_alone_is_written_later() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader = await cluster.leader()
         await leader.group.propose(b"x")
         commit = leader.group.status().core.hard_state.commit
@@ -338,12 +336,12 @@ def test_a_commit_index_alone_is_written_later() -> None:
         assert len(leader.disk.writes) == writes  # nothing happens, so nothing is written
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_restart_goes_on_from_the_disk_alone() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader = await cluster.leader()
         for number in range(10):
             await leader.group.propose(b"%d" % number)
@@ -352,14 +350,13 @@ def test_a_restart_goes_on_from_the_disk_alone() -> None:
         for id in cluster.urls:
             await cluster.crash(id)
         for id in cluster.urls:
-            node = cluster.start(id)
-            await node.group.driver.replayed.wait()
+            node = await cluster.start(id)
             assert node.notebook.lines == lines
-            assert node.network.peers.keys() == cluster.urls.keys() - {id}
+            assert node.host.peers().keys() == cluster.urls.keys() - {id}
         assert await (await cluster.leader()).group.propose(b"10") == b"11"
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 # -- snapshots
@@ -369,7 +366,7 @@ FEW = GroupOptions(snapshot_entries=20, catch_up_entries=5, slow_follower_bytes=
 
 def test_endless_writes_keep_the_log_short() -> None:
     async def scenario() -> None:
-        cluster = Cluster(options=FEW)
+        cluster = await Cluster.open(options=FEW)
         leader = await cluster.leader()
         for number in range(300):
             await leader.group.propose(b"%d" % number)
@@ -380,22 +377,22 @@ def test_endless_writes_keep_the_log_short() -> None:
         lines = await cluster.until_equal()
         for id in cluster.urls:
             await cluster.crash(id)
-            cluster.start(id)
+            await cluster.start(id)
         await cluster.until(lambda: all(node.notebook.lines == lines for node in cluster.nodes.values()))
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_snapshot_is_of_what_is_applied_and_not_of_what_is_committed() -> None:
     async def scenario() -> None:
-        cluster = Cluster(1)
+        cluster = await Cluster.open(1)
         for number in range(50):
             await (await cluster.leader()).group.propose(b"%d" % number)
         await asyncio.sleep(2)
         await cluster.crash(1)
         cluster.options = GroupOptions(snapshot_entries=20, batch_bytes=1)
-        node = cluster.start(1)  # it applies page by page what it knows to be committed
+        node = await cluster.start(1)  # it applies page by page what it knows to be committed
         await cluster.until(lambda: not node.disk.stored.snapshot().is_empty())
         assert node.group.status().core.hard_state.commit >= 52
         made = node.disk.stored.snapshot()
@@ -404,12 +401,12 @@ def test_a_snapshot_is_of_what_is_applied_and_not_of_what_is_committed() -> None
         assert made.metadata.index == len(lines) + 3  # behind the founder, the leader's first, and a session
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_large_entries_make_a_snapshot_due_by_their_bytes() -> None:
     async def scenario() -> None:
-        cluster = Cluster(options=GroupOptions(snapshot_bytes=10_000, catch_up_bytes=2_500))
+        cluster = await Cluster.open(options=GroupOptions(snapshot_bytes=10_000, catch_up_bytes=2_500))
         leader = await cluster.leader()
         for _ in range(30):
             await leader.group.propose(b"x" * 1000)
@@ -419,36 +416,35 @@ def test_large_entries_make_a_snapshot_due_by_their_bytes() -> None:
         assert 2 <= stored.snapshot().metadata.index - stored.first_index() + 1 <= 3
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_follower_that_was_away_catches_up_by_snapshot() -> None:
     async def scenario() -> None:
-        cluster = Cluster(options=FEW)
+        cluster = await Cluster.open(options=FEW)
         follower = await cluster.follower()
         await cluster.crash(follower.id)
         leader = await cluster.leader()
         for number in range(100):
             await leader.group.propose(b"%d" % number)
         cluster.sent.clear()
-        follower = cluster.start(follower.id)
+        follower = await cluster.start(follower.id)
         await cluster.until_equal()
         assert any(message.type is MessageType.MsgSnap for message in cluster.sent)
         assert await follower.group.propose(b"100") == b"101"
         await cluster.crash(follower.id)
-        cluster.start(follower.id)
+        await cluster.start(follower.id)
         assert len(await cluster.until_equal()) == 101
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_an_own_snapshot_does_not_follow_a_newer_one_to_the_disk() -> None:
     async def scenario() -> None:
         loop = asyncio.get_running_loop()
-        assert isinstance(loop, VirtualLoop)
-        cluster = Cluster(options=FEW)
-        cluster.seconds = 0.05
+        cluster = await Cluster.open(options=FEW)
+        cluster.hosts.latency = 0.05
         leader, follower = await cluster.leader(), await cluster.follower()
         for number in range(15):  # behind three founders, the leader's first, and a session
             await cluster.until_equal()
@@ -470,12 +466,12 @@ def test_an_own_snapshot_does_not_follow_a_newer_one_to_the_disk() -> None:
         assert len([write for write in follower.disk.writes if write.snapshot is not None]) == 1
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_reply_that_comes_in_a_snapshot_is_given() -> None:
     async def scenario() -> None:
-        cluster = Cluster(options=FEW)
+        cluster = await Cluster.open(options=FEW)
         leader, follower = await cluster.leader(), await cluster.follower()
         await follower.group.propose(b"seen")
         # The request leaves, but then nothing arrives until there is a snapshot that has it.
@@ -491,7 +487,7 @@ def test_a_reply_that_comes_in_a_snapshot_is_given() -> None:
         assert (await cluster.until_equal()).count(b"unseen") == 1
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 WITHOUT_FILES = Reference(bytes(16), 5, has_machine=False).encode()
@@ -508,7 +504,7 @@ WITHOUT_FILES = Reference(bytes(16), 5, has_machine=False).encode()
 )
 def test_what_refers_to_no_snapshot_is_not_taken(data: bytes) -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader, follower = await cluster.leader(), await cluster.follower()
         snapshot = Snapshot(data, SnapshotMetadata(leader.group.members.conf_state, 100, leader.group.term))
         message = Message(MessageType.MsgSnap, follower.id, leader.id, leader.group.term, snapshot=snapshot)
@@ -517,7 +513,7 @@ def test_what_refers_to_no_snapshot_is_not_taken(data: bytes) -> None:
         assert await follower.group.propose(b"x") == b"1"
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 # -- the end
@@ -525,7 +521,7 @@ def test_what_refers_to_no_snapshot_is_not_taken(data: bytes) -> None:
 
 def test_leadership_is_transferred_from_any_member() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         old = await cluster.leader()
         assert await old.group.transfer() != old.id
         new = await cluster.leader()
@@ -542,33 +538,33 @@ def test_leadership_is_transferred_from_any_member() -> None:
         assert asyncio.get_running_loop().time() == before
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_while_a_transfer_goes_nowhere_requests_wait() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader = await cluster.leader()
         target = await cluster.follower()
         await leader.group.read()
         cluster.lose = lambda message: message.type is MessageType.MsgTimeoutNow
         leader.group.driver.node.transfer_leader(target.id)
-        changing = leader.group.change(learners={4: "node-4:1"})
+        changing = leader.group.change(learners={4: address(4)})
         answer, members, forwarded = await asyncio.gather(
             leader.group.propose(b"x"), changing, target.group.propose(b"y")
         )
         assert {answer, forwarded} == {b"1", b"2"}
         assert members.learners == {4}
-        assert leader.group.status().dropped_proposals == 1
+        assert leader.group.status().dropped_proposals >= 1  # the follower is told, and sends it again
         assert leader.group.term == target.group.term
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_the_term_is_known_also_while_the_same_node_leads() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader, follower = await cluster.leader(), await cluster.follower()
         term = leader.group.term + 3
         follower.group.driver.step(Message(MessageType.MsgHeartbeat, follower.id, leader.id, term))
@@ -576,12 +572,12 @@ def test_the_term_is_known_also_while_the_same_node_leads() -> None:
         assert (follower.group.leader, follower.group.term) == (leader.id, term)
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_transfer_to_the_dead_ends() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader = await cluster.leader()
         others = [id for id in cluster.nodes if id != leader.id]
         await cluster.until(lambda: not leader.group.why_unfit(others[0]))
@@ -596,12 +592,12 @@ def test_a_transfer_to_the_dead_ends() -> None:
             await leader.group.transfer(others[0])
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_snapshot_is_made_on_demand() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         node = await cluster.follower()
         await node.group.propose(b"x")
         applied = node.group.status().applied
@@ -615,12 +611,12 @@ def test_a_snapshot_is_made_on_demand() -> None:
         await asyncio.sleep(0.1)
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_closing_answers_everybody_and_writes_the_commit_index() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader = await cluster.leader()
         await leader.group.propose(b"x")
         other = await cluster.follower()
@@ -628,7 +624,7 @@ def test_closing_answers_everybody_and_writes_the_commit_index() -> None:
         group = leader.group
         may: list[asyncio.Task[object]] = [
             asyncio.create_task(group.propose(b"y")),
-            asyncio.create_task(group.change(learners={4: "node-4:1"})),
+            asyncio.create_task(group.change(learners={4: address(4)})),
         ]
         await asyncio.sleep(0.1)
         cluster.cut = {leader.id}
@@ -649,4 +645,4 @@ def test_closing_answers_everybody_and_writes_the_commit_index() -> None:
         assert leader.disk.stored.initial_state()[0].commit == commit
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())

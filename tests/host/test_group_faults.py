@@ -10,18 +10,18 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from contextvars import Context
 from itertools import count
 from random import Random
 
 import pytest
-from host_cluster import Cluster, Node
-from virtual_time import VirtualLoop, run
+from virtual_cluster import Cluster, Node, simulate
 
 from pyraft.host.base.requests import ClientNumber
 from pyraft.host.errors import ChangeRefusedError, NotServedError, RemovedError
 from pyraft.host.options import GroupOptions
 from pyraft.host.replica import digests
-from raftpb import Message, decode_message, encode_message
+from raftpb import Message, MessageType, decode_message, encode_message
 
 SEEDS = range(12)
 OPTIONS = GroupOptions(
@@ -32,9 +32,9 @@ OPTIONS = GroupOptions(
 class Scenario:
     """A cluster, who uses it, and who spoils it."""
 
-    def __init__(self, seed: int) -> None:
-        self.rng = Random(seed)
-        self.cluster = Cluster(self.rng.choice([1, 3, 3, 5]), OPTIONS)
+    def __init__(self, cluster: Cluster, rng: Random) -> None:
+        self.rng = rng
+        self.cluster = cluster
         self.replies: dict[bytes, bytes] = {}
         """What was acknowledged, and how."""
         self.never: set[bytes] = set()
@@ -46,21 +46,25 @@ class Scenario:
         self._has_changes = self.rng.random() < 0.7
         self.cluster.lose = self._lose
         loop = asyncio.get_running_loop()
-        assert isinstance(loop, VirtualLoop)
         loop.thread_seconds = self.rng.choice([0.0, 0.5])
 
     def _lose(self, message: Message) -> bool:
-        self.cluster.seconds = self._delay * self.rng.random()  # so that messages overtake each other
+        self.cluster.hosts.latency = self._delay * self.rng.random()
+        loop = asyncio.get_running_loop()
+        if message.type is MessageType.MsgSnap:  # it comes behind its files, or not at all
+            return self.rng.random() < self._loss
+        if self.rng.random() < 0.2:  # it overtakes others, or they it
+            loop.call_later(2 * self.cluster.hosts.latency, self._deliver, encode_message(message), context=Context())
+            return True
         if self.rng.random() < self._repeats:
-            loop = asyncio.get_running_loop()
-            loop.call_later(self.rng.random(), self._deliver_again, encode_message(message))
+            loop.call_later(self.rng.random(), self._deliver, encode_message(message), context=Context())
         return self.rng.random() < self._loss
 
-    def _deliver_again(self, data: bytes) -> None:
+    def _deliver(self, data: bytes) -> None:
         message = decode_message(data)
         node = self.cluster.nodes.get(message.to)
-        if node is not None and message.to not in self.cluster.cut and message.from_ not in node.network.forgotten:
-            self.cluster.arrive(node, message)
+        if node is not None and message.to not in self.cluster.cut:
+            node.receive(message)
 
     async def any_node(self) -> Node:
         """Return one that takes part, or did."""
@@ -143,7 +147,7 @@ class Scenario:
             now = group.members
             idle = [id for id in self.cluster.nodes if id not in now.ids | now.removed]
             for _ in range(max(0, rng.choice([0, 1, 1, 3]) - len(idle))):
-                idle.append(self.cluster.start(max(self.cluster.urls) + 1).id)
+                idle.append((await self.cluster.start(max(self.cluster.urls) + 1)).id)
             pool = [*now.ids, *idle]
             chosen = rng.sample(pool, min(len(pool), rng.choice([1, 3, 4, 5])))
             learners = set(chosen[1 : rng.choice([1, 1, 2, 3])])
@@ -177,7 +181,7 @@ class Scenario:
             if what == "crash":
                 await cluster.crash(id)
                 await self.pause(rng.choice([0.0, 3.0]))
-                cluster.start(id)
+                await cluster.start(id)
             elif what == "cut":
                 cluster.cut = set(rng.sample(ids, rng.randrange(len(ids))))
             elif what == "stick":
@@ -257,6 +261,7 @@ def test_whatever_happens(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(digests, "EVERY", 8)
 
     async def scenario() -> None:
-        await Scenario(seed).run()
+        rng = Random(seed)
+        await Scenario(await Cluster.open(rng.choice([1, 3, 3, 5]), OPTIONS), rng).run()
 
-    run(scenario())
+    simulate(scenario())

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import cast
 
 import pytest
-from host_cluster import Cluster
+from virtual_cluster import Cluster, simulate
 from virtual_time import run
 
 from pyraft import LogWrite
@@ -139,7 +140,7 @@ def test_a_leader_that_crashes_after_the_others_were_demoted_can_lead_again() ->
     """
 
     async def scenario() -> None:
-        cluster = Cluster(2)
+        cluster = await Cluster.open(2)
         leader = await cluster.leader()
         (other,) = (id for id in cluster.nodes if id != leader.id)
         await leader.group.propose(b"before")
@@ -147,13 +148,13 @@ def test_a_leader_that_crashes_after_the_others_were_demoted_can_lead_again() ->
         await cluster.until(lambda: other in leader.group.members.learners)
         leader.disk.is_stuck = True
         lost = [cluster.watch(leader.group.propose(b"%d" % number)) for number in range(5)]
-        await cluster.pass_time(0.3)
+        await asyncio.sleep(0.3)
         await cluster.crash(leader.id)
         leader.disk.is_stuck = False
-        cluster.start(leader.id)
+        await cluster.start(leader.id)
         assert await (await cluster.leader()).group.propose(b"after")
         for task in (changing, *lost):
             task.cancel()
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Iterable
 
 import pytest
-from host_cluster import Cluster, Node
-from virtual_time import VirtualLoop, run
+from virtual_cluster import Cluster, Node, simulate
+from virtual_hosts import address
 
 from pyraft.host.errors import ChangeRefusedError, NotServedError, RemovedError
 from pyraft.host.membership import Context, Members
@@ -19,7 +19,7 @@ FEW = GroupOptions(snapshot_entries=20, catch_up_entries=5, slow_follower_bytes=
 
 
 def addresses(*ids: int) -> dict[int, str]:
-    return {id: f"node-{id}:1" for id in ids}
+    return {id: address(id) for id in ids}
 
 
 def same(cluster: Cluster, voters: Iterable[int], learners: Iterable[int] = ()) -> bool:
@@ -38,7 +38,7 @@ def others(cluster: Cluster, *nodes: Node) -> list[Node]:
 
 def test_a_new_member_learns_first_and_then_votes() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         follower = await cluster.follower()
         for number in range(50):
             await follower.group.propose(b"%d" % number)
@@ -47,20 +47,20 @@ def test_a_new_member_learns_first_and_then_votes() -> None:
         assert members.goal.voters == {1, 2, 3, 4}
         await asyncio.sleep(10)
         assert follower.group.members.learners == {4}  # it is not even there
-        node = cluster.start(4)
+        node = await cluster.start(4)
         await cluster.until(lambda: same(cluster, {1, 2, 3, 4}))
         assert len(await cluster.until_equal()) == 50
-        assert node.network.peers.keys() == {1, 2, 3}
-        assert follower.network.peers[4] == "node-4:1"
+        assert node.host.peers().keys() == {1, 2, 3}
+        assert follower.host.peers()[4].address == address(4)
         assert await node.group.propose(b"50") == b"51"
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_learner_that_lags_is_not_made_a_voter() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader = await cluster.leader()
         acknowledged: list[Message] = []
 
@@ -71,7 +71,7 @@ def test_a_learner_that_lags_is_not_made_a_voter() -> None:
             return False
 
         cluster.lose = lose
-        cluster.start(4)
+        await cluster.start(4)
         changing = asyncio.create_task(leader.group.change(add=addresses(4)))
         for _ in range(100):  # it is there, and answers heartbeats, but it has not got all of this
             await leader.group.propose(b"x")
@@ -82,14 +82,14 @@ def test_a_learner_that_lags_is_not_made_a_voter() -> None:
         assert (await changing).voters == {1, 2, 3, 4}
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_under_constant_writes_a_learner_becomes_a_voter() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader = await cluster.leader()
-        cluster.start(4)
+        await cluster.start(4)
 
         async def write() -> None:
             while True:
@@ -101,15 +101,15 @@ def test_under_constant_writes_a_learner_becomes_a_voter() -> None:
             task.cancel()
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_learner_stays_one_until_it_is_made_a_voter_and_a_voter_can_become_one() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader = await cluster.leader()
         assert (await leader.group.change(learners=addresses(4))).learners == {4}
-        node = cluster.start(4)
+        node = await cluster.start(4)
         await node.group.propose(b"x")
         await asyncio.sleep(10)
         assert same(cluster, {1, 2, 3}, {4})
@@ -122,13 +122,13 @@ def test_a_learner_stays_one_until_it_is_made_a_voter_and_a_voter_can_become_one
         assert await leader.group.propose(b"y") == b"2"
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 @pytest.mark.parametrize("seconds", [0.0, 3.0], ids=["as long as it takes", "3 s"])
 def test_a_learner_that_never_starts(seconds: float) -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader = await cluster.leader()
         changing = leader.group.change(add=addresses(4), remove=[leader.id], catch_up_seconds=seconds, seconds=20.0)
         before = asyncio.get_running_loop().time()
@@ -142,33 +142,32 @@ def test_a_learner_that_never_starts(seconds: float) -> None:
             with pytest.raises(NotServedError, match="goes on") as told:
                 await changing
             assert told.value.may_still_happen
-            cluster.start(4)
+            await cluster.start(4)
             await cluster.until(lambda: same(cluster, {1, 2, 3, 4} - {leader.id}))
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_who_joins_after_the_snapshot_gets_one_that_lists_it() -> None:
     async def scenario() -> None:
-        cluster = Cluster(options=FEW)
+        cluster = await Cluster.open(options=FEW)
         leader = await cluster.leader()
         for number in range(100):
             await leader.group.propose(b"%d" % number)
-        cluster.start(4)
+        await cluster.start(4)
         assert (await leader.group.change(add=addresses(4))).voters == {1, 2, 3, 4}
         assert len(await cluster.until_equal()) == 100
         assert any(message.type is MessageType.MsgSnap for message in cluster.sent)
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_snapshot_that_takes_long_has_the_members_of_its_index() -> None:
     async def scenario() -> None:
         loop = asyncio.get_running_loop()
-        assert isinstance(loop, VirtualLoop)
-        cluster = Cluster(options=FEW)
+        cluster = await Cluster.open(options=FEW)
         leader = await cluster.leader()
         loop.thread_seconds = 10.0
         for number in range(20):
@@ -181,11 +180,11 @@ def test_a_snapshot_that_takes_long_has_the_members_of_its_index() -> None:
         assert made.index <= applied
         assert made.conf_state.equivalent(ConfState((1, 2, 3)))
         await cluster.crash(leader.id)
-        leader = cluster.start(leader.id)
+        leader = await cluster.start(leader.id)
         await cluster.until(lambda: leader.group.members.learners == {4})
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 # -- leaving
@@ -193,15 +192,14 @@ def test_a_snapshot_that_takes_long_has_the_members_of_its_index() -> None:
 
 def test_a_removed_member_serves_nothing_ever_again() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         gone, leader = await cluster.follower(), await cluster.leader()
         await leader.group.propose(b"x")
         await leader.group.change(remove=[gone.id])
         await cluster.until(lambda: gone.group.is_removed)
-        await asyncio.sleep(2)
-        assert gone.id in leader.network.forgotten
+        await cluster.until(lambda: gone.id not in leader.host.peers())
         await cluster.crash(gone.id)
-        gone = cluster.start(gone.id)
+        gone = await cluster.start(gone.id)
         await cluster.until(lambda: gone.group.is_removed)
         assert gone.id not in (await leader.group.change(remove=[gone.id])).ids, "as often as you like"
         group = gone.group
@@ -216,12 +214,12 @@ def test_a_removed_member_serves_nothing_ever_again() -> None:
                 await node.group.change(add=addresses(gone.id))
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_who_waits_at_a_member_that_is_removed_is_told() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         gone = await cluster.follower()
         leader = await cluster.leader()
         asked = (MessageType.MsgProp, MessageType.MsgReadIndex)
@@ -235,14 +233,14 @@ def test_who_waits_at_a_member_that_is_removed_is_told() -> None:
             assert told.reason == "this node has been removed from the group"
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 @pytest.mark.parametrize("size", [2, 3])
 @pytest.mark.parametrize("by", ["itself", "another"])
 def test_a_leader_can_be_removed(size: int, by: str) -> None:
     async def scenario() -> None:
-        cluster = Cluster(size)
+        cluster = await Cluster.open(size)
         gone = await cluster.leader()
         other = others(cluster, gone)[0]
         await gone.group.propose(b"x")
@@ -254,23 +252,23 @@ def test_a_leader_can_be_removed(size: int, by: str) -> None:
         assert gone.id not in other.group.members.ids
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_follower_can_remove_itself() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         gone = await cluster.follower()
         assert (await gone.group.change(remove=[gone.id])).removed == {gone.id}
         assert gone.group.is_removed
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_the_last_voter_cannot_be_removed() -> None:
     async def scenario() -> None:
-        cluster = Cluster(1)
+        cluster = await Cluster.open(1)
         leader = await cluster.leader()
         for change in (leader.group.change(remove=[1]), leader.group.change(learners={1: ""}, force=True)):
             with pytest.raises(ChangeRefusedError, match="this would remove the last voter"):
@@ -278,15 +276,15 @@ def test_the_last_voter_cannot_be_removed() -> None:
         assert await leader.group.propose(b"x") == b"1"
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_everybody_is_replaced_at_once() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         old = list(cluster.nodes.values())
         await old[0].group.propose(b"x")
-        new = [cluster.start(id) for id in (4, 5, 6)]
+        new = [await cluster.start(id) for id in (4, 5, 6)]
         before = asyncio.get_running_loop().time()
         assert (await old[0].group.change(add=addresses(4, 5, 6), remove=[1, 2, 3])).voters == {4, 5, 6}
         assert asyncio.get_running_loop().time() - before < 2
@@ -296,7 +294,7 @@ def test_everybody_is_replaced_at_once() -> None:
         assert await new[0].group.propose(b"y") == b"2"
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 @pytest.mark.parametrize(
@@ -309,7 +307,7 @@ def test_everybody_is_replaced_at_once() -> None:
 )
 def test_nobody_leaves_who_is_needed(away: int, remove: int, allowed: bool) -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader = await cluster.leader()
         first, second = (node.id for node in others(cluster, leader))
         if away:
@@ -324,11 +322,11 @@ def test_nobody_leaves_who_is_needed(away: int, remove: int, allowed: bool) -> N
             with pytest.raises(NotServedError, match="do not switch off yet those who left"):  # as was to be expected
                 await leader.group.change(remove=[second], force=True)
             assert leader.group.members.voters == {leader.id, first}
-            cluster.start(first)
+            await cluster.start(first)
             await leader.group.propose(b"y")
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 # -- several at a time
@@ -336,22 +334,22 @@ def test_nobody_leaves_who_is_needed(away: int, remove: int, allowed: bool) -> N
 
 def test_changes_from_several_nodes_at_a_time_add_up() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         await cluster.leader()
         nodes = list(cluster.nodes.values())
         for id in (11, 12, 13):
-            cluster.start(id)
+            await cluster.start(id)
         members = await asyncio.gather(*(node.group.change(add=addresses(10 + node.id)) for node in nodes))
         assert all(10 + node.id in one.voters for node, one in zip(nodes, members, strict=True))
         await cluster.until(lambda: same(cluster, {1, 2, 3, 11, 12, 13}))
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_change_that_takes_back_another_is_told_to_both() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader, follower = await cluster.leader(), await cluster.follower()
         joining = asyncio.create_task(leader.group.change(add=addresses(4)))  # it is not there, and so never catches up
         await cluster.until(lambda: follower.group.members.learners == {4})
@@ -360,12 +358,12 @@ def test_a_change_that_takes_back_another_is_told_to_both() -> None:
             await joining
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_who_waits_for_a_change_that_is_part_of_a_later_one_is_told_its_end() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader, follower = await cluster.leader(), await cluster.follower()
         first = asyncio.create_task(leader.group.change(add=addresses(4)))
         await asyncio.sleep(1)
@@ -375,31 +373,31 @@ def test_who_waits_for_a_change_that_is_part_of_a_later_one_is_told_its_end() ->
             assert "4, 5 did not catch up" in str(told)
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_change_that_is_done_ends_no_other() -> None:
     """Otherwise the first to ask is told that node 2 or 3 has left, and switches off a voter."""
 
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader, follower = await cluster.leader(), await cluster.follower()
         replacing = asyncio.create_task(leader.group.change(add=addresses(5), remove=[follower.id]))
         await cluster.until(lambda: leader.group.members.learners == {5})
-        cluster.start(4)
+        await cluster.start(4)
         await leader.group.change(learners=addresses(4))
         await asyncio.sleep(1)
         assert not replacing.done()
-        cluster.start(5)
+        await cluster.start(5)
         assert (await replacing).voters == {1, 2, 3, 5} - {follower.id}
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_change_that_held_for_a_while_is_done() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader, follower = await cluster.leader(), await cluster.follower()
         changing = asyncio.create_task(follower.group.change(learners=addresses(4)))
         await cluster.until(lambda: follower.group.members.goal is not None)
@@ -411,12 +409,12 @@ def test_a_change_that_held_for_a_while_is_done() -> None:
         assert 4 in follower.group.members.removed
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_change_names_the_version_that_it_follows() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader, follower = await cluster.leader(), await cluster.follower()
         await follower.group.read()
         version = follower.group.members.version
@@ -435,15 +433,16 @@ def test_a_change_names_the_version_that_it_follows() -> None:
         await follower.group.change(remove=done[0].learners, version=follower.group.members.version)
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 @pytest.mark.parametrize(
     ("change", "reason"),
     [
-        pytest.param({"add": {4: "node-2:1"}}, "member 2 is at node-2:1 already", id="an address that is taken"),
+        pytest.param({"add": {4: address(2)}}, f"member 2 is at {address(2)} already", id="an address that is taken"),
         pytest.param({"add": {4: "d:1", 5: "d:1"}}, "is at d:1 already", id="one address for two"),
-        pytest.param({"add": {4: "http://NODE-2:1/"}}, "member 2 is at node-2:1 already", id="in other letters"),
+        pytest.param({"add": {4: "d:1", 5: "http://D:1/"}}, "is at d:1 already", id="in other letters"),
+        pytest.param({"add": {4: f"http://{address(2)}/"}}, f"member 2 is at {address(2)} already", id="as a URL"),
         pytest.param({"add": {4: "nowhere"}}, "expected an address host:port, got 'nowhere'", id="no address"),
         pytest.param({"add": {4: ""}}, "expected the address of the new member 4", id="none given"),
         pytest.param({"remove": [4]}, "4: not a member", id="a stranger"),
@@ -452,7 +451,7 @@ def test_a_change_names_the_version_that_it_follows() -> None:
 )
 def test_what_makes_no_sense_is_refused_at_once(change: dict[str, dict[int, str]], reason: str) -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         follower = await cluster.follower()
         with pytest.raises(ChangeRefusedError) as told:
             await follower.group.change(**change)  # type: ignore[arg-type]
@@ -460,21 +459,21 @@ def test_what_makes_no_sense_is_refused_at_once(change: dict[str, dict[int, str]
         assert follower.group.members.version == 3
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_new_id_at_the_address_of_the_one_it_replaces() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         gone, leader = await cluster.follower(), await cluster.leader()
         await cluster.crash(gone.id)
         cluster.urls[4] = cluster.urls[gone.id]
-        cluster.start(4)
+        await cluster.start(4)
         members = await leader.group.change(add={4: cluster.urls[gone.id]}, remove=[gone.id])
         assert members.voters == {1, 2, 3, 4} - {gone.id}
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 # -- somebody dies, or is away
@@ -483,7 +482,7 @@ def test_a_new_id_at_the_address_of_the_one_it_replaces() -> None:
 @pytest.mark.parametrize("dies", ["who asked", "who leads", "all"])
 def test_a_change_survives(dies: str) -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader = await cluster.leader()
         asker, third = others(cluster, leader)
         changing = asyncio.create_task(asker.group.change(add=addresses(4, 5), remove=[third.id]))
@@ -493,41 +492,42 @@ def test_a_change_survives(dies: str) -> None:
         for node in dead:
             await cluster.crash(node.id)
         for id in (4, 5):
-            cluster.start(id)
+            await cluster.start(id)
         if dies == "all":
             for node in dead:
-                cluster.start(node.id)
+                await cluster.start(node.id)
         await cluster.until(lambda: same(cluster, {4, 5, leader.id, asker.id}))
         if dies == "who leads":
             assert (await changing).voters == {4, 5, leader.id, asker.id}
         changing.cancel()
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_member_that_was_away_learns_of_all_changes_later() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         away, leader = await cluster.follower(), await cluster.leader()
         third = others(cluster, away, leader)[0]
         await cluster.crash(away.id)
         for id in (4, 5):
-            cluster.start(id)
+            await cluster.start(id)
         await leader.group.change(add=addresses(4, 5), remove=[third.id])
-        away = cluster.start(away.id)
+        away = await cluster.start(away.id)
         await cluster.until(lambda: same(cluster, {4, 5, leader.id, away.id}))
-        assert away.network.peers == {leader.id: "", 4: cluster.urls[4], 5: cluster.urls[5]}
-        assert away.network.forgotten == {third.id}
+        await cluster.until(lambda: third.id not in away.host.peers())
+        peers = {id: peer.address for id, peer in away.host.peers().items()}
+        assert peers == addresses(leader.id, 4, 5)
         assert await away.group.propose(b"x") == b"1"
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_who_was_removed_is_not_needed_any_more() -> None:
     async def scenario() -> None:
-        cluster = Cluster(4)
+        cluster = await Cluster.open(4)
         leader = await cluster.leader()
         gone, *staying = others(cluster, leader)
 
@@ -546,12 +546,12 @@ def test_who_was_removed_is_not_needed_any_more() -> None:
         assert await staying[0].group.propose(b"x") == b"1"
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_change_without_a_quorum_may_still_happen() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader = await cluster.leader()
         await leader.group.propose(b"there is a session")
         asked = asyncio.create_task(leader.group.change(learners=addresses(4)))
@@ -562,7 +562,7 @@ def test_a_change_without_a_quorum_may_still_happen() -> None:
         assert told.value.may_still_happen
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 # -- what no leader of this host proposes
@@ -579,7 +579,7 @@ def test_a_change_without_a_quorum_may_still_happen() -> None:
 )
 def test_steps_that_do_not_follow_are_not_done(change: ConfChange | ConfChangeV2) -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader = await cluster.leader()
         await leader.group.change(learners=addresses(9))
         await leader.group.change(remove=[9])
@@ -592,21 +592,21 @@ def test_steps_that_do_not_follow_are_not_done(change: ConfChange | ConfChangeV2
             assert node.group.members == before
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_node_whose_log_ends_with_a_refused_change_starts() -> None:
     """Also without the others: it waited for the next entry."""
 
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader, follower = await cluster.leader(), await cluster.follower()
         leader.group.driver.node.propose_conf_change(ConfChange(ADD, 4))
         leader.group.driver.wake()
         last = leader.group.driver.storage.last_index() + 1
         await cluster.until(lambda: follower.disk.stored.initial_state()[0].commit == last)
         await cluster.end()
-        await asyncio.wait_for(cluster.start(follower.id).group.driver.replayed.wait(), 1)
+        await asyncio.wait_for(cluster.start(follower.id), 1)
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())

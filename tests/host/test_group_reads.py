@@ -8,7 +8,8 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
-from host_cluster import Cluster
+from virtual_cluster import Cluster, simulate
+from virtual_hosts import address
 from virtual_time import VirtualLoop, run
 
 from pyraft import NodeLike, ReadDroppedError, ReadDropReason, Role
@@ -159,7 +160,7 @@ def test_nobody_asks_for_those_who_have_gone() -> None:
 
 def test_a_read_sees_what_was_acknowledged_on_every_node() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader = await cluster.leader()
         for number in range(1, 30):
             await leader.group.propose(b"%d" % number)
@@ -168,12 +169,12 @@ def test_a_read_sees_what_was_acknowledged_on_every_node() -> None:
                 assert len(node.notebook.lines) >= number
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_readers_that_come_together_share_a_question() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         follower = await cluster.follower()
         await follower.group.read()
         cluster.sent.clear()
@@ -181,13 +182,13 @@ def test_readers_that_come_together_share_a_question() -> None:
         assert sum(message.type is MessageType.MsgReadIndex for message in cluster.sent) <= 2
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 @pytest.mark.parametrize("kind", [MessageType.MsgReadIndex, MessageType.MsgReadIndexResp], ids=str)
 def test_a_lost_question_is_asked_again_in_other_words(kind: MessageType) -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         follower = await cluster.follower()
         lost: list[Message] = []
 
@@ -204,12 +205,12 @@ def test_a_lost_question_is_asked_again_in_other_words(kind: MessageType) -> Non
         assert len(asked) == len(set(asked)) == 2
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_leader_that_is_cut_off_answers_no_reads() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         old = await cluster.leader()
         await old.group.propose(b"x")
         cluster.cut = {old.id}
@@ -221,12 +222,12 @@ def test_a_leader_that_is_cut_off_answers_no_reads() -> None:
         assert old.notebook.lines == [b"x", b"y"]
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_read_that_cannot_be_answered_ends() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         follower = await cluster.follower()
         await cluster.until(lambda: not follower.group.why_unfit())
         cluster.cut = {follower.id}
@@ -236,12 +237,12 @@ def test_a_read_that_cannot_be_answered_ends() -> None:
         assert follower.group.status().waiting_reads == 0
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_follower_that_lags_by_one_entry_does_not_read() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         follower, leader = await cluster.follower(), await cluster.leader()
         await leader.group.propose(b"x")
         await cluster.until_equal()
@@ -256,12 +257,12 @@ def test_a_follower_that_lags_by_one_entry_does_not_read() -> None:
         assert follower.notebook.lines == [b"x", b"y"]
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_an_answer_from_before_a_restart_serves_nobody() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         follower = await cluster.follower()
         answers: list[Message] = []
 
@@ -275,7 +276,7 @@ def test_an_answer_from_before_a_restart_serves_nobody() -> None:
         await cluster.until(lambda: bool(answers))
         await cluster.crash(follower.id)
         old.cancel()
-        follower = cluster.start(follower.id)
+        follower = await cluster.start(follower.id)
         await cluster.until(lambda: follower.group.leader != 0)
         reading = asyncio.create_task(follower.group.read())
         await asyncio.sleep(0.01)
@@ -286,12 +287,12 @@ def test_an_answer_from_before_a_restart_serves_nobody() -> None:
         await reading
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_state_that_was_confirmed_lately_may_be_read_without_a_question() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         follower, leader = await cluster.follower(), await cluster.leader()
 
         async def questions(max_age: float) -> int:
@@ -314,12 +315,12 @@ def test_a_state_that_was_confirmed_lately_may_be_read_without_a_question() -> N
         await follower.group.read(max_age=math.inf)
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_leader_with_a_lease_asks_nobody() -> None:
     async def scenario() -> None:
-        cluster = Cluster(options=GroupOptions(lease_reads=True, promise_lease=True))
+        cluster = await Cluster.open(options=GroupOptions(lease_reads=True, promise_lease=True))
         leader = await cluster.leader()
         await leader.group.propose(b"x")
         await asyncio.sleep(1.0)
@@ -332,7 +333,7 @@ def test_a_leader_with_a_lease_asks_nobody() -> None:
             await leader.group.read()
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 @pytest.mark.parametrize("asks", ["itself", "a follower"])
@@ -340,7 +341,7 @@ def test_a_leader_that_stood_still_has_no_lease(asks: str) -> None:
     """It has to take the ticks that it missed before it takes reads (`pyraft.lease`), and all of them."""
 
     async def scenario() -> None:
-        cluster = Cluster(options=GroupOptions(lease_reads=True, promise_lease=True))
+        cluster = await Cluster.open(options=GroupOptions(lease_reads=True, promise_lease=True))
         leader = await cluster.leader()
         await leader.group.propose(b"old")
         await asyncio.sleep(1.0)
@@ -367,7 +368,7 @@ def test_a_leader_that_stood_still_has_no_lease(asks: str) -> None:
             assert leader.notebook.lines == [b"old", b"new"]
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 @pytest.mark.parametrize("keeps", ["lease_reads", "promise_lease"])
@@ -375,12 +376,12 @@ def test_a_follower_that_stood_still_keeps_its_promise(keeps: str) -> None:
     """The ticks that it missed were due before it heard the leader: they do not shorten what it promises then."""
 
     async def scenario() -> None:
-        cluster = Cluster(options=GroupOptions(lease_reads=True, promise_lease=True))
+        cluster = await Cluster.open(options=GroupOptions(lease_reads=True, promise_lease=True))
         leader = await cluster.leader()
         voter, rival = (node for id, node in cluster.nodes.items() if id != leader.id)
         cluster.options = GroupOptions(lease_reads=keeps == "lease_reads", promise_lease=True)
         await cluster.crash(voter.id)
-        voter = cluster.start(voter.id)
+        voter = await cluster.start(voter.id)
         await leader.group.propose(b"old")
         cluster.lose = lambda message: {message.from_, message.to} == {leader.id, rival.id}
         await asyncio.sleep(3.0)
@@ -402,13 +403,13 @@ def test_a_follower_that_stood_still_keeps_its_promise(keeps: str) -> None:
         reading.cancel()
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_tick_that_is_taken_late_makes_no_lease_longer() -> None:
     async def scenario() -> None:
         loop = asyncio.get_running_loop()
-        cluster = Cluster(1, GroupOptions(lease_reads=True))
+        cluster = await Cluster.open(1, GroupOptions(lease_reads=True))
         node = (await cluster.leader()).group.driver.node
         clock = LeaseClock(0.1, GroupOptions(lease_reads=True))
         due = loop.time()
@@ -419,7 +420,7 @@ def test_a_tick_that_is_taken_late_makes_no_lease_longer() -> None:
         assert clock.is_behind()
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_ticks_of_a_promise_do_not_pass_more_quickly_after_late_ones() -> None:
@@ -450,7 +451,7 @@ def test_ticks_of_a_promise_do_not_pass_more_quickly_after_late_ones() -> None:
 
 def test_who_does_not_want_to_be_forwarded_is_told_who_leads() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         follower, leader = await cluster.follower(), await cluster.leader()
         await leader.group.read(forward=False)
         assert await leader.group.propose(b"x", forward=False) == b"1"
@@ -458,7 +459,7 @@ def test_who_does_not_want_to_be_forwarded_is_told_who_leads() -> None:
             with pytest.raises(NotLeaderError, match=f"node {leader.id} leads") as told:
                 await request
             where = (told.value.leader, told.value.address, told.value.client_address)
-            assert where == (leader.id, f"node-{leader.id}:1", f"client-{leader.id}")
+            assert where == (leader.id, address(leader.id), f"client-{leader.id}")
             assert not told.value.may_still_happen
         for id in (leader.id, next(id for id in cluster.nodes if id not in (leader.id, follower.id))):
             await cluster.crash(id)
@@ -468,4 +469,4 @@ def test_who_does_not_want_to_be_forwarded_is_told_who_leads() -> None:
         assert (told.value.leader, told.value.address, told.value.client_address) == (0, "", "")
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())

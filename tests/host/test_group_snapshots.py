@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from host_cluster import GROUP, TICK_SECONDS, Cluster, Node, copy_files
-from virtual_time import VirtualLoop, run
+from virtual_cluster import GROUP, TICK_SECONDS, Cluster, Node, simulate
 
 from pyraft import NO_LIMIT, StepError
 from pyraft.host.options import GroupOptions
-from raftpb import Message, MessageType
+from pyraft.host.snapshots.manifest import Blocks
+from pyraft.host.snapshots.store import SnapshotReader, SnapshotStore
+from raftpb import Message, MessageType, Snapshot
 
 FEW = GroupOptions(snapshot_entries=1000, catch_up_entries=5, slow_follower_bytes=0)
 
@@ -18,6 +19,15 @@ FEW = GroupOptions(snapshot_entries=1000, catch_up_entries=5, slow_follower_byte
 async def write(leader: Node, *lines: int) -> None:
     for line in lines:
         await leader.group.propose(b"%d" % line)
+
+
+def copy_files(files: SnapshotReader, target: SnapshotStore) -> Snapshot:
+    """Bring a snapshot to another node."""
+    partial = target.receive(GROUP, files.manifest)
+    for number, file, block in Blocks(files.manifest).all():
+        if number in partial.missing:
+            partial.put(number, files.block(file, block))
+    return partial.finish()
 
 
 async def snapshot_of(leader: Node, to: Node) -> Message:
@@ -32,8 +42,7 @@ async def snapshot_of(leader: Node, to: Node) -> Message:
 def test_a_snapshot_comes_while_another_is_being_decoded() -> None:
     async def scenario() -> None:
         loop = asyncio.get_running_loop()
-        assert isinstance(loop, VirtualLoop)
-        cluster = Cluster(options=FEW)
+        cluster = await Cluster.open(options=FEW)
         leader, follower = await cluster.leader(), await cluster.follower()
         cluster.cut = {follower.id}
         for number, seconds in enumerate((1.0, 0.0)):  # the second is decoded faster
@@ -52,14 +61,14 @@ def test_a_snapshot_comes_while_another_is_being_decoded() -> None:
         assert await follower.group.propose(b"x") == b"61"
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_entries_go_to_the_disk_after_the_snapshot_that_they_follow() -> None:
     """Also when the next turn was asked for before the snapshot was looked at, as other groups of the host do."""
 
     async def scenario() -> None:
-        cluster = Cluster(options=FEW)
+        cluster = await Cluster.open(options=FEW)
         leader, follower = await cluster.leader(), await cluster.follower()
         cluster.cut = {follower.id}
         await write(leader, *range(30))
@@ -87,12 +96,12 @@ def test_entries_go_to_the_disk_after_the_snapshot_that_they_follow() -> None:
         assert len(await cluster.until_equal()) == 31
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_snapshot_is_taken_from_a_leader_that_counts_and_if_it_is_newer() -> None:
     async def scenario() -> None:
-        cluster = Cluster(options=FEW)
+        cluster = await Cluster.open(options=FEW)
         leader, follower = await cluster.leader(), await cluster.follower()
         cluster.cut = {follower.id}
         await write(leader, *range(30))
@@ -108,14 +117,14 @@ def test_a_snapshot_is_taken_from_a_leader_that_counts_and_if_it_is_newer() -> N
             follower.group.driver.check_offer(message)
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_leader_that_does_not_know_that_its_snapshot_arrived_hears_of_it() -> None:
     """The group is at rest: there is no newer snapshot that the follower would take instead."""
 
     async def scenario() -> None:
-        cluster = Cluster(options=FEW)
+        cluster = await Cluster.open(options=FEW)
         leader, follower = await cluster.leader(), await cluster.follower()
         cluster.cut = {follower.id}
         await write(leader, *range(30))
@@ -131,7 +140,7 @@ def test_a_leader_that_does_not_know_that_its_snapshot_arrived_hears_of_it() -> 
         await cluster.until(lambda: answers in [(one.type, one.from_, one.index) for one in cluster.sent], 1)
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_snapshot_that_is_being_installed_is_not_taken_again() -> None:
@@ -139,8 +148,7 @@ def test_a_snapshot_that_is_being_installed_is_not_taken_again() -> None:
 
     async def scenario() -> None:
         loop = asyncio.get_running_loop()
-        assert isinstance(loop, VirtualLoop)
-        cluster = Cluster(options=FEW)
+        cluster = await Cluster.open(options=FEW)
         leader, follower = await cluster.leader(), await cluster.follower()
         cluster.cut = {follower.id}
         await write(leader, *range(30))
@@ -153,12 +161,12 @@ def test_a_snapshot_that_is_being_installed_is_not_taken_again() -> None:
             follower.group.driver.check_offer(message)
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_follower_that_makes_no_snapshots_removes_those_that_came_before() -> None:
     async def scenario() -> None:
-        cluster = Cluster(options=FEW)
+        cluster = await Cluster.open(options=FEW)
         leader, follower = await cluster.leader(), await cluster.follower()
         cluster.cut = {follower.id}
         for count in range(1, 6):
@@ -170,7 +178,7 @@ def test_a_follower_that_makes_no_snapshots_removes_those_that_came_before() -> 
         assert len(follower.disk.snapshots._files.names(str(GROUP))) == cluster.options.keep_snapshots
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_state_machine_is_left_alone_while_its_state_is_replaced() -> None:
@@ -178,8 +186,7 @@ def test_a_state_machine_is_left_alone_while_its_state_is_replaced() -> None:
 
     async def scenario() -> None:
         loop = asyncio.get_running_loop()
-        assert isinstance(loop, VirtualLoop)
-        cluster = Cluster(options=FEW)
+        cluster = await Cluster.open(options=FEW)
         leader, follower = await cluster.leader(), await cluster.follower()
         cluster.cut = {follower.id}
         await write(leader, *range(30))
@@ -203,14 +210,14 @@ def test_a_state_machine_is_left_alone_while_its_state_is_replaced() -> None:
         assert saved == []
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_snapshot_that_the_disk_did_not_take_is_made_later_though_nothing_else_happens(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scenario() -> None:
-        cluster = Cluster(1)
+        cluster = await Cluster.open(1)
         leader = await cluster.leader()
         await leader.group.propose(b"x")
 
@@ -224,13 +231,13 @@ def test_a_snapshot_that_the_disk_did_not_take_is_made_later_though_nothing_else
         assert await asked == leader.group.driver.state.index
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_nobody_reads_while_a_snapshot_is_installed() -> None:
     async def scenario() -> None:
         loop = asyncio.get_running_loop()
-        cluster = Cluster(options=FEW)
+        cluster = await Cluster.open(options=FEW)
         leader, follower = await cluster.leader(), await cluster.follower()
         await follower.group.read()
         late: list[Message] = []
@@ -251,12 +258,12 @@ def test_nobody_reads_while_a_snapshot_is_installed() -> None:
         assert follower.group.status().applied == message.snapshot.metadata.index
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_space_for_a_snapshot_that_the_core_ignores_is_released() -> None:
     async def scenario() -> None:
-        cluster = Cluster(options=FEW)
+        cluster = await Cluster.open(options=FEW)
         leader, follower = await cluster.leader(), await cluster.follower()
         store = follower.disk.snapshots
         store.copied.add(GROUP)
@@ -269,23 +276,25 @@ def test_space_for_a_snapshot_that_the_core_ignores_is_released() -> None:
         assert not store._copies
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_member_whose_first_request_is_overtaken_by_snapshots_is_served():
     """Its registration is in the next snapshot, and each copy of it would make one more snapshot necessary."""
 
     async def scenario():
-        cluster = Cluster(options=GroupOptions(snapshot_entries=1, catch_up_entries=0, slow_follower_bytes=0))
+        cluster = await Cluster.open(
+            options=GroupOptions(snapshot_entries=1, catch_up_entries=0, slow_follower_bytes=0)
+        )
         leader, follower = await cluster.leader(), await cluster.follower()
         cluster.cut = {follower.id}
         for _ in range(3):
             await leader.group.propose(b"missed")
-        await cluster.pass_time(0.3)
-        cluster.bytes_per_second[follower.id] = 1000
+        await asyncio.sleep(0.3)
+        cluster.bytes_per_second[follower.id] = 3000
         cluster.cut, cluster.sent = set(), []
         await cluster.until(lambda: any(message.type is MessageType.MsgSnap for message in cluster.sent))
         assert await follower.group.propose(b"first") == b"4"
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from host_cluster import Cluster, Events
-from virtual_time import run
+from host_cluster import Events
+from virtual_cluster import Cluster, simulate
+from virtual_hosts import address
 
 from pyraft.host.machine import Listener
 from pyraft.host.membership import Members
@@ -23,7 +24,7 @@ def heard(events: Events) -> list[tuple[object, ...]]:
 
 def test_elections_and_transfers_are_told_on_every_node() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader = await cluster.leader()
         await leader.group.propose(b"x")
         await cluster.until_equal()
@@ -50,12 +51,12 @@ def test_elections_and_transfers_are_told_on_every_node() -> None:
         assert heard(new.events) == [("leader_stopped", term + 1)]
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_leader_has_started_once_it_has_applied_what_was_committed_before() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         old = await cluster.leader()
         await old.group.propose(b"x")
         seen: list[int] = []
@@ -67,12 +68,12 @@ def test_a_leader_has_started_once_it_has_applied_what_was_committed_before() ->
         assert seen == [51]
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_members_and_removal_are_told() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         gone, leader = await cluster.follower(), await cluster.leader()
         heard(gone.events)
         await leader.group.change(remove=[gone.id])
@@ -81,19 +82,19 @@ def test_members_and_removal_are_told() -> None:
         assert heard(gone.events) == [("members", [1, 2, 3]), ("members", rest)]  # the goal is set, and reached
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_snapshots_and_the_end_are_told() -> None:
     async def scenario() -> None:
-        cluster = Cluster(options=FEW)
+        cluster = await Cluster.open(options=FEW)
         follower, leader = await cluster.follower(), await cluster.leader()
         index = await follower.group.snapshot()
         assert heard(follower.events)[-1] == ("snapshot_made", index)
         await cluster.crash(follower.id)
         for _ in range(60):
             await leader.group.propose(b"x")
-        follower = cluster.start(follower.id)
+        follower = await cluster.start(follower.id)
         await cluster.until_equal()
         events = heard(follower.events)
         assert events[0] == ("members", [1, 2, 3])  # from its own snapshot
@@ -108,24 +109,24 @@ def test_snapshots_and_the_end_are_told() -> None:
             assert heard(node.events) == [last, ("closed",)]
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_an_exception_of_a_listener_is_logged_and_changes_nothing(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader = await cluster.leader()
 
         def fail(members: Members) -> None:
             raise RuntimeError(f"{len(members.ids)} are too many")
 
         leader.events.members_changed = fail  # type: ignore[method-assign]
-        await leader.group.change(learners={4: "node-4:1"})
+        await leader.group.change(learners={4: address(4)})
         assert await leader.group.propose(b"x") == b"1"
         assert not leader.failure.done()
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
     assert "the listener failed at members_changed" in caplog.text
     assert "4 are too many" in caplog.text
 

@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from itertools import count
 
 import pytest
-from host_cluster import Cluster, Notebook
+from host_cluster import Notebook
 from hypothesis import given
 from hypothesis import strategies as st
-from virtual_time import run
+from virtual_cluster import Cluster, simulate
 
 from pyraft.host.base.requests import Batch, ClientNumber, Item, Kind, Registration
 from pyraft.host.base.sessions import MAX_REPLIES, Outcome, Refusal, Sessions
@@ -300,7 +300,7 @@ def test_other_bytes_are_no_sessions(data: bytes) -> None:
 @pytest.mark.parametrize("between", ["nothing", "the leader dies", "all restart", "a snapshot", "it takes part"])
 def test_a_retry_by_way_of_another_node_gets_the_first_reply(between: str) -> None:
     async def scenario() -> None:
-        cluster = Cluster(options=FEW)
+        cluster = await Cluster.open(options=FEW)
         first, leader = await cluster.follower(), await cluster.leader()
         client = await first.group.register_client()
         assert await first.group.propose(b"x", client=ClientNumber(client, 1)) == b"1"
@@ -311,12 +311,12 @@ def test_a_retry_by_way_of_another_node_gets_the_first_reply(between: str) -> No
             await asyncio.sleep(2)
             for id in list(cluster.nodes):
                 await cluster.crash(id)
-                cluster.start(id)
+                await cluster.start(id)
         elif between == "a snapshot":
             await cluster.crash(first.id)
             for _ in range(60):
                 await leader.group.propose(b"y")
-            cluster.start(first.id)
+            await cluster.start(first.id)
             await cluster.until_equal()
             assert cluster.nodes[first.id].events.heard[-1][0] == "snapshot_installed"
         lines = len(leader.notebook.lines)
@@ -326,12 +326,12 @@ def test_a_retry_by_way_of_another_node_gets_the_first_reply(between: str) -> No
         assert (await cluster.until_equal()).count(b"x") == 2
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_late_request_of_an_earlier_process_does_not_answer_this_one() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         follower, leader = await cluster.follower(), await cluster.leader()
         sent: list[Message] = []
 
@@ -347,7 +347,7 @@ def test_a_late_request_of_an_earlier_process_does_not_answer_this_one() -> None
         await cluster.until(lambda: bool(sent))
         await cluster.crash(follower.id)
         old.cancel()
-        follower = cluster.start(follower.id)
+        follower = await cluster.start(follower.id)
         await cluster.until(lambda: follower.group.leader != 0)
         await follower.group.propose(b"now, number 1")
         waiting = asyncio.create_task(follower.group.propose(b"now, number 2"))
@@ -360,12 +360,12 @@ def test_a_late_request_of_an_earlier_process_does_not_answer_this_one() -> None
         assert follower.notebook.lines[2:] == [b"earlier, number 2", b"now, number 2"]
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_an_unknown_client_is_told_on_every_node() -> None:
     async def scenario() -> None:
-        cluster = Cluster(options=GroupOptions(max_client_sessions=1))
+        cluster = await Cluster.open(options=GroupOptions(max_client_sessions=1))
         await cluster.leader()
         old = await cluster.nodes[1].group.register_client()
         await cluster.nodes[1].group.register_client()
@@ -376,12 +376,12 @@ def test_an_unknown_client_is_told_on_every_node() -> None:
         assert await cluster.until_equal() == []
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_process_that_was_forgotten_registers_again_and_nothing_is_applied_twice() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         follower, leader = await cluster.follower(), await cluster.leader()
         copies: list[Message] = []
 
@@ -408,12 +408,12 @@ def test_a_process_that_was_forgotten_registers_again_and_nothing_is_applied_twi
         assert await cluster.until_equal() == [b"before", b"more", b"0", b"1", b"2", b"after"]
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_decision_of_an_old_term_has_no_effect() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         leader = await cluster.leader()
         term = leader.group.term
         assert await leader.group.propose(b"x", term=term) == b"1"
@@ -427,4 +427,4 @@ def test_a_decision_of_an_old_term_has_no_effect() -> None:
         assert await cluster.until_equal() == [b"x"]
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())

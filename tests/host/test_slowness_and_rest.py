@@ -5,9 +5,8 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
-from host_cluster import Cluster
+from virtual_cluster import Cluster, simulate
 from virtual_hosts import Hosts, play
-from virtual_time import run
 
 from pyraft.host import GroupOptions, NotServedError
 from raftpb import MessageType
@@ -77,7 +76,7 @@ def test_data_of_another_group_is_no_heartbeat_of_a_leader_that_has_closed_this_
 
 def test_a_retry_does_not_wait_for_entries_that_the_leader_has_replaced() -> None:
     async def scenario() -> None:
-        cluster = Cluster()
+        cluster = await Cluster.open()
         old = await cluster.leader()
         await old.group.propose(b"first")
         cluster.cut = {old.id}
@@ -95,4 +94,4 @@ def test_a_retry_does_not_wait_for_entries_that_the_leader_has_replaced() -> Non
         assert old.notebook.lines == [b"first", *[b"x"] * 10]
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())

@@ -7,9 +7,10 @@ import threading
 from typing import Any, cast
 
 import pytest
-from host_cluster import Cluster, FakeDisk, Notebook, life_of
+from host_cluster import Notebook, life_of
 from hypothesis import given
 from hypothesis import strategies as st
+from virtual_cluster import Cluster, simulate
 from virtual_time import run
 
 from pyraft import MemoryStorage, ProgressState
@@ -92,6 +93,30 @@ def test_the_state_is_that_of_the_moment() -> None:
     after, lines_after = restored(store, state.capture(1).write(store, GROUP))
     assert (before.index, before.sessions_made, len(before.processes), lines_before) == (0, 0, 0, [])
     assert (after.index, after.sessions_made, len(after.processes), lines_after) == (2, 1, 1, [b"x"])
+
+
+class FakeDisk:
+    """The log of a group whose snapshots are tested alone. Takes its time, or fails."""
+
+    def __init__(self) -> None:
+        self.stored = MemoryStorage()
+        self.snapshots = SnapshotStore()
+        self.writes: list[Write] = []
+        self.is_broken = False
+
+    async def write(self, record: Write) -> None:
+        await asyncio.sleep(0.001)
+        if self.is_broken:
+            raise LogError("disk", "it is broken")
+        self.writes.append(record)
+        self._store(record)
+
+    def _store(self, write: Write) -> None:
+        if write.snapshot is not None:
+            metadata = write.snapshot.metadata
+            self.stored.create_snapshot(metadata.index, metadata.conf_state, write.snapshot.data)
+        if write.compact_to > 0:
+            self.stored.compact(write.compact_to)
 
 
 def log_of(count: int, size: int = 10) -> MemoryStorage:
@@ -406,14 +431,15 @@ def test_copies_for_others_are_shared_and_removed() -> None:
 @pytest.mark.long
 def test_a_follower_behind_a_slow_link_catches_up_with_one_snapshot() -> None:
     async def scenario() -> None:
-        cluster = Cluster(options=GroupOptions(snapshot_bytes=20_000, catch_up_bytes=2_000))
+        cluster = await Cluster.open(options=GroupOptions(snapshot_bytes=20_000, catch_up_bytes=2_000))
         follower, leader = await cluster.follower(), await cluster.leader()
         await cluster.crash(follower.id)
+        await asyncio.sleep(5)  # the leader counts on it no more
         for _ in range(100):
             await leader.group.propose(b"x" * 1_000)
         cluster.bytes_per_second[follower.id] = 40_000
         cluster.sent.clear()
-        follower = cluster.start(follower.id)
+        follower = await cluster.start(follower.id)
         for _ in range(400):  # 20,000 bytes a second, all the time
             await asyncio.gather(leader.group.propose(b"y" * 1_000), asyncio.sleep(0.05))
             status = leader.group.status()
@@ -427,12 +453,12 @@ def test_a_follower_behind_a_slow_link_catches_up_with_one_snapshot() -> None:
         assert leader.disk.stored.last_index() - leader.disk.stored.first_index() < 50  # and then it goes
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_follower_goes_on_with_the_snapshot_that_it_has_in_part() -> None:
     async def scenario() -> None:
-        cluster = Cluster(options=GroupOptions(snapshot_entries=20, catch_up_entries=5))
+        cluster = await Cluster.open(options=GroupOptions(snapshot_entries=20, catch_up_entries=5))
         follower, leader = await cluster.follower(), await cluster.leader()
         await cluster.crash(follower.id)
         await asyncio.sleep(5)  # the leader counts on it no more
@@ -447,7 +473,7 @@ def test_a_follower_goes_on_with_the_snapshot_that_it_has_in_part() -> None:
 
         cluster.lose = lose
         for life in range(3):
-            cluster.start(follower.id)
+            await cluster.start(follower.id)
             await cluster.until(lambda life=life: len(begun) > life)  # type: ignore[misc]
             if life < 2:
                 await cluster.crash(follower.id)
@@ -459,7 +485,7 @@ def test_a_follower_goes_on_with_the_snapshot_that_it_has_in_part() -> None:
         assert all(snapshot == begun[0] for snapshot in begun)
         await cluster.end()
 
-    run(scenario())
+    simulate(scenario())
 
 
 def test_a_follower_that_stays_away_is_forgotten() -> None:

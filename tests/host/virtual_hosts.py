@@ -28,20 +28,21 @@ def address(id: int) -> str:
 class Hosts:
     """Nodes by id, each with a Notebook in every group. A disk outlives its host."""
 
-    def __init__(self, size: int) -> None:
-        self.loop = VirtualLoop()
+    def __init__(self, size: int, loop: VirtualLoop | None = None) -> None:
+        self.loop = loop or VirtualLoop()
         self.latency = 0.001
         self.network = self.loop.network = VirtualNetwork(self.loop, Random(1), lambda *_: self.latency, lambda _: None)
         self.founders = {id: address(id) for id in range(1, size + 1)}
         self.hosts: dict[int, Host] = {}
         self.disks: dict[int, VirtualDisk] = {}
+        self.snapshots: dict[int, SnapshotStore] = {}
         self.notebooks: dict[tuple[int, str], Notebook] = {}
-        self._processes: dict[int, Process] = {}
+        self.processes: dict[int, Process] = {}
         self._random = Random(size)
 
     def on(self, id: int, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run `work` in the process of a node."""
-        return self._processes[id].context.copy().run(self.loop.create_task, work)
+        return self.processes[id].context.copy().run(self.loop.create_task, work)
 
     async def start(self, id: int, *groups: str, options: GroupOptions | None = None, **more: Any) -> Host:
         """Start a founder, or another node as a joiner, or either of them again. Without a disk it gets a new one."""
@@ -54,12 +55,11 @@ class Hosts:
                 self.loop.spend,
                 lambda: MemoryLog(cluster="c", cluster_id=founded, node=id, random=lambda _: directory),
             )
-        process = self._processes[id] = Process(id)
+        process = self.processes[id] = Process(id)
         self.network.light(id)
-        given = HostOptions(
-            cluster="c", node=id, founders=founders, join=() if founders else (address(1),), listen=address(id), **more
-        )
-        snapshots = SnapshotStore(cast(Files, FilesOfProcess(self.disks[id].files, process)))
+        more = {"join": () if founders else (address(1),), "listen": address(id), **more}
+        given = HostOptions(cluster="c", node=id, founders=founders, **more)
+        snapshots = self.snapshots[id] = SnapshotStore(cast(Files, FilesOfProcess(self.disks[id].files, process)))
         system = System(Random(self._random.getrandbits(64)), self.network.make_socket)
         host = await self.on(id, Host.open(given, store=self.disks[id].open(), snapshots=snapshots, system=system))
         self.hosts[id] = host
@@ -79,8 +79,8 @@ class Hosts:
 
     def kill(self, id: int, *, loses_power: bool = False) -> None:
         del self.hosts[id]
-        self._processes[id].die()
-        self.network.end_process(self._processes[id], loses_power)
+        self.processes[id].die()
+        self.network.end_process(self.processes[id], loses_power)
         if loses_power:
             self.disks[id].lose_power()
 
