@@ -13,12 +13,12 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from pyraft.admin import read_secret
 from pyraft.command import command_line, import_root
 from pyraft.processes import Child, Process, Supervisor
 from pyraft.user_input import argument, typed_path
 
 from .client import Client, ProtocolError, RefusedError, UnknownOutcomeError
-from .security.secret_files import read_secret
 
 MOST_NODES: Final = 9
 SOURCE: Final = import_root(__package__)

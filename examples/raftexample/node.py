@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 from aiohttp import web
 
 from pyraft import Config, NodeFailedError, NodeProxy, RawNode
+from pyraft.admin import Access, is_loopback, join_address
 from pyraft.host import (
     ChangeRefusedError,
     ClientServer,
@@ -33,7 +34,7 @@ from pyraft.host import (
     new_event_loop,
     serve_clients,
 )
-from pyraft.host.support import QuietLog
+from pyraft.host.support import QuietLog, is_of_disk
 
 from . import logs
 from .api import MAX_LINE_BYTES, MAX_VALUE_BYTES, HttpApi, check_command
@@ -44,10 +45,8 @@ from .operation.endpoints import Operation
 from .operation.events import Events
 from .operation.traffic import Traffic
 from .removal import wait_until_removed
-from .security.access import Access
 from .security.credentials import Credentials, read_credentials
 from .settings import Settings, parse
-from .settings.checks import bracketed, is_loopback
 from .store import Store, formats, raise_format
 
 if TYPE_CHECKING:
@@ -68,7 +67,6 @@ EXIT_BUG = 70
 EXIT_DISK = 74
 EXIT_TRY_AGAIN = 75
 
-_DISK_ERRORS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
 _ADDRESS_ERRORS = (errno.EADDRINUSE, errno.EADDRNOTAVAIL)
 _REFUSALS = (DataDirectoryError, NewerVersionError)
 
@@ -169,7 +167,7 @@ class Node:
         if options.stream_port is not None:
             self._stream = await serve_clients(
                 self.group,
-                f"{bracketed(options.bind)}:{options.stream_port}",
+                join_address(options.bind, options.stream_port),
                 query=self.store.answer,
                 check=check_command,
                 tls=credentials.stream,
@@ -324,7 +322,7 @@ def _is_of_disk(error: BaseException) -> bool:
     """Tell whether the disk is full, fails or hangs: another start may succeed."""
     if isinstance(error, DataDirectoryError):
         return error.is_disk_failure
-    return isinstance(error, LogError) or (isinstance(error, OSError) and error.errno in _DISK_ERRORS)
+    return isinstance(error, LogError) or (isinstance(error, OSError) and is_of_disk(error))
 
 
 def _is_of_address(error: BaseException) -> bool:

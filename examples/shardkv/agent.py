@@ -23,6 +23,7 @@ from pyraft.host import (
     ClientServer,
     Group,
     GroupBusyError,
+    GroupDestroyedError,
     GroupError,
     GroupOptions,
     Host,
@@ -210,11 +211,8 @@ class Agent:
         """Open the replica of the meta group, unless this node has left that."""
         if self._meta is None:
             return
-        try:
+        with suppress(GroupDestroyedError):
             await self._host.open_group(META_NAME, self._meta, options=self._options, listener=self._listener)
-        except GroupError as error:
-            if "was destroyed here" not in str(error):
-                raise
         self._has_map()
 
     async def _open(self, number: int, found: ClusterMap) -> None:

@@ -17,10 +17,10 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from pyraft.host import NotServedError, SessionExpiredError
+from pyraft.host import NotServedError, RequestRefusedError, SessionExpiredError
 
 from .routes import Routes
-from .shard.commands import NO_SPACE, Code, Kind, Operation, Reply
+from .shard.commands import Code, Kind, Operation, Reply
 from .shard.machine import Found
 from .shard.questions import ask_scan, ask_value, decode_found
 from .shard.sessions import MAX_REPLIES
@@ -247,7 +247,9 @@ class ShardClient:
                     raise NotServedError(
                         f"an earlier attempt may have been done; {error}", may_still_happen=True
                     ) from None
-                raise NoSpaceError(str(error)) if str(error).startswith(NO_SPACE) else error from None
+                if isinstance(error, RequestRefusedError) and error.code == "no_space":
+                    raise NoSpaceError(f"no space: {error.reason}") from None
+                raise
             if loop.time() + delay > deadline:
                 raise NotServedError(
                     f"not served in {round(self._seconds, 2)} s; {problem}", may_still_happen=is_doubtful

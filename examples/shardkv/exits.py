@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import errno
 import logging
-import os
 import socket
 import sqlite3
 from typing import Final
 
 from pyraft import NodeFailedError
 from pyraft.host import DataDirectoryError, GroupError, HostError, LogError
+from pyraft.host.support import errno_of, is_of_disk
 
 REFUSED: Final = 1
 """Another start would end in the same way: a damaged or locked directory, a file that cannot be read."""
@@ -20,9 +20,7 @@ DISK: Final = 74
 TRY_AGAIN: Final = 75
 """A port is taken, or an address or a name is not there yet."""
 
-_DISK_ERRORS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
 _ADDRESS_ERRORS: Final = (errno.EADDRINUSE, errno.EADDRNOTAVAIL)
-_SQLITE_NAMES: Final = {errno.ENOSPC: "SQLITE_FULL", errno.EIO: "SQLITE_IOERR"}
 _OF_FILES: Final = ("SQLITE_CORRUPT", "SQLITE_NOTADB", "SQLITE_CANTOPEN", "Corruption", "IO error")
 
 
@@ -46,7 +44,7 @@ def _status(error: BaseException) -> int:
     if isinstance(error, OSError):
         if isinstance(error, socket.gaierror) or error.errno in _ADDRESS_ERRORS:
             return TRY_AGAIN
-        return DISK if error.errno in _DISK_ERRORS or isinstance(error, TimeoutError) else REFUSED
+        return DISK if is_of_disk(error) or isinstance(error, TimeoutError) else REFUSED
     return REFUSED if isinstance(error, ValueError | ImportError | HostError) else BUG
 
 
@@ -55,7 +53,6 @@ def as_system_error(error: BaseException) -> BaseException:
     if not isinstance(error, sqlite3.Error) and type(error) is not Exception:  # RocksDB's binding has no other kind
         return error
     name, text = getattr(error, "sqlite_errorname", ""), str(error)
-    for number in _DISK_ERRORS:
-        if name.startswith(_SQLITE_NAMES.get(number, ())) or os.strerror(number) in text:
-            return OSError(number, text)
+    if is_of_disk(error):
+        return OSError(errno_of(error), text)
     return OSError(text) if (name or text).startswith(_OF_FILES) else error

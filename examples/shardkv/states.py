@@ -17,9 +17,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from pyraft.host import RequestRefusedError
+
 from .routes import group_name
 from .shard import Shard
-from .shard.commands import NO_SPACE, Kind, Operation, Step, decode_command
+from .shard.commands import Kind, Operation, Step, decode_command
 from .shard.durable import Database, DurableShard
 from .shard.in_sqlite import SqliteDatabase
 from .shard.machine import MAX_BYTES, BaseShard
@@ -163,6 +165,8 @@ class States:
         command = decode_command(data)
         is_write = isinstance(command, Operation) and command.kind not in (Kind.OPEN, Kind.DELETE)
         if self.shortage and (is_write or command[0] is Step.FILL):
-            raise ValueError(f"{NO_SPACE}{self.shortage}; free some, or move groups to other nodes")
+            raise RequestRefusedError("no_space", f"{self.shortage}; free some, or move groups to other nodes")
         if is_write:
-            raise ValueError(f"{NO_SPACE}the group has more than {most} bytes; delete pairs, or move slots away")
+            raise RequestRefusedError(
+                "no_space", f"the group has more than {most} bytes; delete pairs, or move slots away"
+            )

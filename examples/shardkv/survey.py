@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
-from pyraft.host import Client, NotServedError, TlsFiles
+from pyraft.host import Client, NotServedError, TlsFiles, UnknownGroupError
 
 from .meta.cluster_map import ClusterMap
 from .slots import META
@@ -172,7 +172,7 @@ async def _ask(found: ClusterMap, node: int, tls: TlsFiles | None) -> Report:
         async with Client([address], group=REPORT_NAME, seconds=_SECONDS, tls=tls) as client:
             report = Report.decode(await client.read())
     except (NotServedError, ValueError) as error:
-        if node not in found.levels and "expected a client of" in str(error):
+        if node not in found.levels and isinstance(error, UnknownGroupError):
             return Report(node, note="it runs an earlier release")
         return Report(node, f"does not answer at {address}: {error}")
     return report if report.node == node else Report(node, f"does not answer at {address}: node {report.node} does")

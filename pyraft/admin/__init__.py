@@ -26,6 +26,7 @@ from pyraft.command import what_is_missing
 
 if TYPE_CHECKING:
     from pyraft.admin.access import Access, AccessRefusedError
+    from pyraft.admin.addresses import is_loopback, join_address
     from pyraft.admin.client import AdminClient
     from pyraft.admin.dashboard import Dashboard
     from pyraft.admin.errors import AdminError, RefusedError, UnavailableError, UnknownOutcomeError
@@ -62,6 +63,8 @@ __all__ = [
     "Upgraded",
     "check_secret",
     "describe_members",
+    "is_loopback",
+    "join_address",
     "metric_families",
     "read_secret",
     "serve_admin",
@@ -70,6 +73,7 @@ __all__ = [
 
 _MODULES: Final = {
     "access": ("Access", "AccessRefusedError"),
+    "addresses": ("is_loopback", "join_address"),
     "client": ("AdminClient",),
     "dashboard": ("Dashboard",),
     "errors": ("AdminError", "RefusedError", "UnavailableError", "UnknownOutcomeError"),

@@ -27,7 +27,7 @@ def split(address: str) -> tuple[str, str, int]:
     raise ValueError(f"expected the address of an admin port, HOST:PORT, got {quoted(text)}")
 
 
-def join(host: str, port: int) -> str:
+def join_address(host: str, port: int) -> str:
     """Return `host:port`."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 

@@ -1,4 +1,4 @@
-"""Channel: requests to admin ports. Each failure becomes an error that says whether anything may have happened."""
+"""AdminChannel: requests to admin ports. Each failure becomes an error that says if anything may have happened."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def _context(authority: StrPath | None, pair: tuple[StrPath, StrPath] | None) ->
     return context
 
 
-class Channel:
+class AdminChannel:
     """The connections of one client."""
 
     def __init__(self, token: str | None, context: ssl.SSLContext, node_name: str) -> None:

@@ -14,8 +14,8 @@ from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
-from pyraft.admin.addresses import is_loopback, is_wildcard, join, split
-from pyraft.admin.channel import Channel, make_context, no_context
+from pyraft.admin.addresses import is_loopback, is_wildcard, join_address, split
+from pyraft.admin.channel import AdminChannel, make_context, no_context
 from pyraft.admin.errors import AdminError, RefusedError, UnavailableError
 from pyraft.admin.state import Change, Changed, NodeState, Upgraded
 from pyraft.admin.status import ClusterStatus, GroupSummary, NodeSummary, name_groups, summarize
@@ -69,7 +69,7 @@ class AdminClient:
         if not self._urls:
             raise ValueError("expected the address of an admin port, got none")
         uses_tls = any(url.startswith("https:") for url in self._urls)
-        self._channel = Channel(token, make_context(authority, pair) if uses_tls else no_context(), node_name)
+        self._channel = AdminChannel(token, make_context(authority, pair) if uses_tls else no_context(), node_name)
         self._seconds = seconds
 
     async def __aenter__(self) -> AdminClient:
@@ -338,7 +338,7 @@ def _url(address: str, uses_tls: bool) -> str:
         raise ValueError(f"{address} is not at https, but certificates are given")
     if is_wildcard(host):  # as a node's own setting has it
         host = "::1" if ":" in host else "127.0.0.1"
-    return f"{scheme or ('https' if uses_tls else 'http')}://{join(host, port)}"
+    return f"{scheme or ('https' if uses_tls else 'http')}://{join_address(host, port)}"
 
 
 def _may_follow(source: str, named: str) -> bool:

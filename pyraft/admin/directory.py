@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Final
 from weakref import WeakSet
 
-from pyraft.admin.addresses import is_loopback, is_wildcard, join, split
+from pyraft.admin.addresses import is_loopback, is_wildcard, join_address, split
 from pyraft.host import Group, Host, NotServedError
 
 logger = logging.getLogger("pyraft.admin")
@@ -38,7 +38,7 @@ def admin_urls(group: Group) -> dict[int, str]:
         for name in (name for name in levels if name.startswith(_PREFIX)):
             with suppress(ValueError):
                 scheme, host, port = split(name.removeprefix(_PREFIX))
-                found[id] = f"{scheme or 'http'}://{join(host, port)}"
+                found[id] = f"{scheme or 'http'}://{join_address(host, port)}"
     return found
 
 
@@ -48,7 +48,7 @@ async def announce(host: Host, url: str) -> None:
     own = split(host.address)[1]
     if is_loopback(name) and not is_loopback(own):
         return
-    feature = f"{_PREFIX}{scheme}://{join(own if is_wildcard(name) else name, port)}"
+    feature = f"{_PREFIX}{scheme}://{join_address(own if is_wildcard(name) else name, port)}"
     done: WeakSet[Group] = WeakSet()
     try:
         while True:

@@ -1,4 +1,4 @@
-"""Guard: who may ask what at the admin port.
+"""PortGuard: who may ask what at the admin port.
 
 no credentials are set up   whoever reaches the port, which is on loopback; no web page of another origin
 a token                     its role decides
@@ -22,7 +22,7 @@ from pyraft.pem_files import Reloading, renewing_context
 from pyraft.user_input import StrPath, as_path
 
 
-class Guard:
+class PortGuard:
     """The credentials of one port. Raises ValueError, TypeError, OSError if they cannot be used."""
 
     def __init__(

@@ -15,7 +15,16 @@ from aiohttp import web
 from pyraft.admin.answers import HEADERS, ProblemError, answer_json
 from pyraft.admin.directory import in_turns
 from pyraft.admin.state import Change, Changed, Upgraded, describe
-from pyraft.host import ChangeRefusedError, Group, Host, Members, NotServedError, VersionStatus, normalize_address
+from pyraft.host import (
+    ChangeRefusedError,
+    Group,
+    Host,
+    Members,
+    MembersChangedError,
+    NotServedError,
+    VersionStatus,
+    normalize_address,
+)
 from pyraft.user_input import quoted
 
 _TRANSFER_SECONDS: Final = 10.0
@@ -94,10 +103,8 @@ class Operations:
                 wait=query.wait,
                 seconds=query.seconds,
             )
-        except ChangeRefusedError as error:
-            if str(error).startswith("expected version "):
-                raise ProblemError(HTTPStatus.CONFLICT, "version_changed", str(error)) from None
-            raise
+        except MembersChangedError as error:
+            raise ProblemError(HTTPStatus.CONFLICT, "version_changed", str(error)) from None
         return _members(members, changed=True)
 
     def _check_addresses(self, members: Members, addresses: Mapping[int, str]) -> None:

@@ -36,7 +36,7 @@ class Result:
         return self.outcome not in ("done", "unchanged")
 
 
-class Progress:
+class GroupProgress:
     """Says now and then how many groups are finished."""
 
     def __init__(self, total: int) -> None:

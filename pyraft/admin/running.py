@@ -16,7 +16,7 @@ import msgspec
 
 from pyraft.admin.client import AdminClient, only_group
 from pyraft.admin.errors import AdminError, RefusedError, UnavailableError, UnknownOutcomeError
-from pyraft.admin.report import Progress, Result, complain, print_json, print_results, print_status
+from pyraft.admin.report import GroupProgress, Result, complain, print_json, print_results, print_status
 from pyraft.admin.secret_files import read_secret
 from pyraft.admin.status import ClusterStatus, GroupSummary, name_groups
 from pyraft.host.backup import ArchiveError, SetWriter
@@ -120,7 +120,7 @@ def _unnamed(status: ClusterStatus, options: Namespace) -> list[GroupSummary]:
 
 async def _for_each(client: AdminClient, groups: list[GroupSummary], options: Namespace) -> list[Result]:
     work = _COMMANDS[options.command]
-    waiting, results, progress = iter(groups), {}, Progress(len(groups))
+    waiting, results, progress = iter(groups), {}, GroupProgress(len(groups))
     lost: dict[tuple[int, ...], AdminError] = {}  # voters without a quorum: each of their groups would take seconds
 
     async def attempt(group: GroupSummary) -> Result:

@@ -15,11 +15,11 @@ from aiohttp import web
 from prometheus_client.registry import Collector
 
 from pyraft.admin.access import AccessRefusedError
-from pyraft.admin.addresses import is_loopback, join, split
+from pyraft.admin.addresses import is_loopback, join_address, split
 from pyraft.admin.answers import ProblemError, answer_json
 from pyraft.admin.dashboard import Dashboard
 from pyraft.admin.directory import announce
-from pyraft.admin.guard import Guard
+from pyraft.admin.guard import PortGuard
 from pyraft.admin.health import Health
 from pyraft.admin.metrics import Metrics
 from pyraft.admin.operations import Operations, Query
@@ -71,10 +71,10 @@ async def serve_admin(
     scheme, name, port = split(address)
     if scheme and (scheme == "https") != (tls is not None):
         raise ValueError(f"the address begins with {scheme}://, but tls is {'given' if tls else 'not given'}")
-    guard = Guard(token, tokens, tls, administrators)
+    guard = PortGuard(token, tokens, tls, administrators)
     listening = await _listen(name, port, guard)
     try:
-        bound = join(name, listening.getsockname()[1])
+        bound = join_address(name, listening.getsockname()[1])
         server = AdminServer(host, bound, guard, tls, collectors, Operations(host, refuse_changes, problem))
         await server._start(listening)
     except BaseException:
@@ -83,21 +83,25 @@ async def serve_admin(
     return server
 
 
-async def _listen(name: str, port: int, guard: Guard) -> socket.socket:
+async def _listen(name: str, port: int, guard: PortGuard) -> socket.socket:
     try:
         places = await asyncio.get_running_loop().getaddrinfo(name, port, type=socket.SOCK_STREAM)
         family, _, _, _, place = min(places, key=lambda place: place[0] != socket.AF_INET)
         is_local = is_loopback(str(place[0]))
         if not is_local and not guard.has_credentials:
             raise ValueError(
-                f"whoever reaches {join(name, port)} could remove members and read all data: give the admin port a "
-                f"token or TLS, or open it at 127.0.0.1:{port}"
+                f"whoever reaches {join_address(name, port)} could remove members and read all data: give the admin "
+                f"port a token or TLS, or open it at 127.0.0.1:{port}"
             )
         if not is_local and guard.context is None:
-            logger.warning("the admin port %s has no TLS: tokens and backups travel unencrypted", join(name, port))
+            logger.warning(
+                "the admin port %s has no TLS: tokens and backups travel unencrypted", join_address(name, port)
+            )
         return socket.create_server(place, family=family)
     except OSError as error:
-        raise OSError(error.errno, f"cannot open the admin port at {join(name, port)}: {error.strerror}") from error
+        raise OSError(
+            error.errno, f"cannot open the admin port at {join_address(name, port)}: {error.strerror}"
+        ) from error
 
 
 class AdminServer:
@@ -107,7 +111,7 @@ class AdminServer:
         self,
         host: Host,
         address: str,
-        guard: Guard,
+        guard: PortGuard,
         tls: TlsFiles | None,
         collectors: Iterable[Collector],
         operations: Operations,

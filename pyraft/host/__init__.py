@@ -34,14 +34,18 @@ from pyraft.host.durable import SqliteStateMachine
 from pyraft.host.errors import (
     ChangeRefusedError,
     GroupBusyError,
+    GroupDestroyedError,
     GroupError,
     HostError,
+    MembersChangedError,
     NewerVersionError,
     NotLeaderError,
     NotServedError,
     RemovedError,
+    RequestRefusedError,
     SessionExpiredError,
     TermChangedError,
+    UnknownGroupError,
     VersionError,
 )
 from pyraft.host.event_loop import new_event_loop
@@ -49,7 +53,7 @@ from pyraft.host.group import Group, GroupStatus, NodeAddresses
 from pyraft.host.host import Host
 from pyraft.host.identity import cluster_id, normalize_address
 from pyraft.host.large import CapturedDict, LargeDict
-from pyraft.host.log.directory import DataDirectoryError
+from pyraft.host.log.directory import DataDirectoryError, DirectoryLockedError
 from pyraft.host.log.interface import LogStore
 from pyraft.host.log.memory import MemoryLog
 from pyraft.host.log.sqlite import open_sqlite
@@ -91,11 +95,13 @@ __all__ = [
     "ClientNumber",
     "ClientServer",
     "DataDirectoryError",
+    "DirectoryLockedError",
     "DiskFiles",
     "DurableStateMachine",
     "FileStateMachine",
     "Group",
     "GroupBusyError",
+    "GroupDestroyedError",
     "GroupError",
     "GroupOptions",
     "GroupStatus",
@@ -110,6 +116,7 @@ __all__ = [
     "LogError",
     "LogStore",
     "Members",
+    "MembersChangedError",
     "MemoryFiles",
     "MemoryLog",
     "NewerVersionError",
@@ -119,6 +126,7 @@ __all__ = [
     "PeerStatus",
     "RemovedError",
     "Request",
+    "RequestRefusedError",
     "SessionExpiredError",
     "SnapshotDamagedError",
     "SnapshotReader",
@@ -131,6 +139,7 @@ __all__ = [
     "TcpStreams",
     "TermChangedError",
     "TlsFiles",
+    "UnknownGroupError",
     "VersionError",
     "VersionStatus",
     "Versions",

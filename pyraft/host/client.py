@@ -26,9 +26,8 @@ from typing import Final
 from pyraft.host.base import forks
 from pyraft.host.base.arguments import check_is_number, check_type
 from pyraft.host.base.sessions import MAX_REPLIES
-from pyraft.host.errors import NotServedError, SessionExpiredError
+from pyraft.host.errors import NotServedError, SessionExpiredError, UnknownGroupError
 from pyraft.host.net.client_frames import (
-    APPLIED_BUT,
     FRAME_REQUESTS,
     LONGEST_ANSWERS,
     MAX_GROUP_BYTES,
@@ -50,6 +49,7 @@ from pyraft.host.net.handshake import name_stranger
 from pyraft.host.net.limits import Limits
 from pyraft.host.net.nodes import PeerRefusedError
 from pyraft.host.net.problems import describe, report_crash
+from pyraft.host.net.refusals import decode_refused, is_unknown_group
 from pyraft.host.net.resolver import split_address
 from pyraft.host.net.tls import TlsFiles
 from pyraft.user_input import typed_list, typed_text
@@ -126,6 +126,7 @@ class Client:
             split_address(address)
         self.problem = "no node was asked yet"
         """The reason why requests wait, for people."""
+        self._is_group_unknown = False
         self._addresses = deque(addresses)
         self._group = group
         self._seconds = seconds
@@ -293,12 +294,12 @@ class Client:
         for connection in list(self._open_ones):
             await connection.wait_ended()
 
-    def _give_up(self, request: _Request, reason: str) -> None:
+    def _give_up(self, request: _Request, reason: str, kind: type[NotServedError] = NotServedError) -> None:
         """Fail `request`, and say what is known of it."""
         del self._waiting[request.number]
         may_happen = request.is_doubtful or (request.kind is Ask.PROPOSE and request.number in self._under_way)
         if not request.done.done():
-            request.done.set_exception(NotServedError(reason, may_still_happen=may_happen))
+            request.done.set_exception(kind(reason, may_still_happen=may_happen))
 
     def _sweep(self) -> None:
         """Give up what has waited too long, and a node that has had a request for too long."""
@@ -309,8 +310,9 @@ class Client:
             if request.deadline > now:
                 break
             late.append(request)
+        kind = UnknownGroupError if self._is_group_unknown else NotServedError
         for request in late:
-            self._give_up(request, f"no answer within {self._seconds} s: {self.problem}")
+            self._give_up(request, f"no answer within {self._seconds} s: {self.problem}", kind)
         if self._waiting:
             self._keep_running(loop)
         if self._connection is not None and (self._under_way or self._waits):
@@ -399,7 +401,7 @@ class Client:
         """Fail a request that cannot be sent; return True if it was one."""
         if len(request.data) > self._window.request_bytes:
             text = f"a request of {len(request.data)} bytes; the limit is {self._window.request_bytes}"
-            self._fail_invalid(request, text)
+            self._fail_invalid(request, ValueError(text))
         elif request.is_doubtful and request.session != self._session:
             self._fail(request, SessionExpiredError("the group has forgotten this client; it may have been applied"))
         else:
@@ -495,10 +497,8 @@ class Client:
                 self._try_later()
         elif request.kind is Ask.REGISTER:
             self._leave(f"it gives no session: {text}")
-        elif code != Code.SESSION_EXPIRED and request.kind is Ask.PROPOSE and data.startswith(APPLIED_BUT):
-            self._fail(request, NotServedError(text, may_still_happen=True))
         elif code != Code.SESSION_EXPIRED:
-            self._fail_invalid(request, text)
+            self._fail_invalid(request, decode_refused(code, data, is_proposal=request.kind is Ask.PROPOSE))
         elif request.is_doubtful:
             self._fail(request, SessionExpiredError(text))
         else:  # it was not applied, and is sent again in a new session
@@ -514,13 +514,13 @@ class Client:
         oldest = next(iter(self._under_way.values()), refused)
         return self._delay >= _LAST_DELAY_SECONDS and oldest.sent_at >= refused.sent_at
 
-    def _fail_invalid(self, request: _Request, reason: str) -> None:
+    def _fail_invalid(self, request: _Request, error: Exception) -> None:
         """Fail a request that this node refuses. Another node, or this one at another time, may have taken it."""
-        if request.is_doubtful:
-            text = f"an earlier attempt may have been applied; this one was refused: {reason}"
+        if request.is_doubtful and isinstance(error, ValueError):
+            text = f"an earlier attempt may have been applied; this one was refused: {error}"
             self._fail(request, NotServedError(text, may_still_happen=True))
         else:
-            self._fail(request, ValueError(reason))
+            self._fail(request, error)
 
     def _fail(self, request: _Request, error: Exception) -> None:
         self._waiting.pop(request.number, None)
@@ -583,7 +583,9 @@ class Client:
                 continue
             self._tried.add(address)  # until it answers
             try:
-                self.problem = f"{address}: {describe(await self._attempt(address))}"
+                error = await self._attempt(address)
+                self.problem = f"{address}: {describe(error)}"
+                self._is_group_unknown = is_unknown_group(error)
             finally:
                 for request in self._under_way.values():
                     request.is_doubtful = request.kind is Ask.PROPOSE
@@ -618,6 +620,7 @@ class Client:
             if kind == Kind.REFUSED:
                 return PeerRefusedError(*decode_refusal(body))
             self._window = decode_welcome(body)
+            self._is_group_unknown = False
             self._room = self._window.requests
             self._nodes[self._window.node] = address
             connection.when_writable(self._flush)

@@ -21,10 +21,11 @@ from pyraft.host.machine_checks import check_plain
 from pyraft.host.net.acceptor import Acceptor
 from pyraft.host.net.client_frames import MAX_ANSWER_BYTES, Ask, ClientKind, Code, decode_client_hello, encode_leader
 from pyraft.host.net.connection import Connection
-from pyraft.host.net.frames import TEXT_BYTES, FrameError
+from pyraft.host.net.frames import FrameError
 from pyraft.host.net.handshake import name_stranger
 from pyraft.host.net.local_client import Answer, LocalClient
-from pyraft.host.net.nodes import Refusal
+from pyraft.host.net.nodes import PeerRefusedError, Refusal
+from pyraft.host.net.refusals import encode_refused
 from pyraft.host.net.tcp import TcpStreams
 from pyraft.host.net.tls import TlsFiles
 from pyraft.host.options import ClientLimits, GroupOptions
@@ -140,6 +141,8 @@ class ClientServer(ClientPort):
             stranger = name_stranger(connection.peek())
             text = f"expected a client, got {stranger}" if stranger is not None else str(error)
             self.refuse(connection, Refusal.MALFORMED, text)
+        except PeerRefusedError as error:
+            self.refuse(connection, error.code, error.text)
         except OSError as error:
             connection.end(error)
         except asyncio.CancelledError:
@@ -153,7 +156,7 @@ class ClientServer(ClientPort):
                 serve(connection)
 
     def _find(self, name: str) -> Callable[[Connection], object]:
-        """Return what serves a client of `name`; without a name, the only group does. Raises FrameError."""
+        """Return what serves a client of `name`; without a name, the only one. Raises FrameError, PeerRefusedError."""
         if not name and len(self.groups) == 1:
             name = next(iter(self.groups))
         if name in self.groups:
@@ -170,7 +173,7 @@ class ClientServer(ClientPort):
             longest = max([_LONGEST_REDIRECTED, *(one.group.options.max_request_bytes for one in self.groups.values())])
             return partial(self._serve_locally, lambda _kind, _data: answer, longest)
         served = f"group {next(iter(self.groups))}" if len(self.groups) == 1 else f"one of {len(self.groups)} groups"
-        raise FrameError(f"expected a client of {served}, got one of {name[:60]!a}")
+        raise PeerRefusedError(Refusal.UNKNOWN_GROUP, f"expected a client of {served}, got one of {name[:60]!a}")
 
     def _serve_locally(self, answer: Answer, longest: int, connection: Connection) -> None:
         self._local_clients.add(connection)
@@ -187,7 +190,7 @@ class ClientServer(ClientPort):
             if not isinstance(answer, bytes) or len(answer) > MAX_ANSWER_BYTES:
                 raise TypeError(f"expected at most {MAX_ANSWER_BYTES} bytes as an answer, got {answer!r:.60}")
         except ValueError as error:
-            return Code.REFUSED, str(error).encode(errors="replace")[:TEXT_BYTES]
+            return encode_refused(error)
         except (Exception, asyncio.CancelledError) as error:  # bytes of a stranger must not end the node
             self.log.warn(0, f"a query of a client has failed: {error!r}")
             return Code.REFUSED, b"the query has failed; the node's log says why"

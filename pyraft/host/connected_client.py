@@ -19,10 +19,16 @@ from typing import Final, NamedTuple
 from mypy_extensions import mypyc_attr
 
 from pyraft.host.base.requests import ClientNumber
-from pyraft.host.errors import HostError, NotLeaderError, NotServedError, RemovedError, SessionExpiredError
+from pyraft.host.errors import (
+    HostError,
+    NotLeaderError,
+    NotServedError,
+    RemovedError,
+    RequestRefusedError,
+    SessionExpiredError,
+)
 from pyraft.host.group import Group
 from pyraft.host.net.client_frames import (
-    APPLIED_BUT,
     FRAME_REQUESTS,
     MAX_ANSWER_BYTES,
     MAX_WAITS,
@@ -48,6 +54,7 @@ from pyraft.host.net.frames import (
 )
 from pyraft.host.net.nodes import Refusal
 from pyraft.host.net.quiet_log import QuietLog
+from pyraft.host.net.refusals import encode_applied, encode_refused
 from pyraft.host.options import ClientLimits
 from pyraft.host.replica.outbox import Pending
 
@@ -148,7 +155,7 @@ class _Request:
 
     def set_result(self, result: bytes, /) -> None:
         """See Waiter."""
-        self.code, self.data = _bounded(result, APPLIED_BUT)
+        self.code, self.data = _bounded(result, encode_applied)
         self._client.answer(self)
 
     def set_exception(self, exception: Exception, /) -> None:
@@ -369,7 +376,7 @@ class ConnectedClient:
             answer = self._query(query)
             if not isinstance(answer, bytes):
                 raise TypeError(f"expected bytes as an answer, got {type(answer).__name__}")
-            return _bounded(answer, b"")
+            return _bounded(answer, encode_refused)
         except ValueError as error:
             return _describe(error)
         except (Exception, asyncio.CancelledError) as error:  # bytes of a stranger must not end the node
@@ -395,10 +402,10 @@ class ConnectedClient:
         self._answers.clear()
 
 
-def _bounded(answer: bytes, done: bytes) -> tuple[Code, bytes]:
+def _bounded(answer: bytes, encode: Callable[[Exception], tuple[Code, bytes]]) -> tuple[Code, bytes]:
     """Return an answer, or the refusal of one that is too long: another attempt would get the same."""
     if len(answer) > MAX_ANSWER_BYTES:
-        return Code.REFUSED, done + b"its answer has %d bytes; the limit is %d" % (len(answer), MAX_ANSWER_BYTES)
+        return encode(RequestRefusedError("too_long", f"{len(answer)} bytes; the limit is {MAX_ANSWER_BYTES}"))
     return Code.DONE, answer
 
 
@@ -410,6 +417,8 @@ def _describe(error: Exception) -> tuple[Code, bytes]:
         return Code.NOT_LEADER, encode_leader(0, "")
     if isinstance(error, NotServedError):
         code = Code.UNKNOWN if error.may_still_happen else Code.NOT_SERVED
+    elif isinstance(error, SessionExpiredError):
+        code = Code.SESSION_EXPIRED
     else:
-        code = Code.SESSION_EXPIRED if isinstance(error, SessionExpiredError) else Code.REFUSED
+        return encode_refused(error)
     return code, str(error).encode(errors="replace")[:TEXT_BYTES]

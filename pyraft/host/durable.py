@@ -29,7 +29,7 @@ from pyraft.host.base import forks
 from pyraft.host.durable_connection import StateConnection
 from pyraft.host.durable_settings import Query
 from pyraft.host.log.directory import DataDirectoryError, holds_data, sync_directory
-from pyraft.host.log.watch import Watch
+from pyraft.host.log.watch import FileWatch
 from pyraft.host.machine import Request
 from pyraft.host.snapshots.store import SnapshotReader, SnapshotWriter
 from pyraft.host.state_directory import StateDirectory, state_error
@@ -278,7 +278,7 @@ class _Database:
         """The pages in the write-ahead log at the last `reclaim_space`."""
         self._keeps_wal = holds_data(path.with_name(f"{path.name}-wal"))
         """The write-ahead log is that of an earlier process, and nothing was saved since."""
-        self._watch = Watch(path.parent, state_error)
+        self._watch = FileWatch(path.parent, state_error)
         self.connection = connection = _connect(path, "rwc", StateConnection)
         try:
             self._watch.add(path.name)

@@ -31,7 +31,7 @@ from typing import Any, Final, Literal, Self
 from weakref import WeakSet
 
 from pyraft.host.base import forks
-from pyraft.host.durable_settings import Settings, temporary_tables
+from pyraft.host.durable_settings import ConnectionSettings, temporary_tables
 
 _GAP: Final = r"(?>(?:[\s;\ufeff]++|--[^\n]*+|/\*.*?\*/)*)"
 _CONTROL: Final = re.compile(
@@ -112,7 +112,7 @@ class StateConnection(sqlite3.Connection):
     """Those of the probe while no constraint is violated; 0 if foreign keys are off."""
     _was_refused = False
     """The request knows that what it has done breaks a deferred constraint."""
-    _settings: Settings | None = None
+    _settings: ConnectionSettings | None = None
     """As they were before the request, if it may have changed them."""
     _temporary: list[str] | None = None
     """The names of TEMP tables; None if they have to be read again."""
@@ -227,7 +227,7 @@ class StateConnection(sqlite3.Connection):
         """Give `to` all that the application has set. From then on it gets all calls of this connection."""
         for call in list(self.calls.values()):
             call(to)
-        settings = Settings.of(self.query)
+        settings = ConnectionSettings.of(self.query)
         settings.put(to.query)
         for name in settings.in_memory(self.query):
             with self._as_host(), to._as_host():
@@ -337,7 +337,7 @@ class StateConnection(sqlite3.Connection):
             if verb in ("ATTACH", "DETACH"):
                 raise sqlite3.OperationalError(f"a request cannot {verb}: no snapshot would have that database")
             if self._settings is None and (verb == "PRAGMA" or names_temp or self._names_temporary(sql)):
-                self._settings = Settings.of(self.query)
+                self._settings = ConnectionSettings.of(self.query)
             if verb in _DEFINING or self._settings is not None:
                 self._has_defined = True
                 self.finish_cursors()

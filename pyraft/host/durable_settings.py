@@ -1,4 +1,4 @@
-"""Settings: what a connection of SQLite has beside its database, and no snapshot or restart would keep.
+"""ConnectionSettings: what a connection of SQLite has beside its database, and no snapshot or restart would keep.
 
 A copy serves twice: the connection to an installed snapshot gets that of the connection before it, and what a request
 has changed is put back at its end.
@@ -37,7 +37,7 @@ class _Temporary(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Settings:
+class ConnectionSettings:
     """Pragmas, attached databases, and TEMP objects with their rows."""
 
     pragmas: dict[str, int]
@@ -45,12 +45,12 @@ class Settings:
     temporary: list[_Temporary]
 
     @staticmethod
-    def of(query: Query) -> Settings:
+    def of(query: Query) -> ConnectionSettings:
         """Return those of a connection."""
         listed = query("PRAGMA database_list")  # after `deserialize`, one in memory has a name that is no path
         attached = {name: file if isabs(file) else "" for number, name, file in listed if number > 1}
         temporary = [_Temporary(kind, name, sql, _rows(query, kind, name, sql)) for kind, name, sql in query(_OBJECTS)]
-        return Settings(_pragmas(query), attached, temporary)
+        return ConnectionSettings(_pragmas(query), attached, temporary)
 
     def in_memory(self, query: Query) -> list[str]:
         """Return the attached databases that have content, and no file."""
@@ -62,7 +62,7 @@ class Settings:
         for name, value in _pragmas(query).items():
             if value != (wanted := self.pragmas[name]):
                 query(f"PRAGMA {name}={'FAST' if (name, wanted) == ('secure_delete', 2) else wanted}")
-        present = Settings.of(query)
+        present = ConnectionSettings.of(query)
         for name, file in self.attached.items():
             if name not in present.attached:
                 query(f"ATTACH ? AS {_quoted(name)}", file)

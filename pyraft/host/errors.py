@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Literal, get_args
+
 from raftpb.errors import reduce_error
+
+RefusalCode = Literal["argument", "version", "no_space", "too_long"]
 
 
 class HostError(Exception):
@@ -44,6 +48,28 @@ class TermChangedError(NotServedError):
     def __init__(self, expected: int) -> None:
         super().__init__(f"the group is not in term {expected} any more", may_still_happen=False)
         self.expected = expected
+
+
+class UnknownGroupError(NotServedError):
+    """A `Client` was not served in time, and the last node that it asked has no group of that name."""
+
+
+class RequestRefusedError(ValueError):
+    """A request has no effect, and `code` says why; `reason` is for people. Raise it in the `check` or `query` of a
+    port for clients, and `Client` raises it with the same code.
+
+    "argument": the request is not valid. "version": it needs a newer program. "no_space": a disk or a quota is full.
+    "too_long": the answer to a read cannot be sent; `reason` begins with its size.
+    """
+
+    def __init__(self, code: RefusalCode, reason: str) -> None:
+        if code not in get_args(RefusalCode):
+            raise TypeError(f"expected one of {get_args(RefusalCode)} as the code, got {code!r}")
+        super().__init__(reason)
+        self.code = code
+        self.reason = reason
+
+    __reduce__ = reduce_error
 
 
 class SessionExpiredError(HostError):

@@ -2,13 +2,14 @@
 
 outlive, report_crash, abort, QuietLog                tasks, transports, and log lines that a client can cause
 sync_directory, has_log, kind_of, refuse_traces       files in or beside a data directory
+errno_of, is_of_disk                                  what is behind an error of the system, SQLite or RocksDB
 LATE_MILLISECONDS                                     the buckets of late ticks in `Host.figures`
 HELLO_BYTES, decode_hello, split_frame, Kind, Lane    what nodes send each other (docs/wire.md)
 """
 
 from pyraft.host.base.figures import LATE_MILLISECONDS
 from pyraft.host.base.workers import outlive
-from pyraft.host.log.directory import has_log, kind_of, refuse_traces, sync_directory
+from pyraft.host.log.directory import errno_of, has_log, is_of_disk, kind_of, refuse_traces, sync_directory
 from pyraft.host.net.client_frames import MAX_ANSWER_BYTES
 from pyraft.host.net.frames import HELLO_BYTES, Kind, Lane, decode_hello, split_frame
 from pyraft.host.net.problems import report_crash
@@ -24,7 +25,9 @@ __all__ = [
     "QuietLog",
     "abort",
     "decode_hello",
+    "errno_of",
     "has_log",
+    "is_of_disk",
     "kind_of",
     "outlive",
     "refuse_traces",

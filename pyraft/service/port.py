@@ -1,6 +1,6 @@
 """The client port of a service: what a node checks before a client's bytes reach the log or the state.
 
-Every node would stop at a command that it cannot decode, so the leader decodes it first. A refusal travels as text.
+Every node would stop at a command that it cannot decode, so the leader decodes it first.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, cast
 
-from pyraft.host import Group, HostError, NewerVersionError, NotServedError, VersionError
+from pyraft.host import Group, HostError, NewerVersionError, NotServedError, RequestRefusedError, VersionError
 from pyraft.host.support import MAX_ANSWER_BYTES
 from pyraft.service.errors import ArgumentError, ResultError
 from pyraft.service.gate import Gate
@@ -19,10 +19,6 @@ from pyraft.service.parts.keys import TooManyItemsError
 from pyraft.service.parts.state import PartsState
 from pyraft.service.parts.waiters import Waiters
 
-_VERSION: Final = "version: "
-_ARGUMENT: Final = "argument: "
-_TOO_LONG: Final = "its answer has "
-"""How the host refuses an answer that does not fit into a frame."""
 _SCAN: Final = "parts.scan"
 _TOO_MANY: Final = f"more than {MAX_ANSWER_BYTES >> 20} MiB; read the keys in pages, by items(prefix, after=, limit=)"
 _HOLD_SECONDS: Final = 5.0
@@ -30,14 +26,13 @@ _HOLD_SECONDS: Final = 5.0
 
 def error_of(refusal: ValueError, method: Method) -> HostError | ValueError:
     """At the client: return the error that a node's refusal of a call stands for."""
-    text = str(refusal)
-    if text.startswith(_TOO_LONG):
+    if not isinstance(refusal, RequestRefusedError):
+        return ArgumentError(str(refusal))
+    if refusal.code == "too_long":
         if method.name == _SCAN:
             return TooManyItemsError(f"the answer would have {_TOO_MANY}")
-        return ResultError(f"{method.title} has run, but {text}")
-    if text.startswith(_VERSION):
-        return VersionError(text.removeprefix(_VERSION))
-    return ArgumentError(text.removeprefix(_ARGUMENT))
+        return ResultError(f"{method.title} has run, but its answer has {refusal.reason}")
+    return VersionError(refusal.reason) if refusal.code == "version" else ArgumentError(refusal.reason)
 
 
 class Port:
@@ -64,7 +59,7 @@ class Port:
             raise NotServedError("this node has only just begun to lead", may_still_happen=False)
         method = self._method_of(request)
         if method.is_query or method.is_internal:
-            raise ValueError(f"{_ARGUMENT}{method.title} is no command for clients")
+            raise RequestRefusedError("argument", f"{method.title} is no command for clients")
 
     def query(self, request: bytes) -> bytes:
         """Return the reply to a query; nothing if the client is to ask again. Raises ValueError."""
@@ -74,7 +69,7 @@ class Port:
         if method.name == _SCAN:
             state = cast(PartsState, self._machine.states[method.part])
             if state.is_scan_longer(method.arguments(request)[0], MAX_ANSWER_BYTES):
-                raise ValueError(_TOO_LONG + _TOO_MANY)
+                raise RequestRefusedError("too_long", _TOO_MANY)
         return self._machine.answer(request)
 
     def hold(self, request: bytes, answer: Callable[[], None]) -> Callable[[], None] | None:
@@ -107,13 +102,13 @@ class Port:
             method = self._machine.schema.method_of(request)
             method.check_request(request)
         except NewerVersionError as error:
-            raise ValueError(f"{_VERSION}node {self._node} does not know the call: {error}") from None
+            raise RequestRefusedError("version", f"node {self._node} does not know the call: {error}") from None
         except ArgumentError:
             raise
         except Exception as error:  # of the `__post_init__` of an argument
-            raise ValueError(f"{_ARGUMENT}an argument cannot be made: {error!r}") from None
+            raise RequestRefusedError("argument", f"an argument cannot be made: {error!r}") from None
         try:
             self._gate.check(method, request)
         except VersionError as error:
-            raise ValueError(f"{_VERSION}{error}") from None
+            raise RequestRefusedError("version", str(error)) from None
         return method

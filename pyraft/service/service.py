@@ -15,7 +15,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Concatenate, Final, NoReturn
 
-from pyraft.host import DataDirectoryError, GroupError, Host, NewerVersionError, NotServedError
+from pyraft.host import DataDirectoryError, DirectoryLockedError, GroupError, Host, NewerVersionError, NotServedError
 from pyraft.service.callers import P, R, S
 from pyraft.service.foreseen import foreseen_losses
 from pyraft.service.machine import Machine
@@ -184,8 +184,8 @@ class Service(ServiceParts):
         while True:
             try:
                 return await self.start()
-            except DataDirectoryError as error:
-                if not _is_locked(error) or (end is not None and clock() >= end):
+            except DirectoryLockedError as error:
+                if end is not None and clock() >= end:
                     raise
                 if end is None:
                     seconds = _seconds_to_wait(error.path)
@@ -194,10 +194,6 @@ class Service(ServiceParts):
                         "%s %s; waiting up to %g s for it to end, as in a reload", error.path, error.problem, seconds
                     )
             await asyncio.sleep(_RETRY_SECONDS)
-
-
-def _is_locked(error: DataDirectoryError) -> bool:
-    return error.problem.startswith("is locked")
 
 
 def _seconds_to_wait(lock: Path) -> float:
@@ -224,10 +220,8 @@ async def _open_host(settings: Settings) -> Host:
         _ = import_module("pyraft.admin").serve_admin  # aiohttp loads slowly; a running host would miss its ticks
     try:
         return await Host.open(settings.host_options())
-    except DataDirectoryError as error:
-        if _is_locked(error):
-            raise DataDirectoryError(error.path, error.problem, ONE_PROCESS) from None
-        raise
+    except DirectoryLockedError as error:
+        raise DirectoryLockedError(error.path, error.problem, ONE_PROCESS) from None
 
 
 async def _end_after_failure(host: Host) -> None:

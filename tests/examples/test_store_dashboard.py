@@ -11,7 +11,7 @@ from chromium import SHIFT, Browser
 from store_cluster import StoreCluster
 
 from examples.raftexample.client import Client
-from examples.raftexample.security.secret_files import write_secret
+from pyraft.admin import write_secret
 from rafttest.cli.view import find_chromium
 
 CHROMIUM = find_chromium()

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from examples.raftexample.ctl.arguments import parse as parse_ctl
-from examples.raftexample.security.tokens import Tokens
 from examples.raftexample.settings import parse
+from pyraft.admin import Tokens
 
 TOKEN = "0123456789abcdefghij"
 

@@ -18,7 +18,7 @@ from store_node import run, serving
 
 from examples.raftexample import clients
 from examples.raftexample.client import Client, RefusedError, UnknownOutcomeError
-from examples.raftexample.operation import health
+from examples.raftexample.operation import endpoints
 from examples.raftexample.security.authority import make
 
 ROOT = Path(__file__).parents[2]
@@ -124,7 +124,7 @@ def test_alerts_name_metrics_that_there_are() -> None:
 
 @pytest.mark.long
 def test_a_node_is_ready_while_it_serves(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(health, "MAX_AGE_SECONDS", 0.2)
+    monkeypatch.setattr(endpoints, "MAX_AGE_SECONDS", 0.2)
     with StoreCluster(tmp_path, 2) as cluster:
         cluster.leader()
         for id in (1, 2):

@@ -29,13 +29,12 @@ from examples.raftexample.api.members import MembersApi
 from examples.raftexample.client import Client, UnavailableError
 from examples.raftexample.clients import unread_bytes
 from examples.raftexample.ctl import main as ctl
-from examples.raftexample.security.access import Access, AccessRefusedError
 from examples.raftexample.security.authority import make
 from examples.raftexample.security.credentials import read_credentials
 from examples.raftexample.security.roles import Role
-from examples.raftexample.security.tokens import Tokens
 from examples.raftexample.settings import parse
 from examples.raftexample.store import Store
+from pyraft.admin import Access, AccessRefusedError, Tokens
 from pyraft.host import Host, HostOptions, TlsFiles
 from pyraft.processes import free_ports
 

@@ -12,10 +12,10 @@ from typing import Final
 
 from aiohttp import web
 
+from pyraft.admin import AccessRefusedError
 from pyraft.host import ChangeRefusedError, NotServedError, RemovedError, SessionExpiredError
 
 from ..json_bytes import JsonBytesError
-from ..security.access import AccessRefusedError
 from ..store import HistoryLostError
 from .changes import ChangeError
 

@@ -12,9 +12,9 @@ from typing import Final
 
 from aiohttp import web
 
+from pyraft.admin import Access
 from pyraft.host import Group, Host, NotLeaderError, NotServedError
 
-from ..security.access import Access
 from ..security.roles import needed_role
 from ..store import Store
 from . import go_routes

@@ -26,12 +26,12 @@ from typing import Final
 
 from aiohttp import web
 
+from pyraft.blocks.history import MAX_BYTES, MAX_EVENTS
 from pyraft.host import Group, HostError, NotServedError
 from pyraft.host.support import abort
 
 from ..json_bytes import from_bytes
 from ..store import Event, HistoryLostError, Store
-from ..store.history import MAX_BYTES, MAX_EVENTS
 from .answers import TEXT_HEADERS, ProblemError, bad_request, problem_of
 from .asked import Asked
 

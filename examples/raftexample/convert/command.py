@@ -16,6 +16,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
+from pyraft.admin import is_loopback
 from pyraft.command import command_line
 from pyraft.host import DataDirectoryError, LogError
 from pyraft.host.conversion import CONVERTED
@@ -23,7 +24,6 @@ from pyraft.host.support import sync_directory
 from pyraft.user_input import argument, printable_lines, typed_path
 
 from ..settings import Settings
-from ..settings.checks import is_loopback
 from .choice import is_covered, missing_majority, name_nodes, newest, only
 from .new_directory import NewCluster
 from .old_directory import ConversionError, OldDirectory, locked, read

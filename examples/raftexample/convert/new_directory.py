@@ -7,12 +7,12 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
+from pyraft.admin import join_address
 from pyraft.host import Request, normalize_address
 from pyraft.host.conversion import first_members, write_directory
 
 from ..node import GROUP
 from ..settings import Settings
-from ..settings.checks import bracketed
 from ..store import Store, raise_format
 from .old_directory import OldDirectory
 from .replay import OldMembers
@@ -57,4 +57,6 @@ def _address(url: str) -> str:
     parts = urlsplit(url)
     host = (parts.hostname or "").encode("idna").decode()
     host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)
-    return normalize_address(f"{bracketed(host)}:{parts.port}")
+    if parts.port is None:
+        raise ValueError(f"expected an address with a port, got {url!r}")
+    return normalize_address(join_address(host, parts.port))

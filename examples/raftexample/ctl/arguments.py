@@ -10,9 +10,8 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
 
+from pyraft.admin import read_secret
 from pyraft.user_input import argument, printable, quoted, typed_list, typed_path, typed_text
-
-from ..security.secret_files import read_secret
 
 DEFAULT_ENDPOINT: Final = "http://127.0.0.1:9121"
 VARIABLE: Final = "RAFTEXAMPLE_ENDPOINTS"

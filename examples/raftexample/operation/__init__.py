@@ -1,10 +1,8 @@
 """Watching and steering a node while it runs: `pyraft.admin`, and what the store adds to it.
 
-health      whether it is alive, and whether a load balancer may send to it
 traffic     Traffic: counts requests, and how long they take
 events      Events: what the store does when something happens to its group
 metrics     the store's figures, for Prometheus
 overview    what the dashboard shows of this node, and of all
-dashboard   the page
 endpoints   which path is whose
 """

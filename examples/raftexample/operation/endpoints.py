@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import partial
+from typing import Final
 
 from pyraft.admin import Dashboard, Health, Metrics, Overview
 from pyraft.host import Group, Host
@@ -11,17 +12,19 @@ from pyraft.host import Group, Host
 from ..api.http_api import Handler
 from ..security.credentials import Credentials
 from ..store import Store
-from . import health
 from .metrics import PREFIX, NodeCollector, Sources
 from .overview import describe_store
 from .traffic import Traffic
+
+MAX_AGE_SECONDS: Final = 5.0
+"""A node whose state may be older than that is not ready."""
 
 
 class Operation:
     """Health, metrics and dashboard of one node."""
 
     def __init__(self, credentials: Credentials, host: Host, group: Group, store: Store, traffic: Traffic) -> None:
-        self.health = Health(host, group, max_age=health.MAX_AGE_SECONDS)
+        self.health = Health(host, group, max_age=MAX_AGE_SECONDS)
         self._overview = overview = Overview(host, credentials.others, partial(describe_store, store, traffic))
         self.sources = Sources(store, traffic, credentials.ends)
         self.metrics = Metrics(host, group, prefix=PREFIX, collectors=[NodeCollector(self.sources)])

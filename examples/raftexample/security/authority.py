@@ -21,8 +21,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from pyraft.admin import write_secret
+
 from .roles import ROLES, Role
-from .secret_files import write_secret
 
 LOCAL_HOSTS: Final = ("localhost", "127.0.0.1", "::1")
 

@@ -10,12 +10,11 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from pyraft.admin import Tokens, check_secret
 from pyraft.host import TlsFiles
 from pyraft.pem_files import Reloading, client_context, load_certificate, read_pem, renewing_context
 
 from ..settings import Settings
-from .secret_files import check_secret
-from .tokens import Tokens
 
 
 @dataclass(frozen=True)

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import ipaddress
 import logging
 from pathlib import Path
+
+from pyraft.admin import is_loopback, join_address
 
 from .table import DEFAULT_CLUSTER, Settings
 from .values import EXPECTED_MEMBER, founders
@@ -51,25 +52,12 @@ def complete(settings: Settings) -> Settings:
     scheme = "https" if settings.cert_file else "http"
     if settings.client_url is None:
         is_known = settings.port and settings.bind not in ("0.0.0.0", "::")
-        settings.client_url = f"{scheme}://{bracketed(settings.bind)}:{settings.port}" if is_known else ""
+        settings.client_url = f"{scheme}://{join_address(settings.bind, settings.port)}" if is_known else ""
     elif settings.client_url:  # paths are added to it: one slash too many would make another key
         has_scheme = "://" in settings.client_url
         settings.client_url = f"{'' if has_scheme else f'{scheme}://'}{settings.client_url}".rstrip("/")
     settings.data_dir = settings.data_dir or Path(f"raftexample-{settings.id}")
     return settings
-
-
-def bracketed(host: str) -> str:
-    """Return a host as it stands before a port."""
-    return f"[{host}]" if ":" in host else host
-
-
-def is_loopback(host: str) -> bool:
-    """Return True if only this machine reaches `host`, an address or a name."""
-    try:
-        return ipaddress.ip_address(host.strip("[]")).is_loopback
-    except ValueError:
-        return host.lower() == "localhost"
 
 
 def _check_files(settings: Settings) -> None:

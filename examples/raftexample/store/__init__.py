@@ -5,13 +5,14 @@ Its modules:
     machine       Store: what is applied, and what can be read
     commands      what is replicated, as bytes; the replies
     contents      keys, values, revisions
-    history       the latest changes, for watchers
     snapshot      all of it as bytes
     formats       what all members have agreed to understand; how a cluster gets from one version to the next
     first_format  commands and snapshots of the first version
 """
 
 from __future__ import annotations
+
+from pyraft.blocks.history import Event, HistoryLostError
 
 from .commands import (
     MAX_ITEMS,
@@ -29,7 +30,6 @@ from .commands import (
 )
 from .formats import NEWEST as NEWEST_FORMAT
 from .formats import raise_format
-from .history import Event, HistoryLostError
 from .machine import Found, Page, Store
 
 __all__ = [

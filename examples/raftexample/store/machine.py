@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
+from pyraft.blocks.history import Event
 from pyraft.host import Request
 
 from . import first_format, formats, snapshot
@@ -24,7 +25,6 @@ from .commands import (
     done,
 )
 from .contents import FIRST_REVISION, Contents
-from .history import Event
 
 _FORMAT: Final = bytes((FORMAT,))
 _REVISION_BYTES: Final = 8

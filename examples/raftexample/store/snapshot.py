@@ -13,9 +13,10 @@ import struct
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from pyraft.blocks.history import History
+
 from . import first_format, formats
 from .contents import Contents
-from .history import History
 
 MAGIC: Final = b"kv2\n"
 MAGIC_WITH_FORMAT: Final = b"kv3\n"

@@ -10,12 +10,11 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
-from pyraft.host import HostError, Listener
+from pyraft.host import HostError, Listener, RequestRefusedError
 
 from ..meta import Meta
 from ..meta.cluster_map import Move
 from ..routes import Routes
-from ..shard.commands import NO_SPACE
 from ..slots import META
 from .carry import Carrier
 
@@ -135,7 +134,7 @@ class Mover(Listener):
         self._failures[slot] = self._failures.get(slot, 0) + 1
         self._stuck.add((source, to))
         if to not in self.problems:
-            is_bug = not isinstance(error, HostError) and not str(error).startswith(NO_SPACE)
+            is_bug = not isinstance(error, HostError | RequestRefusedError)
             way = f"from group {source} to group {to}" if source != META else f"to group {to}"
             logger.warning("slots wait on their way %s: %s", way, error, exc_info=is_bug)
         self.problems[to] = str(error)

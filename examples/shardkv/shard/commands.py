@@ -19,8 +19,6 @@ FORMAT: Final = 1
 GROUP_BYTES: Final = 8
 NO_COMMAND: Final = b"\0"
 """A request that changes nothing, at any level."""
-NO_SPACE: Final = "no space: "
-"""The beginning of the text with which a leader refuses a command for lack of space, before it is in the log."""
 
 _HEAD: Final = Struct(">BB")
 _OPERATION: Final = Struct(">BBQQQI")

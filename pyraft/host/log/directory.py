@@ -37,7 +37,7 @@ from typing import Final
 
 from pyraft.host.base import forks
 from pyraft.host.log import format_1
-from pyraft.host.log.watch import Watch
+from pyraft.host.log.watch import FileWatch
 from raftpb.errors import reduce_error
 
 _SLOT: Final = struct.Struct(">QI")
@@ -82,6 +82,10 @@ class DataDirectoryError(Exception):
         return self.__cause__ is not None and errno_of(self.__cause__) in _DISK_FAILURES
 
 
+class DirectoryLockedError(DataDirectoryError):
+    """Another host has the directory open. It can be used once that one has ended."""
+
+
 def errno_of(error: BaseException) -> int:
     """Return the system's error behind one of a log; 0 if there is none. RocksDB gives only its text."""
     if isinstance(error, OSError):
@@ -92,7 +96,9 @@ def errno_of(error: BaseException) -> int:
     text = str(error).rstrip(". ")
     if of_rust := re.search(r"\(os error (\d+)\)$", text):  # the binding writes a file of its own
         return int(of_rust[1])
-    return next((number for number in errno.errorcode if text.endswith(f": {os.strerror(number)}")), 0)
+    pieces = text.split(": ")[1:]  # as in "IO error: No space left on device: While appending to file: 4.log"
+    numbers = {os.strerror(number): number for number in errno.errorcode}
+    return next((numbers[piece] for piece in reversed(pieces) if piece in numbers), 0)
 
 
 def is_of_disk(error: BaseException) -> bool:
@@ -134,7 +140,7 @@ class DataDirectory:
         self._marked_at = 0
         self._new_kind = ""
         """The kind that the directory gets once it is accepted, if it has another."""
-        self.watch = Watch(path, lost)
+        self.watch = FileWatch(path, lost)
         """The files that lie directly in the directory, and that a start needs."""
         try:
             _refuse_format_1(path)
@@ -392,7 +398,7 @@ def _lock(path: Path) -> int:
         os.close(fd)
         if owner == str(os.getpid()):
             way_out = "This process has that id. Close the host that has the directory, here or in another container"
-            raise DataDirectoryError(path, f"is locked by process {owner}", way_out) from None
+            raise DirectoryLockedError(path, f"is locked by process {owner}", way_out) from None
         raise in_use(path, f"process {owner}" if owner.isdecimal() else "another process") from None
     except OSError:
         with contextlib.suppress(OSError):
@@ -431,7 +437,9 @@ def refuse_inherited(path: Path) -> None:
     """Raise DataDirectoryError if the directory was open when this process was forked."""
     if forks.is_inherited_directory(path):
         way_out = "Open it in the parent, or in a process that was started with the method `spawn` of multiprocessing"
-        raise DataDirectoryError(path, "is locked by the process from which this one was forked, or was then", way_out)
+        raise DirectoryLockedError(
+            path, "is locked by the process from which this one was forked, or was then", way_out
+        )
 
 
 def unusable(path: Path, error: Exception) -> DataDirectoryError:
@@ -453,6 +461,6 @@ def lost(path: Path, problem: str) -> DataDirectoryError:
 
 def in_use(path: Path, owner: str) -> DataDirectoryError:
     """Return the error for a directory that somebody else has locked."""
-    return DataDirectoryError(
+    return DirectoryLockedError(
         path, f"is locked by {owner}", "Stop that process first, or give this one a directory of its own"
     )

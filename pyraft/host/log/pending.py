@@ -1,4 +1,4 @@
-"""Pending: the entries of a transaction, for stores that change nothing before they write."""
+"""PendingRows: the entries of a transaction, for stores that change nothing before they write."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class _Changes:
     added: list[Entry] = field(default_factory=list)
 
 
-class Pending(ABC):
+class PendingRows(ABC):
     """Answers what `Transaction` asks of the rows that it writes to, from what it has written so far."""
 
     def __init__(self) -> None:

@@ -21,7 +21,7 @@ from typing import Any, Final, NamedTuple
 
 from pyraft.host.log.directory import DataDirectoryError, sync_directory, system_errors
 from pyraft.host.log.segments.files import sync_file
-from pyraft.host.log.watch import Watch, WatchedFile
+from pyraft.host.log.watch import FileWatch, WatchedFile
 
 _WAL: Final = re.compile(r"([0-9]+)\.log")
 
@@ -49,7 +49,7 @@ class RocksFiles:
     def __init__(
         self, path: Path, tables: Callable[[], Iterable[str]], error: Callable[[Path, str], Exception]
     ) -> None:
-        """`tables` returns the names of the tables that the database needs now. `error`: as in Watch."""
+        """`tables` returns the names of the tables that the database needs now. `error`: as in FileWatch."""
         _protect_forked_children()
         self._path = path.absolute()
         self._tables = tables
@@ -65,7 +65,7 @@ class RocksFiles:
         """The name of the write-ahead log is durable."""
         self._lock = _inode(self._path / "LOCK")
         """RocksDB keeps this file open. Do not open it: closing it again would give up RocksDB's lock."""
-        self._watch = Watch(path, error, self._check_names)
+        self._watch = FileWatch(path, error, self._check_names)
         self._fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)  # so that no other directory gets its inode
         try:
             self._watch.add("", fd=self._fd)

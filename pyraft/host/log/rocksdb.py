@@ -40,7 +40,7 @@ from pyraft.host.log.directory import (
     unusable,
 )
 from pyraft.host.log.owner import check_owner, started
-from pyraft.host.log.pending import Pending
+from pyraft.host.log.pending import PendingRows
 from pyraft.host.log.rocks_files import RocksFiles
 from pyraft.host.log.tail import Memory, TailStorage
 from pyraft.host.log.transaction import CheckedStore, Contents, LogSummary, Transaction, View
@@ -77,7 +77,7 @@ def open_offline(directory: Path) -> RocksLog:
     return _open(directory, None)
 
 
-class _Rows(Pending):
+class _Rows(PendingRows):
     """The rows of a transaction, and the batch that writes them."""
 
     def __init__(self, log: RocksLog) -> None:
@@ -86,11 +86,11 @@ class _Rows(Pending):
         self._log = log
 
     def stored_term(self, group: int, index: int) -> int | None:
-        """As in Pending."""
+        """As in PendingRows."""
         return self._log.stored_term(group, index)
 
     def stored_last(self, group: int) -> int:
-        """As in Pending."""
+        """As in PendingRows."""
         return self._log.stored_last(group)
 
     def delete_entries(self, group: int, first: int, last: int) -> None:

@@ -1,7 +1,7 @@
-"""Watch: notices that files in use were deleted, renamed, replaced or truncated.
+"""FileWatch: notices that files in use were deleted, renamed, replaced or truncated.
 
 The system lets a process write to an open file that has lost its name, and syncs it without an error. The next start
-would not find what was written, so a store asks its Watch before each commit.
+would not find what was written, so a store asks its FileWatch before each commit.
 
 A check usually costs one `stat` of the directory, whose times change with every name in it, and one of each file whose
 size is watched.
@@ -24,7 +24,7 @@ seconds. So an unchanged time proves nothing until all names were checked this l
 
 @dataclass(slots=True)
 class WatchedFile:
-    """A file that this process has open. `size`: the least that it may have. `grows_to`: as in `Watch.add`."""
+    """A file that this process has open. `size`: the least that it may have. `grows_to`: as in `FileWatch.add`."""
 
     path: str
     inode: tuple[int, int]
@@ -37,7 +37,7 @@ class WatchedFile:
         return WatchedFile(str(path), (found.st_dev, found.st_ino), min(found.st_size, grows_to), grows_to)
 
 
-class Watch:
+class FileWatch:
     """The files of one directory. `check` may run in several threads, but not beside `add` or `forget`."""
 
     def __init__(

@@ -22,7 +22,7 @@ PROTOCOL: Final = 1
 FRAME_REQUESTS: Final = 1024
 """The most requests, or answers, in a frame."""
 APPLIED_BUT: Final = b"it was applied, but "
-"""The beginning of a REFUSED answer to a proposal whose reply is too long to be sent."""
+"""The beginning of the text of APPLIED, which releases up to 0.3 send as REFUSED."""
 MAX_ANSWER_BYTES: Final = 16 * 2**20
 """The longest answer to one request."""
 MAX_WAITS: Final = 32_768
@@ -79,7 +79,13 @@ class Code(IntEnum):
     SESSION_EXPIRED = 4
     """The group does not know the session, or has forgotten the reply."""
     REFUSED = 5
-    """Asking again does not help; the data says why."""
+    """Asking again does not help; the data says why. So it is with all higher codes: see `pyraft.host.net.refusals`."""
+    APPLIED = 6
+    """The proposal was applied, but its reply is too long to be sent."""
+    TOO_LONG = 7
+    ARGUMENT = 8
+    VERSION = 9
+    NO_SPACE = 10
 
 
 class Numbered(NamedTuple):

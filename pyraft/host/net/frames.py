@@ -54,7 +54,7 @@ class FrameError(Exception):
     """The bytes are no frame, or none that was expected."""
 
 
-class VersionError(FrameError):
+class ProtocolMismatchError(FrameError):
     """A hello of another version of the protocol."""
 
 
@@ -129,13 +129,13 @@ def encode_hello(kind: Kind, lane: Lane, hello: Hello) -> bytes:
 
 
 def decode_hello(body: bytes) -> tuple[Lane, Hello]:
-    """Read the body of a HELLO or WELCOME. Raises VersionError if the rest of it may mean something else."""
+    """Read the body of a HELLO or WELCOME. Raises ProtocolMismatchError if the rest of it may mean something else."""
     if body[: len(MAGIC)] != MAGIC:
         raise FrameError(f"expected the hello of a node, got {body[:20]!a}")
     reader = _Reader(body)
     _, version = reader.take(_PROTOCOL)
     if version != PROTOCOL:
-        raise VersionError(
+        raise ProtocolMismatchError(
             f"one side speaks protocol {PROTOCOL} and the other {version}: run releases that speak the same"
         )
     number, to = reader.take(_HELLO)

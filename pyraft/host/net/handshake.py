@@ -16,7 +16,7 @@ from pyraft.host.net.frames import (
     FrameError,
     Kind,
     Lane,
-    VersionError,
+    ProtocolMismatchError,
     decode_hello,
     decode_refusal,
     encode_hello,
@@ -127,7 +127,7 @@ def read_hello(expected: Kind, kind: int, body: bytes) -> tuple[Lane, Hello]:
         raise PeerRefusedError(Refusal.MALFORMED, f"expected a frame {expected.name}, got one of kind {kind}")
     try:
         return decode_hello(body)
-    except VersionError as error:
+    except ProtocolMismatchError as error:
         raise PeerRefusedError(Refusal.PROTOCOL, str(error)) from None
     except FrameError as error:
         raise PeerRefusedError(Refusal.MALFORMED, str(error)) from None

@@ -56,6 +56,8 @@ class Refusal(IntEnum):
     """For now: too much at a time, or it is stopping."""
     OTHER_CERTIFICATE = 12
     """Its certificate is not that of the node that it says it is."""
+    UNKNOWN_GROUP = 13
+    """To a client: the node serves no group of that name."""
 
 
 class PeerRefusedError(Exception):

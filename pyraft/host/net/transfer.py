@@ -61,7 +61,7 @@ _REPORT_SECONDS: Final = 10.0
 
 
 @dataclass(slots=True, eq=False)
-class Progress:
+class SnapshotProgress:
     """A snapshot on its way. `done`: bytes that have arrived, of `size`; `resumed` of them were there before."""
 
     group: int
@@ -107,7 +107,7 @@ class Transfers:
     workers: Workers
     limits: Limits
     figures: Figures
-    active: list[Progress] = field(default_factory=list)
+    active: list[SnapshotProgress] = field(default_factory=list)
     slots: asyncio.Semaphore = field(init=False)
     """Those that may be sent at a time."""
     asks: defaultdict[int, asyncio.Lock] = field(default_factory=lambda: defaultdict(asyncio.Lock))
@@ -135,7 +135,9 @@ class Transfers:
         missing = sum(file.block_size(block) for one in wanted for file, block in map(blocks.find, one))
         now = asyncio.get_running_loop().time()
         name = self.store.name_of(offer.group)
-        sender.progress = Progress(offer.group, peer, True, size, size - missing, now, size - missing, name=name)
+        sender.progress = SnapshotProgress(
+            offer.group, peer, True, size, size - missing, now, size - missing, name=name
+        )
         self.active.append(sender.progress)
         try:
             answer = await sender.run(wanted)
@@ -153,7 +155,7 @@ class Transfers:
         partial = await self.work(connection, self.workers.open(lambda: self.store.receive(group, manifest)))
         size, missing = manifest.size, partial.missing_bytes
         now = asyncio.get_running_loop().time()
-        progress = Progress(
+        progress = SnapshotProgress(
             group, peer, False, size, size - missing, now, size - missing, name=self.store.name_of(group)
         )
         self.active.append(progress)
@@ -169,7 +171,7 @@ class Transfers:
             partial.close()
 
     async def _receive_blocks(
-        self, connection: Connection, partial: Partial, progress: Progress, judge: Callable[[], None]
+        self, connection: Connection, partial: Partial, progress: SnapshotProgress, judge: Callable[[], None]
     ) -> None:
         """Receive what is missing; one block is written while the next one comes."""
         missing = partial.missing.copy()
@@ -187,7 +189,7 @@ class Transfers:
                 await writing
 
     async def _write_block(
-        self, connection: Connection, partial: Partial, progress: Progress, number: int, data: bytes
+        self, connection: Connection, partial: Partial, progress: SnapshotProgress, number: int, data: bytes
     ) -> None:
         try:
             await self.workers.run(lambda: partial.put(number, data))
@@ -249,7 +251,7 @@ class Transfers:
 class _Sender:
     """Sends blocks while it hears what has arrived."""
 
-    progress: Progress
+    progress: SnapshotProgress
 
     def __init__(self, shared: Transfers, connection: Connection, reader: SnapshotReader, blocks: Blocks) -> None:
         self._shared = shared

@@ -12,7 +12,7 @@ from pyraft.host.snapshots.manifest import BLOCK_BYTES, Blocks, File, Manifest
 from raftpb import Snapshot
 
 
-class Place(Protocol):
+class OwningStore(Protocol):
     """The store of snapshots that it belongs to."""
 
     def complete(self, group: int, directory: str, manifest: Manifest) -> Snapshot:
@@ -31,7 +31,7 @@ class Place(Protocol):
 class Partial:
     """A snapshot that is arriving."""
 
-    def __init__(self, store: Place, files: Files, directory: str, final: str, manifest: Manifest) -> None:
+    def __init__(self, store: OwningStore, files: Files, directory: str, final: str, manifest: Manifest) -> None:
         """Use `SnapshotStore.receive`."""
         self.manifest = manifest
         self._store = store

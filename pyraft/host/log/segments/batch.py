@@ -1,11 +1,11 @@
-"""Batch: the entries and snapshots of a transaction, until they are written."""
+"""SegmentBatch: the entries and snapshots of a transaction, until they are written."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
 from pyraft.host.log import records
-from pyraft.host.log.pending import Pending
+from pyraft.host.log.pending import PendingRows
 from pyraft.host.log.segments import frames
 from pyraft.host.log.segments.frames import Item
 from pyraft.host.log.segments.locations import Locations
@@ -13,7 +13,7 @@ from pyraft.host.log.transaction import LogSummary
 from raftpb import Entry, Snapshot
 
 
-class Batch(Pending):
+class SegmentBatch(PendingRows):
     """The rows of a transaction (`pyraft.host.log.transaction`). What is deleted is forgotten by the numbers of the
     log, which are written as well.
     """
@@ -25,12 +25,12 @@ class Batch(Pending):
         self._added: list[tuple[int, list[Entry] | Snapshot]] = []
 
     def stored_term(self, group: int, index: int) -> int | None:
-        """As in Pending."""
+        """As in PendingRows."""
         here = self._locations.groups.get(group)
         return None if here is None else here.term_at(index)
 
     def stored_last(self, group: int) -> int:
-        """As in Pending."""
+        """As in PendingRows."""
         here = self._locations.groups.get(group)
         return here.firsts[-1] + here.counts[-1] - 1 if here is not None and here.firsts else 0
 

@@ -14,14 +14,14 @@ from pyraft.host.log.segments import frames
 from pyraft.host.log.segments.files import Segment, numbers_in, open_file, path_of
 from pyraft.host.log.segments.frames import Item, encode_frame
 from pyraft.host.log.segments.locations import Location
-from pyraft.host.log.segments.reading import Found
-from pyraft.host.log.watch import Watch
+from pyraft.host.log.segments.reading import FoundInSegments
+from pyraft.host.log.watch import FileWatch
 
 
 class Chain:
     """Open segments; the last one grows."""
 
-    def __init__(self, directory: Path, found: Found, random: Callable[[int], int]) -> None:
+    def __init__(self, directory: Path, found: FoundInSegments, random: Callable[[int], int]) -> None:
         """Go on after what was `found`, once all of that is durable. `random` returns so many random bits."""
         self.segments = found.segments
         """The oldest first."""
@@ -32,7 +32,7 @@ class Chain:
         self._crc = found.crc
         self._directory = directory
         self._random = random
-        self.watch = Watch(directory, lost)
+        self.watch = FileWatch(directory, lost)
         for segment in self.segments:
             self._watch(segment, is_last=segment is self.last)
         for number in numbers_in(directory):

@@ -15,7 +15,7 @@ from pyraft.host.log.directory import damaged
 from pyraft.host.log.segments import frames
 from pyraft.host.log.segments.files import Segment
 from pyraft.host.log.segments.locations import Location
-from pyraft.host.log.segments.reading import Found
+from pyraft.host.log.segments.reading import FoundInSegments
 from pyraft.host.log.tail import Memory, TailStorage
 from pyraft.host.log.transaction import LogSummary
 from raftpb import Entry, HardState, Snapshot
@@ -24,7 +24,7 @@ from raftpb import Entry, HardState, Snapshot
 class Logs:
     """Reads the segments that were found, and those that are added to them."""
 
-    def __init__(self, found: Found, lock: Lock) -> None:
+    def __init__(self, found: FoundInSegments, lock: Lock) -> None:
         """`lock` is held while the segments or the locations of `found` change."""
         self._segments = found.segments
         self._locations = found.locations

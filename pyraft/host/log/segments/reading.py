@@ -44,7 +44,7 @@ class Part(NamedTuple):
 
 
 @dataclass(slots=True)
-class Found:
+class FoundInSegments:
     """All that the segments hold."""
 
     segments: list[Segment]
@@ -67,13 +67,13 @@ class Found:
             self.segments.pop().close()
 
 
-def read_segments(directory: Path, mark: int) -> Found | None:
+def read_segments(directory: Path, mark: int) -> FoundInSegments | None:
     """Read and check all segments; None if nothing was ever written.
 
     `mark`: the number of the last transaction that must be there. Raises OSError, and DataDirectoryError for whatever
     was not written so.
     """
-    reader = _Reader(directory, Found([]))
+    reader = _Reader(directory, FoundInSegments([]))
     try:
         for number in numbers_in(directory) if directory.is_dir() else []:
             reader.read(number)
@@ -87,7 +87,7 @@ def read_segments(directory: Path, mark: int) -> Found | None:
 class _Reader:
     """Reads one segment after the other."""
 
-    def __init__(self, directory: Path, found: Found) -> None:
+    def __init__(self, directory: Path, found: FoundInSegments) -> None:
         self.found = found
         self._directory = directory
         self._next: tuple[int, int] | None = None
@@ -208,7 +208,7 @@ class _Reader:
 
     # -- the end
 
-    def end(self, mark: int) -> Found | None:
+    def end(self, mark: int) -> FoundInSegments | None:
         """Check that everything fits together."""
         found = self.found
         if self._next is not None:

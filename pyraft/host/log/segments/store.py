@@ -28,13 +28,13 @@ from pyraft.host.log import records
 from pyraft.host.log.directory import DataDirectory, damaged, locked, unusable
 from pyraft.host.log.owner import check_owner, started
 from pyraft.host.log.segments import frames
-from pyraft.host.log.segments.batch import Batch
+from pyraft.host.log.segments.batch import SegmentBatch
 from pyraft.host.log.segments.chain import Chain
 from pyraft.host.log.segments.copying import Copier
 from pyraft.host.log.segments.files import Segment
 from pyraft.host.log.segments.frames import Item
 from pyraft.host.log.segments.logs import Logs
-from pyraft.host.log.segments.reading import Found, read_segments
+from pyraft.host.log.segments.reading import FoundInSegments, read_segments
 from pyraft.host.log.transaction import CheckedStore, Contents, LogSummary, Transaction, View
 from pyraft.user_input import StrPath, as_path
 
@@ -77,7 +77,7 @@ class SegmentLog(CheckedStore):
     def __init__(
         self,
         directory: DataDirectory,
-        found: Found,
+        found: FoundInSegments,
         *,
         asked: Identity | None,
         random: Callable[[int], int],
@@ -99,7 +99,7 @@ class SegmentLog(CheckedStore):
         self._lock = Lock()
         """Held while locations or segments change, and while entries are read back, in another thread."""
         self._logs = Logs(found, self._lock)
-        self._batch = Batch(self._locations)
+        self._batch = SegmentBatch(self._locations)
         self._copier: Copier | None = None
         self._written = 0
         """Bytes that were written since the last `maintain`."""
@@ -136,7 +136,7 @@ class SegmentLog(CheckedStore):
 
     def _begin(self, sync: bool) -> Transaction:
         self._check_files()
-        self._batch = Batch(self._locations)
+        self._batch = SegmentBatch(self._locations)
         return Transaction(self._contents, self._batch)
 
     def _commit(self, transaction: Transaction, sync: bool) -> None:
@@ -151,7 +151,7 @@ class SegmentLog(CheckedStore):
         if sync:
             self._chain.sync()
             self._directory.set_mark(self._chain.durable)
-        self._batch = Batch(self._locations)
+        self._batch = SegmentBatch(self._locations)
 
     def _check_files(self) -> None:
         self._directory.check()
@@ -261,7 +261,7 @@ def _open_locked(
     if found is None:
         if asked is None:
             raise damaged(directory.database, "nothing was ever written to it")
-        found = Found([], Contents(asked))
+        found = FoundInSegments([], Contents(asked))
     resources.callback(found.close)
     if asked is not None:
         check_owner(directory.database, found.contents, asked)

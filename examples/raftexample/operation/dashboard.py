@@ -1,5 +1,0 @@
-"""Dashboard: `/-/dashboard`, the page of `pyraft.admin`."""
-
-from pyraft.admin import Dashboard
-
-__all__ = ["Dashboard"]

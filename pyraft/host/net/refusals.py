@@ -1,0 +1,58 @@
+"""Refusals: the code with which a node tells a client why it refuses, and the error that the client makes of it.
+
+Releases up to 0.3 have no such codes. Their clients take a code that they do not know for REFUSED, and look at how the
+text begins; their nodes send REFUSED, with these beginnings. So a node still sends each beginning, and this is the
+only module that recognises one. What follows a beginning is for people, and may be reworded.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from pyraft.host.errors import NotServedError, RefusalCode, RequestRefusedError
+from pyraft.host.net.client_frames import APPLIED_BUT, Code
+from pyraft.host.net.frames import TEXT_BYTES
+from pyraft.host.net.nodes import PeerRefusedError, Refusal
+
+_ON_WIRE: Final[dict[RefusalCode, tuple[Code, str]]] = {
+    "too_long": (Code.TOO_LONG, "its answer has "),
+    "version": (Code.VERSION, "version: "),
+    "argument": (Code.ARGUMENT, "argument: "),
+    "no_space": (Code.NO_SPACE, "no space: "),
+}
+_UNKNOWN_GROUP: Final = "expected a client of "
+
+
+def encode_refused(error: Exception) -> tuple[Code, bytes]:
+    """Return the answer to a request that has no effect because of `error`."""
+    code, text = Code.REFUSED, str(error)
+    if isinstance(error, RequestRefusedError):
+        code, beginning = _ON_WIRE[error.code]
+        text = beginning + error.reason
+    return code, text.encode(errors="replace")[:TEXT_BYTES]
+
+
+def encode_applied(error: Exception) -> tuple[Code, bytes]:
+    """Return the answer to a proposal that was applied, and whose reply cannot be sent because of `error`."""
+    return Code.APPLIED, APPLIED_BUT + encode_refused(error)[1]
+
+
+def decode_refused(code: int, data: bytes, *, is_proposal: bool) -> NotServedError | ValueError:
+    """Return the error for an answer that ends a request. A code of a later release gives a plain ValueError."""
+    text = data.decode(errors="replace")
+    if code == Code.APPLIED or (code == Code.REFUSED and is_proposal and data.startswith(APPLIED_BUT)):
+        return NotServedError(text, may_still_happen=True)
+    for name, (own, beginning) in _ON_WIRE.items():
+        if code == own or (code == Code.REFUSED and text.startswith(beginning)):
+            error = RequestRefusedError(name, text.removeprefix(beginning))
+            error.args = (text,)  # it prints as it did in the releases
+            return error
+    return ValueError(text)
+
+
+def is_unknown_group(error: Exception) -> bool:
+    """Return True if `error`, the end of a client's handshake, says that the node serves no group of that name."""
+    return isinstance(error, PeerRefusedError) and (
+        error.code is Refusal.UNKNOWN_GROUP
+        or (error.code is Refusal.MALFORMED and error.text.startswith(_UNKNOWN_GROUP))
+    )

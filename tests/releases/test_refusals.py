@@ -1,0 +1,41 @@
+"""A client raises the same for a refusal, whether the node is of a release or of today."""
+
+import json
+import subprocess
+from pathlib import Path
+
+import pytest
+from released_code import SECOND, THIRD, TODAY, run, start
+
+from pyraft.processes import free_ports
+
+pytestmark = pytest.mark.long
+
+PROGRAM = Path(__file__).parent / "programs" / "refusing.py"
+
+
+def errors(directory, node, *clients):
+    """Return what each client raises at a node, by request."""
+    arguments = [PROGRAM, "node", directory, f"127.0.0.1:{free_ports(1)[0]}"]
+    with start(node, arguments, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            address = process.stdout.readline().strip()
+            said = [run(client, PROGRAM, "client", address).replace(address, "NODE") for client in clients]
+        finally:
+            process.kill()
+    return [json.loads(text.splitlines()[-1]) for text in said]
+
+
+@pytest.mark.parametrize("release", [SECOND, THIRD])
+def test_old_and_new_in_both_directions(tmp_path, release):
+    at_old = errors(tmp_path / "old", release, release, TODAY)
+    at_new = errors(tmp_path / "new", TODAY, release, TODAY)
+    assert at_new == at_old
+    old, new = at_new
+    assert {name: one[2] for name, one in new.items()} == {name: one[2] for name, one in old.items()}
+    assert {name: one[:2] for name, one in new.items()} == {
+        "plain": ["ValueError", None],
+        "apply": ["NotServedError", None],
+        "group": ["UnknownGroupError", None],
+        **{code: ["RequestRefusedError", code] for code in ("argument", "version", "no_space", "too_long")},
+    }
