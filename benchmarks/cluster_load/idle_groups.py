@@ -23,7 +23,7 @@ GROUPS: Final = 1_000
 TICK_SECONDS: Final = 0.1
 """The default of `HostOptions`."""
 
-_NODE: Final = ROOT / "benchmarks" / "cluster_load" / "nodes" / "idle_node.py"
+_NODE: Final = ROOT / "benchmarks" / "cluster_load" / "nodes" / "many_node.py"
 _SETTLED_SHARE: Final = 0.999
 _SETTLE_SECONDS: Final = 120.0
 _REST_SECONDS: Final = 6.0
@@ -51,8 +51,7 @@ class IdleHosts:
 
     name: Final = "idle"
 
-    def __init__(self, modules: Raftexample, groups: int, node: Path = _NODE) -> None:
-        self._node = node
+    def __init__(self, modules: Raftexample, groups: int) -> None:
         self.title = f"{groups:,} idle groups"
         self.groups = groups
         self._modules = modules
@@ -69,7 +68,7 @@ class IdleHosts:
     def command(self, place: Place) -> Command:
         """See System."""
         peers = [f"{host}:{port}" for host, port in place.peers.values()]
-        return self._modules.python(str(self._node), str(place.id), str(self.groups), *peers)
+        return self._modules.python(str(_NODE), str(place.id), str(self.groups), *peers)
 
     def leader(self, place: Place) -> int:
         """See System. Each group has its own; this is 1 once nearly all of them have one."""

@@ -17,14 +17,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, cast
 
-from benchmarks.builds import ROOT, NotBuiltError
+from benchmarks.builds import NotBuiltError
 from benchmarks.cluster_load.idle_groups import IdleHosts
 from benchmarks.cluster_load.systems import SYSTEMS
 from benchmarks.cluster_load.systems.base import Cluster, ClusterError
 from benchmarks.cluster_load.systems.raftexample import Raftexample
 from benchmarks.cluster_load.usage import of_process
 
-_NODE: Final = ROOT / "benchmarks" / "cluster_load" / "nodes" / "many_node.py"
 _MOST_SECONDS: Final = 120.0
 _MOST_TIMES: Final = 15.0
 _MOST_KIB: Final = 40.0
@@ -132,7 +131,7 @@ class Run:
 
 def measure(modules: Raftexample, groups: int, patience: float) -> Result:
     """Start three hosts, and go through the steps. Raises ClusterError, OSError."""
-    system = IdleHosts(modules, groups, _NODE)
+    system = IdleHosts(modules, groups)
     with tempfile.TemporaryDirectory(prefix="many_groups-") as folder, Cluster(system, Path(folder)) as cluster:
         return Run(cluster, groups, patience).measure()
 
