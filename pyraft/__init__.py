@@ -3,6 +3,16 @@
 Read in this order: `rawnode` (what an application holds), `ready` (what it has to do), `ready_loop` and `duties` (the
 loop that sees to the order), `config`, `storage`; then `core.step` and the modules that it leads to: `core.roles`,
 `election`, `replication`, `acks`, `reads`, `membership`.
+
+These modules are not the core, and `import pyraft` loads none of them:
+
+    aio         the core on asyncio
+    host        network, disk, snapshots and membership around a state machine
+    blocks      pieces for state machines
+    admin       a port and commands for operators
+    service     a typed, replicated class
+    examples    raftexample and shardkv
+    __main__, serve_command, command, user_input, pem_files, processes, signatures      commands, and checks of input
 """
 
 from pyraft import deprecated as _deprecated

@@ -1,8 +1,6 @@
-"""Who may import whom: only downwards, never a sibling; and nothing below `rawnode` knows a clock, chance or I/O.
+"""What import-linter cannot check: the core knows no clock, chance or I/O, and what stands above it uses public names.
 
-`LAYERS` lists the layers from the lowest up. A module may import what lies in a lower layer, not what lies in its own.
-The packages of `OUTER` stand above them all: they do I/O, nothing else imports them, and they see of the core what a
-user sees.
+The layers are contracts in pyproject.toml.
 """
 
 from __future__ import annotations
@@ -18,36 +16,6 @@ from typing import Final
 import pytest
 
 ROOT: Final = Path(__file__).parents[2]
-
-LAYERS: Final[tuple[frozenset[str], ...]] = tuple(
-    frozenset(f"pyraft.{name}" for name in layer.split())
-    for layer in (
-        "errors types logger storage trace_logger",
-        "anomalies lease quota read_queue ready log_reader config",
-        "memory_storage unstable",
-        "log",
-        "quorum tracker.inflights tracker.configuration",
-        "tracker.progress",
-        "tracker.tracker",
-        "confchange.changer state_trace",
-        "confchange.restore",
-        "core.raft",
-        "core.replication",
-        "core.transitions core.reads core.transfer",
-        "core.election core.membership core.acks",
-        "core.snapshot core.proposals",
-        "core.durability core.roles core.start",
-        "core.step",
-        "async_writes",
-        "ready_builder",
-        "status describe bootstrap validation core_state arguments guard",
-        "rawnode",
-        "node_like log_write deprecated",
-        "duties",
-        "driven_node",
-        "ready_loop",
-    )
-)
 
 OUTER: Final = ("pyraft.aio", "pyraft.host", "pyraft.blocks", "pyraft.admin", "pyraft.service")
 """Packages above the core, from the lowest up. Each may import those before it, by their public names."""
@@ -143,29 +111,6 @@ ROOMS: Final = sorted(set(CORE) - PACKAGES)
 ABOVE: Final = sorted(HOUSE.keys() - {*CORE, *BESIDE, *RUN})
 
 
-def floor_of(module: str) -> int:
-    """The module's layer; what stands above the core is above them all."""
-    if outer_package(module) is not None or module in BESIDE + RUN:
-        return len(LAYERS)
-    return next(floor for floor, layer in enumerate(LAYERS) if module in layer)
-
-
-def test_every_module_has_its_place() -> None:
-    placed = [module for layer in LAYERS for module in layer]
-    assert sorted(placed) == ROOMS
-
-
-@pytest.mark.parametrize("module", ROOMS)
-def test_only_what_lies_below_is_imported(module: str) -> None:
-    wrong = [
-        imported
-        for imported in imports(HOUSE[module])
-        if imported.split(".")[0] == "pyraft"
-        if imported in PACKAGES or floor_of(imported) >= floor_of(module)
-    ]
-    assert wrong == []
-
-
 @pytest.mark.parametrize("module", ROOMS)
 def test_nothing_that_could_tell_two_runs_apart_is_imported(module: str) -> None:
     outside = {imported.split(".")[0] for imported in imports(HOUSE[module])} - {"pyraft"}
@@ -230,21 +175,3 @@ def test_the_words_on_the_wire_know_nothing_of_raft() -> None:
     for module, path in modules("raftpb").items():
         if module != "raftpb.raft_pb2":
             assert {imported.split(".")[0] for imported in imports(path)} <= allowed, module
-
-
-@pytest.mark.long
-def test_the_library_does_not_know_its_test_kit() -> None:
-    for path in [*HOUSE.values(), *modules("raftpb").values()]:
-        assert {imported.split(".")[0] for imported in imports(path)}.isdisjoint({"rafttest", "tests", "examples"})
-
-
-@pytest.mark.parametrize(
-    ("module", "imported"),
-    [
-        pytest.param("pyraft.log", "pyraft.core.raft", id="upwards"),
-        pytest.param("pyraft.core.reads", "pyraft.core.transfer", id="a sibling"),
-        pytest.param("pyraft.core.step", "pyraft.core.step", id="oneself"),
-    ],
-)
-def test_the_law_would_notice(module: str, imported: str) -> None:
-    assert floor_of(imported) >= floor_of(module)

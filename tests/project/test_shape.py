@@ -72,44 +72,6 @@ def test_no_module_imports_itself_on_any_way() -> None:
     assert circle() == []
 
 
-ABOVE: Final = {
-    "raftpb": {"pyraft", "rafttest", "examples", "benchmarks"},
-    "pyraft": {"rafttest", "examples", "benchmarks"},
-    "rafttest": {"examples", "benchmarks"},
-    "examples": {"benchmarks"},
-    "benchmarks": set(),
-}
-"""What no module of a package imports."""
-
-RECORDED: Final = {
-    "examples.raftexample.node": "--record: the flight recorder is a feature of the example",
-    "examples.raftexample.chaos.rivals": "what clients saw is judged by the linearizability checker",
-}
-"""Examples that import the test kit, and why."""
-
-
-@pytest.mark.parametrize("package", PACKAGES)
-def test_packages_import_downwards(package: str) -> None:
-    found = {
-        f"{name} imports {other}"
-        for name, others in GRAPH.items()
-        for other in others
-        if name.split(".")[0] == package and other.split(".")[0] in ABOVE[package]
-    }
-    assert found == set()
-
-
-def test_examples_import_no_test_kit_but_its_recorder_and_checker() -> None:
-    found = {
-        name
-        for name, others in GRAPH.items()
-        if name.startswith("examples") and any(other.startswith("rafttest") for other in others)
-    }
-    assert found <= set(RECORDED)
-    kit = {other for name in found for other in GRAPH[name] if other.startswith("rafttest")}
-    assert all(other.startswith(("rafttest.record", "rafttest.linearizability")) for other in kit), kit
-
-
 HOST: Final = {name: tree for name, tree in TREES.items() if name.startswith("pyraft.host.")}
 DRIVER_PARTS: Final = {
     *("node", "storage", "state", "log", "outbox", "reads"),
@@ -164,13 +126,6 @@ def test_no_module_of_the_host_assigns_the_state_of_another() -> None:
                 found.append(f"{name}:{node.lineno}: {ast.unparse(node)}")
     assert found == []
     assert len([*assignments_to_others(ast.parse("self.a = x.a = 1; self.b.c += 1; del x.d[0]"))]) == 2
-
-
-def test_what_a_group_has_knows_no_socket() -> None:
-    """The layers themselves are import-linter's: see pyproject.toml."""
-    net = {name for name in HOST if name.startswith("pyraft.host.net.")} - {"pyraft.host.net.nodes"}
-    for name in (name for name in HOST if name.startswith("pyraft.host.replica")):
-        assert not GRAPH[name] & net, name
 
 
 def test_no_regular_expression_repeats_a_group_possessively():
