@@ -113,6 +113,9 @@ class RollingRestart:
             call = self._clients.propose if node is voters[0] else self._clients.read
             while is_alone() and not await call(node, name):
                 await asyncio.sleep(_LOOK_SECONDS)
+                # A write that has timed out is still applied. More of them would overload slow state machines.
+                while node is voters[0] and is_alone() and not await self._clients.read(node, name):
+                    await asyncio.sleep(_LOOK_SECONDS)
             served.add(node.id)
 
         for node in voters:
