@@ -144,11 +144,16 @@ def test_a_leader_that_crashes_after_the_others_were_demoted_can_lead_again() ->
         leader = await cluster.leader()
         (other,) = (id for id in cluster.nodes if id != leader.id)
         await leader.group.propose(b"before")
+
+        def hang_once_demoted(members):
+            leader.disk.is_stuck = other in members.learners
+
+        leader.events.members_changed = hang_once_demoted
         changing = cluster.watch(leader.group.change(learners={other: ""}))
-        await cluster.until(lambda: other in leader.group.members.learners)
-        leader.disk.is_stuck = True
+        await cluster.until(lambda: leader.disk.is_stuck)
         lost = [cluster.watch(leader.group.propose(b"%d" % number)) for number in range(5)]
         await asyncio.sleep(0.3)
+        assert cluster.disks[other].stored.last_index() <= leader.disk.stored.last_index()
         await cluster.crash(leader.id)
         leader.disk.is_stuck = False
         await cluster.start(leader.id)
