@@ -62,7 +62,7 @@ MODULES = [
     *(
         f"pyraft/host/{name}.py"
         for name in (
-            *("base/requests", "base/sessions", "replica/state", "replica/outbox"),
+            *("base/requests", "base/sessions", "replica/machine/state", "replica/requests/outbox"),
             *("connected_client", "net/client_frames"),
         )
     ),

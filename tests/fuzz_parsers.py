@@ -26,12 +26,12 @@ with atheris.instrument_imports(include=["pyraft", "raftpb", "rafttest", "tarfil
     from host_cluster import Notebook
 
     from pyraft.host import BlockingHost, DataDirectoryError, HostOptions, LogError
+    from pyraft.host.base import announcements
     from pyraft.host.log.segments import frames as segment_frames
     from pyraft.host.log.segments.logs import Logs
     from pyraft.host.log.segments.reading import read_segments
     from pyraft.host.net import client_frames, frames, snapshot_frames
     from pyraft.host.net.nodes import Hello, Node, Refusal
-    from pyraft.host.replica import announcements
     from pyraft.host.snapshots.archive import Archive, ArchiveError
     from pyraft.host.snapshots.manifest import Blocks, Manifest
     from raftpb import DecodeError, Entry, Message, MessageType, decode_message, encode_message

@@ -11,11 +11,11 @@ Read `machine` (what an application brings), `group` (what it may ask), `host`, 
 The modules beside them are the public side. The folders are the layers below it, from the top:
 
     runtime/    what a process has once: the table of groups, routing, ticks, repair
-    replica/    what each group has: its driver, state, requests under way, reads, leadership
+    replica/    what each group has: its driver, and the parts that apply, send, lead and change the members
     net/        the wire
     snapshots/  the files of snapshots
     log/        the disk
-    base/       threads, forks, counters, the bytes of requests and sessions
+    base/       threads, turns, lifecycles, announcements, the bytes of requests and sessions
 
 docs/design.md has the threads, who owns what, and the way of a proposal.
 """

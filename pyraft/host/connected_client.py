@@ -56,7 +56,7 @@ from pyraft.host.net.nodes import Refusal
 from pyraft.host.net.quiet_log import QuietLog
 from pyraft.host.net.refusals import encode_applied, encode_refused
 from pyraft.host.options import ClientLimits
-from pyraft.host.replica.outbox import Pending
+from pyraft.host.replica.requests.outbox import Pending
 
 logger = logging.getLogger(__name__)
 

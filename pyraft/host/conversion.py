@@ -16,7 +16,7 @@ from pyraft.host.machine import FileStateMachine, StateMachine
 from pyraft.host.membership import Goal, Members
 from pyraft.host.net.nodes import table_replacing
 from pyraft.host.options import HostOptions
-from pyraft.host.replica.state import ReplicaState
+from pyraft.host.replica.machine.state import ReplicaState
 from pyraft.host.snapshots.new_directory import NewDirectory
 from pyraft.host.snapshots.saved import SavedState
 from pyraft.host.snapshots.store import snapshots_in

@@ -22,7 +22,9 @@ from numbers import Integral
 from typing import Any, cast
 
 from pyraft.host.base import forks
+from pyraft.host.base.announcements import HOST, PRIORITIES
 from pyraft.host.base.arguments import check_by_id, check_id, check_ids, check_is_number, check_type
+from pyraft.host.base.lifecycle import REMOVED
 from pyraft.host.base.requests import ClientNumber, Kind, check_number
 from pyraft.host.errors import (
     ChangeRefusedError,
@@ -35,9 +37,8 @@ from pyraft.host.errors import (
 from pyraft.host.identity import normalize_address
 from pyraft.host.membership import ENDED_UNSEEN, Goal, Members, Wish, list_ids
 from pyraft.host.options import GroupOptions
-from pyraft.host.replica.announcements import HOST, PRIORITIES
-from pyraft.host.replica.driver import REMOVED, Driver
-from pyraft.host.replica.outbox import Pending, W
+from pyraft.host.replica.driver import Driver
+from pyraft.host.replica.requests.outbox import Pending, W
 from pyraft.host.replica.status import GroupStatus as GroupStatus  # noqa: PLC0414
 from pyraft.host.snapshots.archive import About, pack
 from pyraft.host.versions import HasVersions, Versions, VersionStatus, levels_of
@@ -78,6 +79,7 @@ class Group:
         self._addresses = addresses
         self._cluster = cluster
         self._life = driver.life
+        self._requests = driver.requests
         self._versioned = versioned
         self._hears = hears
 
@@ -106,14 +108,14 @@ class Group:
     @property
     def term(self) -> int:
         """The term that this node is in."""
-        return self.driver.term
+        return self.driver.basic_status().term
 
     @property
     def is_removed(self) -> bool:
         """True if this node was removed from the group. It serves no requests, but still informs members that do not
         know this yet.
         """
-        return self.driver.is_removed
+        return self._life.is_removed
 
     def announce(self, name: str, level: int = 1) -> None:
         """Tell the members that this node supports the feature `name`, up to `level`; 0 withdraws it. This holds until
@@ -123,7 +125,7 @@ class Group:
         NotServedError if the group is closed.
         """
         self._check_open()
-        self.driver.announce(name, level)
+        self.driver.sender.announce(name, level)
 
     def supported(self, name: str) -> int:
         """Return the level of `name` that all members support: the lowest that one of them has announced.
@@ -138,7 +140,7 @@ class Group:
         """Return the levels that `supported` looks at, by member and name."""
         members = self.members
         coming = members.goal.voters | members.goal.learners if members.goal is not None else frozenset()
-        return {id: dict(self.driver.announced(id)) for id in sorted(members.ids | coming)}
+        return {id: dict(self.driver.replica.announced(id)) for id in sorted(members.ids | coming)}
 
     def status(self) -> GroupStatus:
         """Return the status. Never raises."""
@@ -155,10 +157,10 @@ class Group:
         if id not in (0, driver.id):
             if id not in reachable:
                 return "it is not connected"
-            if not self._hears(id) or (driver.announced(id, HOST) and not driver.announced(id)):
+            if not self._hears(id) or (driver.replica.network.announced(HOST, id) and not driver.replica.announced(id)):
                 return "it has not opened the group"
-            return "it has not applied what the leader has committed" if driver.is_behind(id) else ""
-        if reason := driver.why_unfit():
+            return "it has not applied what the leader has committed" if driver.replica.is_behind(id) else ""
+        if reason := driver.fitness.why_unfit():
             return reason
         return "" if 2 * len(self.members.voters & reachable) > len(self.members.voters) else "no quorum can be reached"
 
@@ -180,11 +182,11 @@ class Group:
         if term or type(term) is not int or client is not None:
             self._check_names(term, client)
         self._check(data, forward)
-        pending = self.driver.submit(data, _COMMAND, term, client)
+        pending = self._requests.submit(data, _COMMAND, term, client)
         try:  # as `_request`, without the cost of a second coroutine
             return await pending.done
         except BaseException:
-            self.driver.forget(pending)
+            self._requests.outbox.forget(pending)
             raise
 
     async def propose_all(self, requests: Sequence[bytes], *, term: int = 0) -> list[bytes]:
@@ -194,18 +196,18 @@ class Group:
         """
         self._check_names(term)
         requests = list(requests)
-        limit = self.driver.max_request_bytes
+        limit = self._requests.max_bytes
         for data in requests:
             if type(data) is not bytes or len(data) > limit:
                 self._check(data)
         if not requests:
             return []
         self._check_serving()
-        series = self.driver.submit_all(requests, term)
+        series = self._requests.submit_all(requests, term)
         try:
             await series.done
         finally:
-            self.driver.forget_all(series)
+            self._requests.outbox.forget_all(series)
         if not series.errors:
             return series.replies
         failures = [series.errors[position] for position in sorted(series.errors)]
@@ -223,7 +225,7 @@ class Group:
         Raises NotServedError if too many requests wait, RemovedError, ValueError if it is too long.
         """
         self._check(data)
-        self.driver.submit_and_forget(data)
+        self._requests.submit_and_forget(data)
 
     async def register_client(self) -> int:
         """Register a client session and return its number. If there are more than `GroupOptions.max_client_sessions`,
@@ -241,23 +243,23 @@ class Group:
         self._check_serving(forward)
         if max_age:
             check_is_number("max_age", max_age)
-        if max_age > 0 and asyncio.get_running_loop().time() - self.driver.fresh_at <= max_age:
-            if not self.driver.is_readable:
-                await self.driver.wait_readable()
+        if max_age > 0 and asyncio.get_running_loop().time() - self._requests.reads.fresh_at <= max_age:
+            if not self.driver.applier.is_readable:
+                await self.driver.applier.wait_readable()
             return
-        await self.driver.read()
+        await self._requests.read()
 
     def begin_read(self, *, forward: bool = True) -> asyncio.Future[None]:
         """Start a `read`; return a future that is done when `read` would return. Raises as `read`."""
         self._check_serving(forward)
-        return self.driver.read()
+        return self._requests.read()
 
     def begin_request(
         self, done: W, data: bytes, client: ClientNumber | None = None, kind: Kind = Kind.COMMAND
     ) -> Pending[W]:
         """Take a request, if this node leads, whose outcome `done` takes, without a task. Raises as `propose`."""
         self._check(data, False, kind)
-        return self.driver.submit_for(done, data, kind, client)
+        return self._requests.submit_for(done, data, kind, client)
 
     def begin_registration(self, done: W) -> Pending[W]:
         """Have `done` take the number of a new client session, in 8 bytes; as `begin_request`."""
@@ -265,20 +267,20 @@ class Group:
 
     def forget_request(self, pending: Pending[W]) -> None:
         """Drop a request whose outcome nobody wants any more."""
-        self.driver.forget(pending)
+        self._requests.outbox.forget(pending)
 
     def _registration(self) -> bytes:
         """Return how many client sessions the group keeps, and a number that no other process has used."""
-        return self.options.max_client_sessions.to_bytes(4) + self.driver.nonce.to_bytes(8)
+        return self.options.max_client_sessions.to_bytes(4) + self._requests.nonce.to_bytes(8)
 
     async def _request(self, data: bytes, kind: Kind) -> bytes:
         """Propose a request of the host's own."""
         self._check(data, True, kind)
-        pending = self.driver.submit(data, kind)
+        pending = self._requests.submit(data, kind)
         try:
             return await pending.done
         finally:
-            self.driver.forget(pending)
+            self._requests.outbox.forget(pending)
 
     # -- versions
 
@@ -438,7 +440,7 @@ class Group:
             return True  # it held, and something else has followed
 
         reason = "the change is in the log and goes on; it waits for new members to catch up, or for a quorum"
-        await self.driver.wait_for_members(is_done, seconds, reason)
+        await self.driver.membership.wait_for(is_done, seconds, reason)
 
     async def _set_goal(self, wish: Wish, version: int | None, patience: int, force: bool) -> int:
         """Put what `wish` leads to into the log; return the number of the goal."""
@@ -467,7 +469,7 @@ class Group:
 
     def _check_priorities_known(self) -> None:
         """Raise ChangeRefusedError unless all members, and those who are being added, can apply priorities."""
-        if old := [id for id in self.announcements() if PRIORITIES not in self.driver.announced(id, HOST)]:
+        if old := [id for id in self.announcements() if not self.driver.replica.host_announces(id, PRIORITIES)]:
             raise ChangeRefusedError(
                 f"node {list_ids(old)} has not announced that it knows leader priorities: start it with this release, "
                 "or remove it"
@@ -508,7 +510,7 @@ class Group:
         check_id("to", to or 0)
         _check_timeout(seconds)
         self._check_serving()
-        return await self.driver.transfer(to, seconds)
+        return await self.driver.transfers.transfer(to, seconds)
 
     async def campaign(self, *, seconds: float = 5.0) -> int:
         """Begin an election on this node now, without waiting for a timeout; return the leader once one is known.
@@ -519,7 +521,7 @@ class Group:
         check_is_number("seconds", seconds)
         _check_timeout(seconds)
         self._check_serving()
-        return await self.driver.elect(seconds)
+        return await self.driver.elections.elect(seconds)
 
     async def snapshot(self, *, seconds: float = 60.0) -> int:
         """Write a snapshot of the state to disk now, and compact the log; return the index of the snapshot.
@@ -528,7 +530,7 @@ class Group:
         """
         _check_timeout(seconds)
         self._check_open()
-        return await self.driver.snapshot(seconds)
+        return await self.driver.applier.snapshot(seconds)
 
     async def backup(self, *, max_age: float = 0.0) -> AsyncGenerator[bytes, None]:
         """Yield the state piece by piece, as an archive: write it to a file (`pyraft.host.backup.save`), or send it
@@ -550,7 +552,7 @@ class Group:
         if not self.members.ids:
             raise NotServedError("no backup: this node has received nothing of the group", may_still_happen=False)
         try:
-            with await self.driver.open_state() as reader:
+            with await self.driver.sender.files.open_files() as reader:
                 pieces = pack(reader, About(self._cluster, self.name))
                 while piece := await self._life.scope.workers.run(lambda: next(pieces, b"")):
                     yield piece
@@ -571,8 +573,8 @@ class Group:
         """Refuse a request that could not be encoded later, when it would be the host's failure, or is not served."""
         if not isinstance(data, bytes):
             raise TypeError(f"expected a request of bytes, got {type(data).__name__}")
-        limit = self.driver.max_request_bytes
-        if len(data) > limit and (kind is Kind.COMMAND or not self.driver.fits_messages(len(data))):
+        limit = self._requests.max_bytes
+        if len(data) > limit and (kind is Kind.COMMAND or not self._requests.fits_messages(len(data))):
             whose = "" if limit == self.options.max_request_bytes else ", by `Limits.message_bytes` of another member"
             raise ValueError(f"a request of {len(data)} bytes; the limit is {limit}{whose}")
         self._check_serving(forward)
@@ -587,12 +589,10 @@ class Group:
     def _check_serving(self, forward: bool = True) -> None:
         forks.check(self)
         driver = self.driver
-        if driver.is_removed:
-            raise RemovedError(REMOVED)
-        if self._life.reason:
-            self._check_open()
-        if driver.suspended:
-            raise NotServedError(driver.suspended, may_still_happen=False)
+        if self._life.refusal:
+            if self._life.is_removed:
+                raise RemovedError(REMOVED)
+            raise NotServedError(self._life.refusal, may_still_happen=False) from self._life.cause
         if not forward and driver.leader != driver.id:
             if driver.is_resting:  # the leader that it names may have gone
                 driver.wake()
@@ -601,7 +601,7 @@ class Group:
 
     def _check_open(self) -> None:
         forks.check(self)
-        self.driver.check_open()
+        self._life.check_open()
 
 
 def _check_timeout(seconds: float | None, name: str = "seconds") -> None:

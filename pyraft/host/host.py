@@ -4,7 +4,7 @@ Invariant: whatever goes wrong inside ends all of it. `failure` says what it was
 sending or answering anything more; a group that has silently stopped would be worse than none. The one exception is
 asked for by `GroupOptions.isolate_apply_errors`.
 
-The host and each group have a `pyraft.host.replica.lifecycle`; `pyraft.host.runtime.groups` has the table of groups.
+The host and each group have a `pyraft.host.base.lifecycle`; `pyraft.host.runtime.groups` has the table of groups.
 """
 
 from __future__ import annotations
@@ -20,9 +20,13 @@ from typing import cast
 
 from pyraft import Config, NodeProxy, RawNode
 from pyraft.host.base import forks
+from pyraft.host.base.announcements import DRAINING, HOST, NOTHING, PRIORITIES, Announcements, Levels
 from pyraft.host.base.arguments import check_ids, check_is_number, check_type
 from pyraft.host.base.figures import Figures
+from pyraft.host.base.lifecycle import Lifecycle, Phase
+from pyraft.host.base.scope import Scope
 from pyraft.host.base.system import System
+from pyraft.host.base.turns import ApplyError, Turns
 from pyraft.host.base.workers import Workers
 from pyraft.host.errors import GroupDestroyedError, GroupError, NewerVersionError
 from pyraft.host.group import Group, NodeAddresses
@@ -38,14 +42,10 @@ from pyraft.host.net.snapshot_frames import Ask
 from pyraft.host.net.streams import Streams
 from pyraft.host.net.transport import PeerStatus, Transport
 from pyraft.host.options import GroupOptions, HostOptions
-from pyraft.host.replica.announcements import DRAINING, HOST, NOTHING, PRIORITIES, REQUEST_BYTES, Announcements, Levels
 from pyraft.host.replica.driver import Driver
-from pyraft.host.replica.lifecycle import Lifecycle, Phase
-from pyraft.host.replica.owned_state import owned
-from pyraft.host.replica.promises import promise_of, record_promise
-from pyraft.host.replica.scope import Scope
-from pyraft.host.replica.state import Machine
-from pyraft.host.replica.turns import ApplyError, Turns
+from pyraft.host.replica.leading.promises import promise_of, record_promise
+from pyraft.host.replica.machine.owned_state import owned
+from pyraft.host.replica.machine.state import Machine
 from pyraft.host.runtime.clock import Clock
 from pyraft.host.runtime.complaints import Complaints
 from pyraft.host.runtime.doubts import Doubts
@@ -54,8 +54,8 @@ from pyraft.host.runtime.founding import founders_here
 from pyraft.host.runtime.groups import Entry, GroupTable
 from pyraft.host.runtime.host_levels import HostLevels
 from pyraft.host.runtime.lost_leaders import LostLeaders
+from pyraft.host.runtime.network import HostNetwork
 from pyraft.host.runtime.opening import open_store
-from pyraft.host.runtime.peers import GroupPeers
 from pyraft.host.runtime.placement import Placement
 from pyraft.host.runtime.presence import Presence
 from pyraft.host.runtime.ranking import Ranking
@@ -66,7 +66,6 @@ from pyraft.host.runtime.slowness import Slowness
 from pyraft.host.snapshots.store import SnapshotStore, snapshots_in
 from pyraft.host.versions import HasVersions, Versions, levels_of
 from raftpb import Message, Snapshot
-from raftpb.enums import MSG_APP, MSG_HEARTBEAT_RESP, MSG_PRE_VOTE
 
 logger = logging.getLogger(__name__)
 
@@ -137,12 +136,13 @@ class Host:
             self.fail,
             complaints,
             announcements,
-            self._levels,
             rest,
             self._table.note_removal,
         )
         self._transport = self._make_transport(routing, streams)
-        self._peers = GroupPeers(self._transport)
+        self._network = HostNetwork(
+            self._nodes, self._transport, routing, announcements, self._lost_leaders, options.limits.request_bytes
+        )
         self._loads = asyncio.Semaphore(_LOADS)
         self._levels.announce(PRIORITIES, True)
 
@@ -399,7 +399,7 @@ class Host:
         machine = owned(machine, self._store.identity.directory, number)
         promise = promise_of(self.options.tick_seconds, options)
         await record_promise(number, promise, self._nodes, self._log)
-        send = partial(self.send, number)
+        send = partial(self._network.send, number)
         opening = Opening(number, name, machine, self._snapshots, self._log, entry.life.scope, send)
         loaded = await opening.load(storage, self._others, partial(self._fetch_snapshot, number), entry.begin_repair)
         driver = Driver(
@@ -410,7 +410,7 @@ class Host:
             loaded=loaded,
             snapshots=self._snapshots,
             log=self._log,
-            network=self,
+            network=self._network,
             life=entry.life,
             turns=self._turns,
             options=options,
@@ -437,7 +437,7 @@ class Host:
             if levels := levels_of(versioned):  # first: a member that has announced only a version has no levels
                 group.announce(levels.name, levels.newest)
             group.announce(versioned.versions.name, versioned.versions.newest)
-        driver.suspend(self._doubts.reason)
+        entry.life.suspend(self._doubts.reason)
         return group
 
     def add_node(self, id: int, address: str) -> None:
@@ -518,7 +518,7 @@ class Host:
             self._placement.forget(number)
             self._complaints.forget(number)
             self._announcements.announce(number, NOTHING)
-            self._peers.forget_group(number)
+            self._network.peers.forget_group(number)
 
     # -- leadership
 
@@ -578,7 +578,7 @@ class Host:
 
     async def _release(self) -> None:
         """Wait for the groups, and close the port and the log. The port does not wait for a disk that hangs."""
-        self._peers.close()
+        self._network.peers.close()
         groups = asyncio.ensure_future(self._table.wait_closed())
 
         async def close_port() -> None:
@@ -637,49 +637,37 @@ class Host:
         elif not self.failure.done():
             self._fail(f"this node has failed: {failure}", failure.error)
 
-    # -- the network, as the groups see it
+    # -- released names of what `pyraft.host.runtime.network` does; no application needs them
 
     def send(self, group: int, message: Message) -> None:
-        """Send, or lose, a message. The plain answer to a heartbeat leaves with this node's own heartbeats if they come
-        within half a tick: for many groups that saves a quarter of the frames.
-        """
-        kind = message.type
-        if kind is MSG_APP and self._routing.is_too_old(group, message.to):
-            return
-        if kind is MSG_PRE_VOTE and self._lost_leaders.holds_back(group):
-            return
-        is_patient = kind is MSG_HEARTBEAT_RESP and not message.context
-        patience = self.options.tick_seconds / 2 if is_patient else 0.0
-        self._transport.send(group, self._routing.founding_of(group), message, patience)
+        """Send, or lose, a message."""
+        self._network.send(group, message)
 
     def set_peer(self, group: int, id: int, address: str) -> None:
         """Take note that node `id`, at `address` when it joined, is a member of `group`."""
-        if id == self.node:
-            return
-        if address:
-            self._nodes.hint(id, address)
-        self._peers.add(group, id)
+        self._network.set_peer(group, id, address)
 
     def forget_peer(self, group: int, id: int) -> None:
         """Forget that node `id` was a member of `group`."""
-        if id != self.node:
-            self._peers.remove(group, id)
+        self._network.forget_peer(group, id)
 
     def wake_group(self, group: int) -> None:
-        """Let the time of a group that rests go on: something happens to it."""
-        self._routing.rest.wake(group)
+        """Let the time of a group that rests go on."""
+        self._network.wake_group(group)
 
     def announce(self, group: int, levels: Levels) -> None:
-        """Tell the other members what this one supports and promises, before any later message."""
-        self._announcements.announce(group, {**levels, REQUEST_BYTES: self.options.limits.request_bytes})
+        """Tell the other members what this one supports and promises."""
+        self._network.announce(group, levels)
 
     def announced(self, group: int, id: int) -> Levels:
         """Return what member `id` has announced."""
-        return self._announcements.of(group, id)
+        return self._network.announced(group, id)
 
     def send_digest(self, group: int, members: frozenset[int], index: int, digest: bytes) -> None:
         """Send the digest of this node's state to `members`, or lose it."""
-        self._routing.send_digest(group, members, index, digest)
+        self._network.send_digest(group, members, index, digest)
+
+    # -- other nodes
 
     def _send_note(self, id: int, kind: int, data: bytes) -> None:
         self._transport.send_note(id, kind, data)
@@ -720,7 +708,8 @@ class Host:
 
     def _suspend(self, reason: str) -> None:
         for group in self._groups.values():
-            group.suspend(reason)
+            group.life.suspend(reason)
+            group.wake()
 
     def _note_announcement(self, group: int) -> None:
         if group in self._groups:

@@ -9,7 +9,7 @@
 
 Invariant: the state depends only on the log. `apply` uses only the state and its arguments, on every node and in every
 version of the program: no clock, no random number, no configuration. The members compare digests of their states
-(`pyraft.host.replica.digests`).
+(`pyraft.host.replica.machine.digests`).
 
 Source: thesis §2.1; braft StateMachine.
 """

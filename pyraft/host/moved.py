@@ -8,14 +8,16 @@ from typing import Final
 
 _MOVED: Final = {
     # (from, to): the modules
-    ("", "base"): "figures requests sessions system workers",
+    ("", "base"): "figures requests sessions system turns workers",
     ("", "net"): "nodes",
-    ("", "replica"): (
-        "core_config core_log digests driver group_log leadership lease_clock network outbox reads state steps turns"
-    ),
+    ("", "replica"): "core_config core_log driver group_log leadership network steps",
+    ("", "replica.leading"): "lease_clock",
+    ("", "replica.machine"): "digests state",
+    ("", "replica.requests"): "outbox reads",
     ("", "runtime"): "complaints founding lost_leaders peers repair rest routing",
     ("log", "runtime"): "opening",
-    ("snapshots", "replica.snapshots"): "begun capture loading making",
+    ("snapshots", "replica.machine"): "capture",
+    ("snapshots", "replica.snapshots"): "begun loading making",
 }
 
 

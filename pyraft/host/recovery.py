@@ -34,8 +34,8 @@ from pyraft.host.log.transaction import View
 from pyraft.host.machine import Request
 from pyraft.host.membership import Context, Members, list_ids
 from pyraft.host.net.nodes import NodeTable
-from pyraft.host.replica.outbox import MAX_PROCESSES
-from pyraft.host.replica.state import ReplicaState
+from pyraft.host.replica.machine.state import ReplicaState
+from pyraft.host.replica.requests.outbox import MAX_PROCESSES
 from pyraft.host.snapshots.inline import is_inline, with_files
 from pyraft.host.snapshots.saved import read_saved
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotReader, snapshots_in

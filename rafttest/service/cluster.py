@@ -381,7 +381,7 @@ class Cluster:
             if one.is_up and (differing := one.node.group.status().differing):
                 raise AssertionError(f"the state of node {one.id} differs from that of the nodes {sorted(differing)}")
         first: dict[int, Node] = {}
-        for node in (node for node in self._serving() if node.group.driver.is_readable):
+        for node in (node for node in self._serving() if node.group.driver.applier.is_readable):
             other = first.setdefault(node.group.status().applied, node)
             if other is not node and other.machine.digest(is_whole=True) != node.machine.digest(is_whole=True):
                 raise AssertionError(

@@ -5,11 +5,11 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Sequence
 
+from pyraft.host.base.lifecycle import Lifecycle
+from pyraft.host.base.scope import Scope
 from pyraft.host.base.workers import Workers
 from pyraft.host.machine import Listener, Request
 from pyraft.host.membership import Members
-from pyraft.host.replica.lifecycle import Lifecycle
-from pyraft.host.replica.scope import Scope
 
 
 class Notebook:

@@ -2,7 +2,7 @@
 
 from itertools import product
 
-from pyraft.host.replica.access import Access, Mode
+from pyraft.host.replica.machine.access import Access, Mode
 
 KINDS = (Mode.SAVING, Mode.CAPTURING, Mode.INSTALLING)
 EVENTS = (*KINDS, "finish", "fail", "close")

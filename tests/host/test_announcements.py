@@ -9,7 +9,7 @@ import pytest
 from virtual_hosts import Hosts, address, play
 
 from pyraft.host import GroupOptions, Limits, NotServedError
-from pyraft.host.replica.announcements import ANNOUNCE, Announcements, decode, encode
+from pyraft.host.base.announcements import ANNOUNCE, Announcements, decode, encode
 
 
 def supported(hosts: Hosts, name: str = "orders") -> set[int]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from pyraft.host.replica.apply_queue import ApplyQueue
+from pyraft.host.base.apply_queue import ApplyQueue
 
 
 def test_a_group_that_is_let_in_and_does_not_apply_holds_up_no_other() -> None:

@@ -83,8 +83,8 @@ def test_requests_of_which_some_were_applied_may_not_be_sent_again() -> None:
         driver.prepare = lambda: None  # type: ignore[method-assign]
         asked = asyncio.create_task(group.propose_all([b"a", b"b"], term=group.term))
         await asyncio.sleep(0.001)
-        first, second = driver.outbox._waiting
-        driver.outbox.take_outcomes([(first, b"1"), (second, Refusal.TERM_CHANGED)])
+        first, second = driver.requests.outbox._waiting
+        driver.requests.outbox.take_outcomes([(first, b"1"), (second, Refusal.TERM_CHANGED)])
         with pytest.raises(NotServedError, match="1 of 2 requests were applied") as caught:
             await asked
         assert caught.value.may_still_happen

@@ -48,7 +48,7 @@ from pyraft.host.net.client_frames import (
     encode_requests,
 )
 from pyraft.host.net.frames import Kind, decode_refusal, encode_frame, split_frame
-from pyraft.host.replica.outbox import Pending
+from pyraft.host.replica.requests.outbox import Pending
 
 
 class StandIn:
@@ -293,7 +293,7 @@ def test_a_write_whose_answer_is_too_long_was_done() -> None:
             await until(lambda: len(group.waiting) == 1)
             group.waiting[0].done.set_result(bytes(MAX_ANSWER_BYTES + 1))
             (answer,) = await client.answers()
-            assert answer.kind == Code.REFUSED
+            assert answer.kind == Code.APPLIED
             assert answer.data.startswith(b"it was applied, but ")
 
     run(scenario())
@@ -574,7 +574,7 @@ def test_a_query_that_fails_is_an_answer_and_a_line_in_the_log(caplog: pytest.Lo
             answers = await client.answers()
             while len(answers) < 4:
                 answers += await client.answers()
-            assert {answer.kind for answer in answers} == {Code.REFUSED}
+            assert {answer.kind for answer in answers} == {Code.REFUSED, Code.TOO_LONG}
             assert [answer.data for answer in answers] == [
                 b"its answer has 16777217 bytes; the limit is 16777216",
                 b"the query has failed; the node's log says why",

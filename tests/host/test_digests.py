@@ -12,8 +12,8 @@ from virtual_cluster import Cluster, simulate
 from virtual_hosts import address
 
 from pyraft.host.membership import Members
-from pyraft.host.replica.digests import EVERY, Digests
-from pyraft.host.replica.state import ReplicaState
+from pyraft.host.replica.machine.digests import EVERY, Digests
+from pyraft.host.replica.machine.state import ReplicaState
 from raftpb import ConfState
 
 

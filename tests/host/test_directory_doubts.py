@@ -120,7 +120,7 @@ def test_refusing_a_state_changes_none_of_its_files(tmp_path: Path, kind: Kind) 
                 group = await host.open_group("sums", sums)
                 for number in range(5):
                     await group.propose(b"name-%d 1" % number)
-                    await group.driver.machine_owner.save()
+                    await group.driver.applier.owner.save()
 
         run(first_life())
         state = killed(tmp_path / "live", tmp_path / "state")
@@ -342,7 +342,7 @@ def test_a_host_acknowledges_nothing_after_a_directory_was_deleted(tmp_path: Pat
             async with await Host.open(options(tmp_path / "data")) as host:
                 group = await host.open_group("sums", sums)
                 await group.propose(b"a 1")
-                await until(lambda: group.driver.machine_owner.is_settled)
+                await until(lambda: group.driver.applier.owner.is_settled)
                 shutil.rmtree(tmp_path / lost)
                 with pytest.raises(NotServedError):
                     await group.propose(b"a 1")

@@ -28,7 +28,7 @@ from pyraft.host import (
 from pyraft.host.backup import restore
 from pyraft.host.large import LargeDict
 from pyraft.host.log import directory as log_directory
-from pyraft.host.replica.state import ReplicaState
+from pyraft.host.replica.machine.state import ReplicaState
 from pyraft.host.snapshots.store import SnapshotStore
 
 FEW = GroupOptions(snapshot_entries=20, catch_up_entries=5, slow_follower_bytes=0)
@@ -127,7 +127,7 @@ def test_a_state_that_could_not_be_synced_ends_the_host(tmp_path: Path) -> None:
         host = await Host.open(options(tmp_path, 1, dict(enumerate(free_addresses(1), 1))))
         group = await host.open_group("sums", sums, options=FEW)
         group.submit(b"a 1")
-        group.driver.snapshots.wanted = True
+        group.driver.applier.snapshots.wanted = True
         async with asyncio.timeout(10):
             assert "could not be synced" in str(await host.failure)
         await host.close()

@@ -130,7 +130,7 @@ def test_two_nodes_that_know_of_their_removal_do_not_pass_the_leadership_back_an
         await hosts.lead(1)
         hosts.kill(3)
         for id in (1, 2):
-            hosts.group(id).driver.note_removal()  # as a node does that has recovered the group without them
+            hosts.group(id).driver.membership.note_removal()  # as a node does that has recovered the group without them
         await asyncio.sleep(3)
         term = hosts.group(1).term
         await asyncio.sleep(30)

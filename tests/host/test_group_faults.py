@@ -20,7 +20,7 @@ from virtual_cluster import Cluster, Node, simulate
 from pyraft.host.base.requests import ClientNumber
 from pyraft.host.errors import ChangeRefusedError, NotServedError, RemovedError
 from pyraft.host.options import GroupOptions
-from pyraft.host.replica import digests
+from pyraft.host.replica.machine import digests
 from raftpb import Message, MessageType, decode_message, encode_message
 
 SEEDS = range(12)

@@ -10,10 +10,10 @@ from virtual_cluster import Cluster, simulate
 from virtual_time import run
 
 from pyraft import LogWrite
+from pyraft.host.base.turns import Turns
 from pyraft.host.log.interface import Record, Write
 from pyraft.host.log.writer import Done, LogError
 from pyraft.host.replica.group_log import COMMIT_TICKS, GroupLog
-from pyraft.host.replica.turns import Turns
 from raftpb import Entry, EntryType, HardState
 
 

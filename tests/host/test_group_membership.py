@@ -555,7 +555,7 @@ def test_a_change_without_a_quorum_may_still_happen() -> None:
         leader = await cluster.leader()
         await leader.group.propose(b"there is a session")
         asked = asyncio.create_task(leader.group.change(learners=addresses(4)))
-        await cluster.until(lambda: len(leader.group.driver.outbox) > 0)
+        await cluster.until(lambda: len(leader.group.driver.requests.outbox) > 0)
         cluster.lose = lambda message: message.type is MessageType.MsgAppResp
         with pytest.raises(NotServedError) as told:
             await asked

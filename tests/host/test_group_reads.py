@@ -15,8 +15,8 @@ from virtual_time import VirtualLoop, run
 from pyraft import NodeLike, ReadDroppedError, ReadDropReason, Role
 from pyraft.host.errors import NotLeaderError, NotServedError
 from pyraft.host.options import GroupOptions
-from pyraft.host.replica.lease_clock import LeaseClock
-from pyraft.host.replica.reads import Reads
+from pyraft.host.replica.leading.lease_clock import LeaseClock
+from pyraft.host.replica.requests.reads import Reads
 from raftpb import Entry, EntryType, Message, MessageType
 
 

@@ -14,8 +14,8 @@ from real_hosts import run, until
 from virtual_hosts import play
 
 from pyraft.host import GroupBusyError, GroupError, GroupOptions, Host, HostOptions, NotServedError
+from pyraft.host.base.scope import Scope
 from pyraft.host.base.workers import Workers
-from pyraft.host.replica.scope import Scope
 
 ALONE = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"}, tick_seconds=0.01)
 

@@ -15,6 +15,7 @@ from real_hosts import Cluster, cluster, run, until
 
 from pyraft import MemoryStorage
 from pyraft.host import GroupError, GroupOptions, Host, HostOptions
+from pyraft.host.base.scope import Scope
 from pyraft.host.base.sessions import Sessions
 from pyraft.host.base.workers import Workers
 from pyraft.host.log.interface import GroupRecord, Write
@@ -23,9 +24,8 @@ from pyraft.host.log.writer import LogWriter
 from pyraft.host.membership import Members
 from pyraft.host.net.asking import NoSnapshotError
 from pyraft.host.net.limits import Limits
-from pyraft.host.replica.scope import Scope
+from pyraft.host.replica.machine.state import ReplicaState
 from pyraft.host.replica.snapshots.loading import load
-from pyraft.host.replica.state import ReplicaState
 from pyraft.host.runtime.repair import Opening
 from pyraft.host.snapshots.inline import with_files
 from pyraft.host.snapshots.store import SnapshotStore

@@ -11,7 +11,7 @@ from virtual_hosts import Hosts, address, play
 from pyraft.host import GroupOptions, NotServedError
 from pyraft.host.log.interface import NodesRecord
 from pyraft.host.replica.driver import Driver
-from pyraft.host.replica.promises import record_promise
+from pyraft.host.replica.leading.promises import record_promise
 from pyraft.host.runtime import clock
 
 NAMES = [f"g{number}" for number in range(40)]

@@ -122,13 +122,13 @@ def test_a_read_whose_answer_takes_several_timeouts_completes() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(options=GroupOptions(request_seconds=30))
         leader, follower = await cluster.leader(), await cluster.follower()
-        follower.group.driver.machine_owner._pause()
+        follower.group.driver.applier.owner._pause()
         await leader.group.propose(b"x")
         cluster.sent.clear()
         reading = asyncio.create_task(follower.group.read())
         await asyncio.sleep(10)
         cluster.cut = {follower.id}  # only the answers that it has already can serve it
-        follower.group.driver.machine_owner._resume()
+        follower.group.driver.applier.owner._resume()
         await asyncio.wait_for(reading, 0.05)
         assert sum(message.type is MessageType.MsgReadIndex for message in cluster.sent) <= 4
         await cluster.end()

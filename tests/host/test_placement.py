@@ -10,8 +10,8 @@ from host_cluster import Notebook
 from virtual_hosts import Hosts, address, play
 
 from pyraft.host import BlockingHost, ChangeRefusedError, GroupOptions, HostOptions, Members, NotServedError
+from pyraft.host.base.announcements import PRIORITIES
 from pyraft.host.membership import Goal
-from pyraft.host.replica.announcements import PRIORITIES
 from raftpb import ConfState, Message
 from raftpb.enums import MSG_HEARTBEAT
 

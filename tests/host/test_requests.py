@@ -15,7 +15,7 @@ from pyraft.host.base.requests import REQUEST_BYTES, Batch, ClientNumber, Item, 
 from pyraft.host.base.sessions import Outcome, Refusal, Session
 from pyraft.host.errors import NotServedError, SessionExpiredError, TermChangedError
 from pyraft.host.options import GroupOptions
-from pyraft.host.replica.outbox import Outbox, Pending
+from pyraft.host.replica.requests.outbox import Outbox, Pending
 
 NUMBERS = st.integers(0, 2**64 - 1)
 ITEMS = st.builds(

@@ -15,8 +15,8 @@ from real_hosts import TICK, free_addresses, run, until
 
 from pyraft.host import Group, GroupOptions, Host, HostOptions, NotServedError, Request
 from pyraft.host.base.requests import Batch, Item, Registration
-from pyraft.host.replica.machine_owner import MachineOwner
-from pyraft.host.replica.state import ReplicaState
+from pyraft.host.replica.machine.machine_owner import MachineOwner
+from pyraft.host.replica.machine.state import ReplicaState
 from pyraft.host.snapshots.store import SnapshotStore
 from raftpb import Entry, EntryType
 

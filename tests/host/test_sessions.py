@@ -16,8 +16,8 @@ from pyraft.host.base.requests import Batch, ClientNumber, Item, Kind, Registrat
 from pyraft.host.base.sessions import MAX_REPLIES, Outcome, Refusal, Sessions
 from pyraft.host.errors import SessionExpiredError, TermChangedError
 from pyraft.host.options import GroupOptions
-from pyraft.host.replica.outbox import MAX_PROCESSES
-from pyraft.host.replica.state import Decided, Registered, ReplicaState
+from pyraft.host.replica.machine.state import Decided, Registered, ReplicaState
+from pyraft.host.replica.requests.outbox import MAX_PROCESSES
 from pyraft.host.snapshots.store import SnapshotStore
 from raftpb import Entry, Message, MessageType
 
@@ -392,14 +392,14 @@ def test_a_process_that_was_forgotten_registers_again_and_nothing_is_applied_twi
 
         cluster.lose = note
         assert await follower.group.propose(b"before") == b"1"
-        session = follower.group.driver.outbox.session
+        session = follower.group.driver.requests.outbox.session
         for nonce in range(MAX_PROCESSES):
             leader.group.driver.node.propose(Registration(9, nonce, MAX_PROCESSES).encode())
         await leader.group.propose(b"more")
         assert leader.group.driver.state.processes.find(session) is None
         waiting = [asyncio.create_task(follower.group.propose(b"%d" % number)) for number in range(3)]
         assert [await one for one in waiting] == [b"3", b"4", b"5"]
-        assert follower.group.driver.outbox.session > session
+        assert follower.group.driver.requests.outbox.session > session
         for copy in list(copies):  # the network delivers all of them once more
             leader.group.driver.step(
                 Message(copy.type, copy.to, copy.from_, entries=[Entry(data=copy.entries[0].data)])

@@ -32,7 +32,7 @@ async def overload_and_lose(hosts: Hosts):
     group = hosts.group(2)
     hosts.network.bytes_per_second[1] = 24_000
     load = hosts.on(2, flood(group, 2000, 150))
-    await hosts.until(lambda: bool(group.driver.outbox.overload))
+    await hosts.until(lambda: bool(group.driver.requests.outbox.overload))
     await asyncio.sleep(1)
     load.cancel()
     hosts.kill(1)

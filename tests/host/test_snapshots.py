@@ -14,6 +14,7 @@ from virtual_cluster import Cluster, simulate
 from virtual_time import run
 
 from pyraft import MemoryStorage, ProgressState
+from pyraft.host.base.lifecycle import Lifecycle
 from pyraft.host.base.requests import Batch, Item, Registration
 from pyraft.host.base.sessions import Refusal, Sessions
 from pyraft.host.base.workers import Workers
@@ -21,12 +22,11 @@ from pyraft.host.log.interface import Write
 from pyraft.host.log.writer import LogError
 from pyraft.host.membership import Members
 from pyraft.host.options import GroupOptions
-from pyraft.host.replica.access import Mode
-from pyraft.host.replica.lifecycle import Lifecycle
-from pyraft.host.replica.machine_owner import MachineOwner
+from pyraft.host.replica.machine.access import Mode
+from pyraft.host.replica.machine.machine_owner import MachineOwner
+from pyraft.host.replica.machine.state import ReplicaState
 from pyraft.host.replica.snapshots.begun import KEPT_TICKS, BegunSnapshots
 from pyraft.host.replica.snapshots.making import Snapshots
-from pyraft.host.replica.state import ReplicaState
 from pyraft.host.snapshots.manifest import BLOCK_BYTES, Reference
 from pyraft.host.snapshots.saved import SavedState, decode_saved, encode_host, encode_saved
 from pyraft.host.snapshots.store import SnapshotStore, SnapshotWriter

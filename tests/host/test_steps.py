@@ -150,7 +150,8 @@ def test_a_step_is_proposed_once_and_again_if_nothing_comes_of_it() -> None:
 
 def test_leadership_goes_to_the_heir_that_has_most_and_answers() -> None:
     def heir(*others: Progress) -> object:
-        return Steps(1, 0, 10, "main").next(members_of("vvv-", "-vv-"), status(7, *others), 1)
+        chosen = Steps(1, 0, 10, "main").next(members_of("vvv-", "-vv-"), status(7, *others), 1)
+        return chosen and chosen.id
 
     assert heir(progress(2, 7), progress(3, 8)) == 3
     assert heir(progress(2, 7), progress(3, 8, answers=False)) == 2
@@ -159,12 +160,6 @@ def test_leadership_goes_to_the_heir_that_has_most_and_answers() -> None:
     assert heir(progress(2, 7), receives) == 2
     assert heir(receives) is None
     assert heir(progress(2, 6)) is None  # it answers, but its disk may hang
-
-
-def test_a_transfer_that_fails_is_repeated_later_and_later() -> None:
-    steps, members = Steps(1, 0, 10, "main"), members_of("vvv-", "-vv-")
-    asked = [steps.next(members, status(7, progress(2, 7)), 1) for _ in range(200)]
-    assert [tick for tick, one in enumerate(asked) if one == 2] == [0, 20, 50, 100, 190]
 
 
 def test_a_goal_is_given_up_when_its_patience_ends() -> None:

@@ -17,7 +17,8 @@ from pyraft.host.log.interface import Write
 from pyraft.host.net.nodes import NodeTable
 from pyraft.host.replica.driver import Driver
 from pyraft.host.replica.leadership import Leadership
-from pyraft.host.replica.machine_owner import MachineOwner
+from pyraft.host.replica.machine.machine_owner import MachineOwner
+from pyraft.host.replica.replica import Replica
 from pyraft.host.replica.snapshots.making import Snapshots
 from raftpb import Entry, EntryType, HardState, Snapshot, SnapshotMetadata
 from rafttest.host_sim import Application, Call, Ledger, Options, draw, run
@@ -315,7 +316,7 @@ def no_snapshot_is_ever_due(patch: pytest.MonkeyPatch) -> tuple[Application, Opt
 
 
 def a_node_that_replays_is_to_lead(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
-    patch.setattr(Driver, "is_behind", lambda *_: False)
+    patch.setattr(Replica, "is_behind", lambda *_: False)
     return Ledger(), replace(LONG_LOG, faults={"replay": 1.0, "balance": 1.0, "drain": 0.5}, seconds=8.0)
 
 

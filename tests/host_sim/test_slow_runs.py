@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from pyraft.host.replica import election_clock, handover, retries
+from pyraft.host.replica.leading import election_clock, transfers
+from pyraft.host.replica.requests import retries
 from rafttest.host_sim.seeded_run import SeededRun, simulate
 from rafttest.host_sim.slow import run
 from rafttest.host_sim.slow.plan import Plan
@@ -51,11 +52,12 @@ def test_the_law_notices_copies(monkeypatch) -> None:
 
 @pytest.mark.long
 def test_the_law_notices_a_leader_that_always_gives_way(monkeypatch) -> None:
-    def give_way(self, ticks, write_ticks):
-        if write_ticks >= 5:
-            self._node.transfer_leader(self._id % 3 + 1)
+    def give_way(self, ticks):
+        replica = self._replica
+        if replica.leads and replica.log.ticks_under_way >= 5:
+            replica.node.transfer_leader(replica.id % 3 + 1)
 
-    monkeypatch.setattr(handover.Handover, "on_ticks", give_way)
+    monkeypatch.setattr(transfers.Transfers, "on_ticks", give_way)
     assert run_plan(Plan(sync_seconds=dict.fromkeys(ALL, 0.7), rounds=8)).violation.law == "H20"
 
 

@@ -38,7 +38,7 @@ from pyraft.host import ClientNumber, Group, GroupOptions, MemoryLog, serve_clie
 from pyraft.host.base.requests import Item
 from pyraft.host.log.interface import GroupRecord, Write
 from pyraft.host.log.writer import LogWriter
-from pyraft.host.replica.outbox import Pending
+from pyraft.host.replica.requests.outbox import Pending
 from raftpb import HardState
 
 LATENCY = 0.001

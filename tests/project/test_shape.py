@@ -73,13 +73,10 @@ def test_no_module_imports_itself_on_any_way() -> None:
 
 
 HOST: Final = {name: tree for name, tree in TREES.items() if name.startswith("pyraft.host.")}
-DRIVER_PARTS: Final = {
-    *("node", "storage", "state", "log", "outbox", "reads"),
-    *("leadership", "digests", "snapshots", "machine_owner", "members_changed"),
-}
+DRIVER_PARTS: Final = {"node", "storage", "state"}
 
 
-def test_only_a_driver_uses_its_parts_and_changes_its_state() -> None:
+def test_only_the_parts_of_a_group_use_its_core_and_change_its_state() -> None:
     """Looks at the modules that are given drivers, and at the names that they have for one."""
     found = []
     for name in (name for name in HOST if GRAPH[name] & {"pyraft.host.replica.driver", "pyraft.host.group"}):
@@ -91,6 +88,11 @@ def test_only_a_driver_uses_its_parts_and_changes_its_state() -> None:
             if is_driver and (node.attr in DRIVER_PARTS or isinstance(node.ctx, ast.Store)):
                 found.append(f"{name}:{node.lineno}: {ast.unparse(node)}")
     assert found == []
+
+
+def test_one_place_in_the_host_moves_the_leadership() -> None:
+    calls = [(name, node) for name, tree in HOST.items() for node in ast.walk(tree) if isinstance(node, ast.Attribute)]
+    assert [name for name, node in calls if node.attr == "transfer_leader"] == ["pyraft.host.replica.leading.transfers"]
 
 
 RECORDS: Final = {

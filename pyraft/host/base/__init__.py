@@ -1,1 +1,1 @@
-"""What every layer of the host uses: threads, forks, counters, and the bytes of requests and sessions."""
+"""What all layers of the host use: threads, turns, lifecycles, announcements, the bytes of requests and sessions."""

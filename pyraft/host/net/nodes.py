@@ -244,7 +244,7 @@ class NodeTable:
             self._tell()
 
     def set_promise(self, group: int, length: int) -> None:
-        """Keep for the next start how long this node's promises in `group` last (`pyraft.host.replica.promises`)."""
+        """Keep for the next start how long this node's promises in `group` last (`replica.leading.promises`)."""
         self._has_new_promises = True
         self._promises[group] = length
         if not length:

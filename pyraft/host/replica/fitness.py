@@ -1,4 +1,5 @@
-"""Fitness: whether this member keeps up with its group, so that the others can do without any one node.
+"""Fitness: whether this member keeps up with its group, so that the others can do without any one node. Each check of a
+member's own health is in `why_unfit`.
 
 A member is behind from its start until it has applied what its leader has committed, while it gets a snapshot, and
 whenever it takes longer than an election timeout to apply what it knows to be committed. It announces that
@@ -11,32 +12,60 @@ one of these. If none comes, it makes a read.
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
 from typing import Final
+
+from pyraft.host.base.announcements import BEHIND
+from pyraft.host.base.lifecycle import Phase
+from pyraft.host.errors import NotServedError
+from pyraft.host.replica.replica import Replica
+from pyraft.host.replica.requests.requests import Requests
+from pyraft.host.replica.sending.sender import Sender
 
 _ASK_TICKS: Final = 3
 
 
 class Fitness:
-    """What one member knows of its lag. Indexes are those that it has applied, or that are committed."""
+    """What one member knows of its lag."""
 
-    def __init__(self, timeout: int, commit: int) -> None:
-        """`timeout`: the election timeout in ticks; `commit`: as the log has it at the start."""
-        self.was_fit = False
-        """It has caught up once since the start."""
-        self._timeout = timeout
-        self._is_behind = True
-        self._known = self._mark = commit
+    def __init__(self, replica: Replica, requests: Requests, sender: Sender) -> None:
+        self.is_asking = False
+        """One of the reads that wait is this part's."""
+        self._replica = replica
+        self._requests = requests
+        self._sender = sender
+        self._was_fit = False
+        self._was_behind = True
+        self._known = self._mark = replica.storage.initial_state()[0].commit
         """The highest index that is known to be committed; and the one to reach, since `_age` ticks."""
         self._age = 0
         self._unsure_ticks: int | None = 0
         """The ticks for which it has had a leader and not known how far that is; None if it knows."""
 
-    def is_behind(self, applied: int) -> bool:
-        """Return True if it does not keep up."""
-        return self._is_behind and not self._has_reached(applied)
+    def why_unfit(self) -> str:
+        """Return why the others cannot count on this member; empty if they can."""
+        replica = self._replica
+        if replica.life.refusal:
+            return replica.life.refusal
+        if not replica.leadership.leader:
+            return "no leader is known"
+        if replica.life.phase is Phase.REPLAYING:
+            return "it still replays its log"
+        if self._is_behind():
+            return "it has not applied what the leader has committed"
+        return "its disk is slow" if replica.log.ticks_under_way > replica.options.election_ticks else ""
 
-    def _has_reached(self, applied: int) -> bool:
-        return self._unsure_ticks is None and applied >= self._mark
+    @property
+    def is_catching_up(self) -> bool:
+        """True from the start until this node has applied what its leader has committed."""
+        return not self._was_fit and self._is_behind()
+
+    def _is_behind(self) -> bool:
+        return self._was_behind and not self._has_reached()
+
+    def _has_reached(self) -> bool:
+        return self._unsure_ticks is None and self._replica.state.index >= self._mark
 
     def note_commit(self, index: int) -> None:
         """Take the leader's commit index."""
@@ -48,23 +77,40 @@ class Fitness:
     def note_snapshot(self, index: int) -> None:
         """Take note that the leader sends a snapshot."""
         self.note_commit(index)
-        self._is_behind, self._mark, self._age = True, self._known, 0
+        self._was_behind, self._mark, self._age = True, self._known, 0
 
-    def doubt(self, applied: int) -> None:
+    def note_leader(self) -> None:
+        """Take note that there is a new leader."""
+        self.doubt()
+        if self._replica.leads:
+            self.note_commit(self._replica.node.basic_status().last_index)
+
+    def doubt(self) -> None:
         """Forget how far the leader is: it is another one, or something of it was lost."""
-        self._is_behind = self.is_behind(applied)
+        self._was_behind = self._is_behind()
         if self._unsure_ticks is None:
-            self._unsure_ticks, self._known = 0, applied
+            self._unsure_ticks, self._known = 0, self._replica.state.index
 
-    def on_ticks(self, ticks: int, applied: int, commit: int, has_leader: bool) -> bool:
-        """Time passed; return True if it has to ask how far the leader is."""
+    def on_ticks(self, ticks: int) -> None:
+        """Time passed: judge anew, announce a change, and ask how far the leader is if nothing else says so."""
+        replica = self._replica
+        commit, has_leader = replica.node.basic_status().commit, replica.leadership.leader != 0
         self._known = max(self._known, commit)
         if self._unsure_ticks is not None and has_leader:
             self._unsure_ticks += ticks
-        if has_leader or applied < self._mark <= commit:
+        if has_leader or replica.state.index < self._mark <= commit:
             self._age += ticks
-        has_reached = self._has_reached(applied)
-        if has_reached or self._age > self._timeout:
-            self._is_behind, self._mark, self._age = not has_reached, self._known, 0
-            self.was_fit |= has_reached
-        return has_leader and (self._unsure_ticks or 0) >= _ASK_TICKS
+        has_reached = self._has_reached()
+        if has_reached or self._age > replica.options.election_ticks:
+            self._was_behind, self._mark, self._age = not has_reached, self._known, 0
+            self._was_fit |= has_reached
+        if has_leader and (self._unsure_ticks or 0) >= _ASK_TICKS and not (replica.life.refusal or self.is_asking):
+            with suppress(NotServedError):  # too many reads wait
+                self._requests.read().add_done_callback(self._note_answer)
+                self.is_asking = True
+        self._sender.announce_own(BEHIND, int(bool(replica.life.refusal) or self._is_behind()))
+
+    def _note_answer(self, read: asyncio.Future[None]) -> None:
+        self.is_asking = False
+        if read.exception() is None:
+            self.note_commit(self._replica.state.index)

@@ -14,10 +14,10 @@ from functools import partial
 from typing import Final, Protocol
 
 from pyraft import LogWrite
+from pyraft.host.base.turns import Turns
 from pyraft.host.log.interface import Record, Write
 from pyraft.host.log.writer import Done, LogError, Work, answer
 from pyraft.host.replica.snapshots import making
-from pyraft.host.replica.turns import Turns
 from raftpb import HardState
 
 COMMIT_TICKS: Final = 10

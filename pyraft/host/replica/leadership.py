@@ -7,8 +7,8 @@ from asyncio import CancelledError
 from collections import Counter
 
 from pyraft import Role, SoftState
+from pyraft.host.base.flag import Flag
 from pyraft.host.machine import Listener
-from pyraft.host.replica.flag import Flag
 
 logger = logging.getLogger("pyraft.host.leadership")
 

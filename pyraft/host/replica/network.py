@@ -4,15 +4,19 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from pyraft.host.replica.announcements import Levels
+from pyraft.host.base.announcements import Levels
 from raftpb import Message
 
 
 class Network(Protocol):
     """The way of a group to its other members. No method waits, or raises for a peer's sake."""
 
-    def send(self, group: int, message: Message) -> None:
-        """Send, or lose, a message."""
+    def send(self, group: int, message: Message, delay: float = 0.0) -> None:
+        """Send, or lose, a message. It may wait for `delay` seconds, to leave with others."""
+        ...
+
+    def waits_for_better_voter(self, group: int) -> bool:
+        """Return True if this node is not to ask for pre-votes now."""
         ...
 
     def set_peer(self, group: int, id: int, address: str) -> None:

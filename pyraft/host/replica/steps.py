@@ -16,12 +16,13 @@ Source: thesis §4.2.1, §4.2.2, §4.3; braft change_peer.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
 from pyraft import Progress, ProgressState, Status
 from pyraft.host.membership import Context, Members, list_ids
+from pyraft.host.replica.leading.transfers import best_voter
 from raftpb import ConfChangeSingle, ConfChangeType, ConfChangeV2
 
 logger = logging.getLogger("pyraft.host.steps")
@@ -30,8 +31,6 @@ _LONG: Final = 60
 """Election timeouts without a step; then the log says what the goal waits for."""
 _CATCH_UP: Final = 4
 """Election timeouts within which an heir has to get what was committed, before leadership is transferred to it."""
-_LAST_BACK_OFF: Final = 32
-"""Election timeouts between two transfers, at most."""
 _ADD = ConfChangeType.ConfChangeAddNode
 _ADD_LEARNER = ConfChangeType.ConfChangeAddLearnerNode
 _REMOVE = ConfChangeType.ConfChangeRemoveNode
@@ -78,40 +77,36 @@ def next_step(members: Members, leader: int, caught_up: frozenset[int]) -> Step 
     return (*joining, *leaving)
 
 
-class _Transfers:
-    """The attempts of a leader to leave. No proposal is taken during one, so it begins only with an heir that keeps up,
-    lasts as long as that heir needs, and is followed by a back-off.
-    """
+@dataclass(frozen=True, slots=True)
+class Heir:
+    """The voter to hand the leadership to, and the ticks for which that is to be tried."""
+
+    id: int
+    ticks: int
+
+
+class _Heirs:
+    """Whom a leader that leaves can hand over to. No proposal is taken meanwhile, so the heir has to keep up."""
 
     def __init__(self, margin: int, timeout: int) -> None:
         self._margin = margin
         self._timeout = timeout
-        self._clock = 0
         self._committed: int | None = None
-        """The index that an heir has to reach, since `_marked_at`."""
-        self._marked_at = 0
-        self._heir = 0
-        self._ends_at = self._next_at = 0
-        self._back_off = timeout
+        """The index that an heir has to reach, since `_age` ticks."""
+        self._age = 0
 
-    def heir(self, heirs: frozenset[int], status: Status, ticks: int) -> int | None:
-        """Return the voter to which leadership is to be transferred now, if any."""
-        self._clock += ticks
-        clock = self._clock
-        if clock < self._next_at:
-            return self._heir if clock < self._ends_at and self._heir in heirs else None
-        if self._committed is None or clock - self._marked_at > _CATCH_UP * self._timeout:
-            self._committed, self._marked_at = status.commit, clock
+    def choose(self, heirs: frozenset[int], status: Status, ticks: int) -> Heir | None:
+        """Return one that has reached what was committed a while ago, if there is any."""
+        self._age += ticks
+        if self._committed is None or self._age > _CATCH_UP * self._timeout:
+            self._committed, self._age = status.commit, 0
         near = [
             id for id, one in status.progress.items() if id in heirs and one.match + self._margin >= self._committed
         ]
-        heir = best_voter(near, status.progress)
-        if heir is not None:
-            self._heir, self._committed = heir, None
-            self._ends_at = clock + 3 * (clock - self._marked_at)  # for the rest of the log, its term, and the votes
-            self._next_at = self._ends_at + self._timeout + self._back_off
-            self._back_off = min(2 * self._back_off, _LAST_BACK_OFF * self._timeout)
-        return heir
+        if (heir := best_voter(near, status.progress)) is None:
+            return None
+        self._committed = None
+        return Heir(heir, 3 * self._age)  # for the rest of the log, its term, and the votes
 
 
 class Steps:
@@ -134,7 +129,7 @@ class Steps:
         self._committed_before: int | None = None
         self._goal = 0
         self._waited = 0
-        self._transfers: _Transfers | None = None
+        self._heirs: _Heirs | None = None
         self._name = name
         self._version = 0
         self._stood = 0
@@ -147,8 +142,8 @@ class Steps:
         self._proposed = 0
         self._version = 0
 
-    def next(self, members: Members, status: Status, ticks: int) -> ConfChangeV2 | int | str | None:
-        """Return what is to be done now, `ticks` after the last call: a membership change to propose, the id of a voter
+    def next(self, members: Members, status: Status, ticks: int) -> ConfChangeV2 | Heir | str | None:
+        """Return what is to be done now, `ticks` after the last call: a membership change to propose, the voter
         to hand leadership to, or the reason why the goal is to be given up.
         """
         goal = members.goal
@@ -157,7 +152,7 @@ class Steps:
             return None
         if self._goal != members.goal_number:
             self._goal, self._waited = members.goal_number, 0
-            self._committed_before = self._transfers = None
+            self._committed_before = self._heirs = None
             self._proposed = 0
         committed_before, self._committed_before = self._committed_before, status.commit
         caught_up = frozenset(
@@ -175,9 +170,9 @@ class Steps:
                 return f"{list_ids(step.learners)} did not catch up within {goal.patience} ticks; {end}"
             return None
         if isinstance(step, Transfer):
-            self._transfers = self._transfers or _Transfers(self._margin, self._retry_ticks)
+            self._heirs = self._heirs or _Heirs(self._margin, self._retry_ticks)
             fit = frozenset(id for id in step.heirs if not self._is_behind(id))
-            return self._transfers.heir(step.heirs if self._is_behind(self._node) else fit, status, ticks)
+            return self._heirs.choose(step.heirs if self._is_behind(self._node) else fit, status, ticks)
         self._since += ticks
         if not step or (self._proposed == members.version and self._since < self._retry_ticks):
             return None
@@ -204,18 +199,6 @@ class Steps:
 
     def _is_near(self, one: Progress, committed: int) -> bool:
         return one.recent_active and one.state is ProgressState.StateReplicate and one.match + self._margin >= committed
-
-
-def best_voter(ids: Collection[int], progress: Mapping[int, Progress]) -> int | None:
-    """Return the voter among `ids` that has most of the log and answers; None if there is none. One that receives a
-    snapshot is none: requests would wait until it has it.
-    """
-    able = [
-        one
-        for id, one in progress.items()
-        if id in ids and one.recent_active and not one.is_learner and one.state is not ProgressState.StateSnapshot
-    ]
-    return max(able, key=lambda one: (one.match, -one.id)).id if able else None
 
 
 def needed_from(progress: Mapping[int, Progress], me: int, applied: int) -> int:

@@ -22,10 +22,10 @@ from collections.abc import Mapping
 from typing import Final
 
 from pyraft.host.base.figures import Figures
+from pyraft.host.base.scope import Scope
+from pyraft.host.base.turns import Turns
 from pyraft.host.log.writer import LogWriter
 from pyraft.host.replica.driver import Driver
-from pyraft.host.replica.scope import Scope
-from pyraft.host.replica.turns import Turns
 from pyraft.host.runtime.complaints import Complaints
 from pyraft.host.runtime.election_queue import ElectionQueue
 from pyraft.host.runtime.lost_leaders import LostLeaders
@@ -194,7 +194,9 @@ class Clock:
         if not self._rest.try_to_rest(number, group, len(self._awake) + len(self._queue) > _CROWD):
             if self._slowness.congested:
                 has_closed = self._presence.has_closed
-                group.note_congested(ticks, [id for id in self._slowness.congested if not has_closed(number, id)])
+                congested = [id for id in self._slowness.congested if not has_closed(number, id)]
+                if group.elections.note_congested(ticks, congested):
+                    group.requests.retries.note_congestion()
             group.tick(ticks, self._due, is_sliced)
             self._lost_leaders.after_tick(number, group)
 
@@ -206,7 +208,7 @@ class Clock:
         if trial is None and len(self._awake) <= _MOST_AWAKE:
             trial = _TRIAL_TIMEOUTS * group.options.election_ticks
         is_crowded = len(self._awake) > _MOST_AWAKE or len(self._queue)
-        if trial or not is_crowded or group.has_leases:  # promises have to end, or it could not vote
+        if trial or not is_crowded or group.elections.has_leases:  # promises have to end, or it could not vote
             self._trials[number] = max(0, (trial or 0) - 1)
             return False
         is_new = self._trials.pop(number, None) is None

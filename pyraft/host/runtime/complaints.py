@@ -78,9 +78,9 @@ class Complaints:
         stuck = []
         new: dict[int, int] = {}
         for number, group in groups.items():
-            if group.write_ticks >= self._patience:
+            if group.log.ticks_under_way >= self._patience:
                 stuck.append(group.name)
-            if group.leader or group.is_removed or group.suspended:  # that has been logged
+            if group.leader or group.life.is_removed or group.life.suspended:  # that has been logged
                 if number in self._leaderless:
                     del self._leaderless[number]
                     self._logged.discard(number)

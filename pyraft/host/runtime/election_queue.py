@@ -55,8 +55,8 @@ class ElectionQueue:
         """Time passed for the requests and reads that wait."""
         for awaited in (self._awaited_first, self._awaited_later):
             for number, group in list(awaited.items()):
-                if group.is_awaited:
-                    group.time_requests(ticks)
+                if group.requests.is_awaited:
+                    group.requests.time_out(ticks)
                 else:
                     del awaited[number]
 
@@ -67,7 +67,7 @@ class ElectionQueue:
             if group.leader:
                 self.remove(number)
                 led.append(group)
-            elif group.is_awaited:
+            elif group.requests.is_awaited:
                 (self._awaited_first if number in self._first else self._awaited_later)[number] = group
         return led
 

@@ -13,11 +13,11 @@ from functools import partial
 from typing import Generic, TypeVar
 
 from pyraft.host.base.arguments import check_type
+from pyraft.host.base.lifecycle import Lifecycle, Phase
+from pyraft.host.base.scope import Scope
 from pyraft.host.errors import GroupBusyError, GroupError
 from pyraft.host.identity import group_number
 from pyraft.host.replica.driver import Driver
-from pyraft.host.replica.lifecycle import Lifecycle, Phase
-from pyraft.host.replica.scope import Scope
 from pyraft.host.runtime.repair import Repair
 
 H = TypeVar("H")
@@ -81,7 +81,7 @@ class GroupTable(Generic[H]):
         """Take the word of node `sender` that this node was removed from a group."""
         if (driver := self.running.get(number)) is not None:
             if sender in driver.members.ids:
-                driver.note_removal()
+                driver.membership.note_removal()
         elif (entry := self._entries.get(number)) is not None and entry.repair is not None:
             entry.repair.note_removal(sender)
 

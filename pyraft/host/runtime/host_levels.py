@@ -1,6 +1,6 @@
 """HostLevels: what each node announces of its whole process, and not of one group.
 
-These are announcements (`pyraft.host.replica.announcements`) for the group HOST, which does not exist. So a drain takes
+These are announcements (`pyraft.host.base.announcements`) for the group HOST, which does not exist. So a drain takes
 one note, however many groups there are.
 """
 
@@ -10,7 +10,7 @@ import re
 from typing import Final
 
 from pyraft import __version__
-from pyraft.host.replica.announcements import DRAINING, HOST, PRIORITIES, RELEASE, SLOW_DISK, Announcements
+from pyraft.host.base.announcements import DRAINING, HOST, RELEASE, SLOW_DISK, Announcements
 
 _OWN_RELEASE: Final = int("".join(part.zfill(3) for part in re.findall(r"\d+", __version__)[:3]))
 
@@ -19,7 +19,6 @@ class HostLevels:
     """The nodes that announce each level, this one among them."""
 
     def __init__(self, node: int, announcements: Announcements) -> None:
-        self.with_priorities: frozenset[int] = frozenset()
         self.draining: frozenset[int] = frozenset()
         self.with_slow_disk: frozenset[int] = frozenset()
         self._own: dict[str, int] = {RELEASE: _OWN_RELEASE}
@@ -42,6 +41,5 @@ class HostLevels:
     def note_change(self) -> None:
         """Take note that some node announces something else."""
         levels = self._announcements.of_all(HOST)
-        self.with_priorities = frozenset(id for id, one in levels.items() if PRIORITIES in one)
         self.draining = frozenset(id for id, one in levels.items() if DRAINING in one)
         self.with_slow_disk = frozenset(id for id, one in levels.items() if SLOW_DISK in one)

@@ -57,13 +57,13 @@ class LostLeaders:
     def note_ended(self, id: int) -> None:
         """Go on without the process of node `id` in all groups that it led, unless followers promise not to vote."""
         for number, group in self._groups.items():
-            if group.leader == id and not group.has_leases:
-                group.forget_leader()
+            if group.leader == id and not group.elections.has_leases:
+                group.elections.forget_leader()
                 self.begin(number, group)
 
     def begin(self, number: int, group: Driver) -> None:
         """Let the voters of a group without a leader campaign in turn, from its next tick on."""
-        self._vacancies[number] = _Vacancy(group.term)
+        self._vacancies[number] = _Vacancy(group.basic_status().term)
 
     def is_vacant(self, number: int, group: Driver) -> bool:
         """Return True if a group has lost its leader, and nobody has won a pre-vote since."""
@@ -97,27 +97,31 @@ class LostLeaders:
     def holds_back(self, number: int) -> bool:
         """Return True if a pre-vote of a group is not to be sent now, because a better voter may campaign."""
         group = self._groups.get(number)
-        if group is None or group.was_told_to_campaign:
+        if group is None or group.elections.was_told_to_campaign:
             return False
-        better = [id for id in self._ranking.above(group) if not group.is_behind(id)]
-        if all(id == group.last_leader or self._presence.is_absent(number, id) for id in better):
+        better = [id for id in self._ranking.above(group) if not group.replica.is_behind(id)]
+        if all(id == group.elections.last_leader or self._presence.is_absent(number, id) for id in better):
             return False
         self._delays.setdefault(number, group.options.election_ticks)
         return True
 
     def _candidates(self, group: Driver) -> list[int]:
         """Return the voters that may be there, the best one first."""
-        order, is_absent = sorted(self._ranking.order(group), key=group.is_behind), self._presence.is_absent
-        return [id for id in order if id == group.id or not (id == group.last_leader or is_absent(group.group, id))]
+        order, is_absent = sorted(self._ranking.order(group), key=group.replica.is_behind), self._presence.is_absent
+        return [
+            id
+            for id in order
+            if id == group.id or not (id == group.elections.last_leader or is_absent(group.group, id))
+        ]
 
 
 def _is_starting(group: Driver) -> bool:
     """Return True if a group that has had no leader yet still applies its founding, or its log: the core refuses."""
     status = group.basic_status()
-    return not group.last_leader and status.applied < status.commit
+    return not group.elections.last_leader and status.applied < status.commit
 
 
 def _campaign(group: Driver) -> None:
     """Campaign, unless this node is no voter, or must not elect itself."""
-    if group.id in group.members.voters and not (group.suspended or group.is_removed):
-        group.campaign()
+    if group.id in group.members.voters and not (group.life.suspended or group.life.is_removed):
+        group.elections.campaign()

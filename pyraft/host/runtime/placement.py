@@ -4,9 +4,9 @@
                           this host at a time, and none during a membership change
     while draining        to the best voter that keeps up now; many at a time
 
-Each transfer of a group to a node doubles the wait before the next one to that node, whether it has failed or the node
-has lost the leadership again. A transfer that fails also makes the other groups wait for that node. A node
-whose disk is slow (`pyraft.host.replica.handover`) says so, and gets groups only from one that drains.
+Each transfer of a group to a node also doubles the time for which that node has to keep up before the next
+(`pyraft.host.replica.leading.transfers` has the back-off). One that fails makes the other groups wait for that node.
+A node whose disk is slow says so, and gets groups only from one that drains.
 
 No group goes to a voter that says that it is behind (`pyraft.host.replica.fitness`). A leader that still catches up
 after its start gives way to any other.
@@ -24,8 +24,9 @@ from itertools import islice
 from typing import Final
 
 from pyraft import ProgressState
-from pyraft.host.replica.announcements import SLOW_DISK
+from pyraft.host.base.announcements import SLOW_DISK
 from pyraft.host.replica.driver import Driver
+from pyraft.host.replica.leading.transfers import BackOff, Reason
 from pyraft.host.runtime.host_levels import HostLevels
 from pyraft.host.runtime.presence import Presence
 from pyraft.host.runtime.ranking import Ranking
@@ -33,9 +34,6 @@ from pyraft.host.runtime.ranking import Ranking
 logger = logging.getLogger("pyraft.host.placement")
 
 _STEADY_TIMEOUTS: Final = 3
-_MOST_DOUBLINGS: Final = 6
-_FORGET_TIMEOUTS: Final = 4 * _STEADY_TIMEOUTS << _MOST_DOUBLINGS
-"""Election timeouts after which earlier transfers do not count any more."""
 _TRANSFER_TIMEOUTS: Final = 2
 """Election timeouts for a transfer: the core gives up after one, and the target's election may take another."""
 _DRAINING_TRANSFERS: Final = 64
@@ -55,14 +53,6 @@ class _Watch:
     """By better voter, the tick since which it keeps up."""
     misses: dict[int, int] = field(default_factory=dict)
     """By better voter, the last looks at which it did not. A few do not count: an answer may be on its way."""
-
-
-@dataclass(slots=True)
-class _Tries:
-    """Transfers that make the next one wait, and the tick of the last."""
-
-    count: int
-    at: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,14 +86,12 @@ class Placement:
         self._watches: dict[int, _Watch] = {}
         self._transfers: dict[int, _Transfer] = {}
         """Those under way, by group."""
-        self._tries: dict[int, dict[int, _Tries]] = {}
-        """By group and target."""
-        self._failures: dict[int, _Tries] = {}
+        self._failures: dict[int, BackOff] = {}
         """By target, those since the last transfer that succeeded."""
 
     def forget(self, number: int) -> None:
         """Forget a group that is about to be closed here."""
-        for table in (self._watches, self._transfers, self._tries):
+        for table in (self._watches, self._transfers):
             table.pop(number, None)
 
     def is_transferring(self, number: int) -> bool:
@@ -112,9 +100,9 @@ class Placement:
 
     def watch_disk(self, awake: Iterable[Driver]) -> None:
         """Announce whether this node's disk is too slow for a leader."""
-        suspects = dict.fromkeys([*self._slow, *(group for group in awake if group.write_ticks)])
-        unfit = [group for group in suspects if not group.life.reason and group.is_unfit_to_lead]
-        self._slow = [group for group in suspects if group.write_ticks and not group.life.reason] + unfit
+        suspects = dict.fromkeys([*self._slow, *(group for group in awake if group.log.ticks_under_way)])
+        unfit = [group for group in suspects if not group.life.reason and group.transfers.has_slow_disk]
+        self._slow = [group for group in suspects if group.log.ticks_under_way and not group.life.reason] + unfit
         self._levels.announce(SLOW_DISK, bool(unfit))
 
     def watch(self, number: int, group: Driver) -> None:
@@ -123,7 +111,7 @@ class Placement:
         if not better:
             self._watches.pop(number, None)
             return
-        status, patience = group.core_status(), group.options.election_ticks // 2
+        status, patience = group.transfers.core_status(), group.options.election_ticks // 2
         watch = self._watches.get(number)
         if watch is None or watch.term != status.term:
             watch = self._watches[number] = _Watch(status.term, (status.commit, status.commit), self._now)
@@ -163,7 +151,7 @@ class Placement:
         """Return the voter that is to lead now; 0 if there is none."""
         members, timeout, presence = group.members, group.options.election_ticks, self._presence
         able = [id for id in watch.since if id not in watch.misses and not presence.is_absent(number, id)]
-        able = [id for id in able if not group.is_behind(id)]
+        able = [id for id in able if not group.replica.is_behind(id)]
         if self._node in self._draining:  # the next leader goes on with a membership change
             staying = members.goal.voters if members.goal is not None else members.conf_state.voters
             able = [id for id in able if id in staying and self._may_retry(id, timeout)]
@@ -172,25 +160,19 @@ class Placement:
             return 0
         for id in able:
             steady = min(self._now - watch.since[id], presence.steady_ticks(id))
-            needed = _doubled(_STEADY_TIMEOUTS * timeout, self._tries_of(group, id).count)
+            needed = group.transfers.back_off(id).doubled(_STEADY_TIMEOUTS * timeout)
             if steady >= needed and self._may_retry(id, timeout) and id not in self._levels.with_slow_disk:
                 return id
         return 0
 
     def _may_retry(self, id: int, timeout: int) -> bool:
-        failures = self._failures.get(id)
-        return failures is None or self._now - failures.at >= _doubled(timeout, failures.count)
-
-    def _tries_of(self, group: Driver, id: int) -> _Tries:
-        tries = self._tries.get(group.group, {}).get(id)
-        is_recent = tries is not None and self._now - tries.at < _FORGET_TIMEOUTS * group.options.election_ticks
-        return tries if tries is not None and is_recent else _Tries(0, self._now)
+        return self._failures.get(id, BackOff()).is_over(self._now, timeout)
 
     def _begin(self, number: int, group: Driver, target: int) -> None:
-        if target in self._ranking.above(group, self._balances) and group.hand_over(target):
+        reason = Reason.DRAINING if self._node in self._draining else Reason.RANK
+        if target in self._ranking.above(group, self._balances) and group.transfers.want(reason, target):
             logger.info("group %s: node %d ranks higher, and is to lead", group.name, target)
             self._transfers[number] = _Transfer(target, self._now)
-            self._tries.setdefault(number, {})[target] = _Tries(self._tries_of(group, target).count + 1, self._now)
 
     def _follow(self, number: int, transfer: _Transfer) -> None:
         """End a transfer if another node leads, or if its time is over."""
@@ -200,17 +182,12 @@ class Placement:
         elif group.leader in (0, self._node):
             if self._now - transfer.began_at < _TRANSFER_TIMEOUTS * group.options.election_ticks:
                 return
-            failures = self._failures.get(target)
-            if failures is None:
+            failures = self._failures.get(target, BackOff())
+            if not failures.count:
                 logger.warning("group %s: node %d has not taken the leadership; trying again later", group.name, target)
-                self._failures[target] = _Tries(1, self._now)
-            elif transfer.began_at >= failures.at:  # those that were under way together count once
-                self._failures[target] = _Tries(failures.count + 1, self._now)
+            if transfer.began_at >= failures.at:  # those that were in flight together count once
+                self._failures[target] = failures.after_attempt(self._now, group.options.election_ticks)
         del self._transfers[number]
         self._watches.pop(number, None)
         if group.leader == self._node:
             self.watch(number, group)
-
-
-def _doubled(ticks: int, times: int) -> int:
-    return ticks << min(times, _MOST_DOUBLINGS)

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
+from pyraft.host.base.announcements import HOST, Announcements
 from pyraft.host.net.transport import PeerStatus
-from pyraft.host.replica.announcements import HOST, Announcements
 
 
 class _Seen(NamedTuple):

@@ -31,7 +31,7 @@ class Ranking:
         leader that has caught up once stays, since under overload all are behind in turn.
         """
         draining = self._levels.draining
-        if group.is_catching_up or (group.leader != group.id and group.is_behind(group.id)):
+        if group.fitness.is_catching_up or (group.leader != group.id and group.replica.is_behind(group.id)):
             return [id for id in self.order(group) if id != group.id and id not in draining]
         if not (by_hash or group.members.priorities or group.id in draining):
             return []

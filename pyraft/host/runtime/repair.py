@@ -18,14 +18,14 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from pyraft import Config, MemoryStorage, NullLogger, RawNode, StorageError, WritableStorage
+from pyraft.host.base.scope import Scope
 from pyraft.host.errors import GroupError, RemovedError
 from pyraft.host.log.interface import Write
 from pyraft.host.log.writer import LogWriter
 from pyraft.host.machine import DurableStateMachine
 from pyraft.host.net.asking import NodeRemovedError, NoSnapshotError
-from pyraft.host.replica.scope import Scope
+from pyraft.host.replica.machine.state import Machine, ReplicaState
 from pyraft.host.replica.snapshots.loading import Loaded, load
-from pyraft.host.replica.state import Machine, ReplicaState
 from pyraft.host.snapshots.manifest import Reference
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotStore
 from raftpb import HardState, Message, Snapshot

@@ -125,7 +125,7 @@ class Rest:
         was_asked = self._asked.pop(number, None) is not None  # and somebody has something to do
         if group.leader != self._node:
             return False
-        latest, needed = (group.applied, group.fresh_at), group.options.idle_ticks
+        latest, needed = (group.applier.index, group.requests.reads.fresh_at), group.options.idle_ticks
         if is_crowded:
             needed = min(needed, max(_LEAST_IDLE_TICKS, needed // _CROWDED_SHARE))
         known, ticks = self._idle.get(number, (None, 0))
@@ -145,7 +145,8 @@ class Rest:
             return False
         if not is_crowded and any(map(presence.is_connected, absent)):
             return False
-        others, last = group.idle_followers(absent), group.applied
+        last = group.applier.index
+        others = group.elections.followers_in_step(absent) if group.is_idle(last) else None
         if others is None:
             return False
         if not others:
@@ -153,7 +154,7 @@ class Rest:
             return True
         self._asked[number] = _Question(last, dict.fromkeys(others, False), absent)
         for id in sorted(others):
-            self._send_note(id, ASK, _ASK.pack(number, group.term, last))
+            self._send_note(id, ASK, _ASK.pack(number, group.basic_status().term, last))
         return True
 
     def take_note(self, sender: int, kind: int, data: bytes) -> None:
@@ -168,7 +169,7 @@ class Rest:
         elif kind == ASK and len(data) == _ASK.size:
             number, term, last = _ASK.unpack(data)
             group = self._groups.get(number)
-            if group is None or group.leader != sender or group.term != term or number in self._resting:
+            if group is None or group.leader != sender or group.basic_status().term != term or number in self._resting:
                 return
             if group.options.idle_ticks and group.is_idle(last):
                 self._begin(number, {sender}, set())
@@ -176,7 +177,7 @@ class Rest:
         elif kind == RESTS and len(data) == _RESTS.size:
             number, term = _RESTS.unpack(data)
             asked = self._asked.get(number)
-            if asked is None or sender not in asked.rests or self._groups[number].term != term:
+            if asked is None or sender not in asked.rests or self._groups[number].basic_status().term != term:
                 return
             asked.rests[sender] = True
             if all(asked.rests.values()) and self._groups[number].is_idle(asked.last):

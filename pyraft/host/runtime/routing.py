@@ -1,7 +1,7 @@
 """Routing: what comes from other nodes, to the group that it is for.
 
 messages, offers of snapshots      checked: is the group here, is it the same one, is the sender still a member?
-notes                              digests, missed removals, dropped proposals, `replica.announcements`, `runtime.rest`
+notes                              digests, missed removals, dropped proposals, `base.announcements`, `runtime.rest`
 reports                            what was lost, and what became of snapshots
 """
 
@@ -12,15 +12,14 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from pyraft import StepError
+from pyraft.host.base.announcements import ANNOUNCE, Announcements
+from pyraft.host.base.lifecycle import Lifecycle
 from pyraft.host.log.interface import GroupRecord
 from pyraft.host.log.writer import LogError, LogWriter
 from pyraft.host.net.incoming import GroupNotHereError, Offered
 from pyraft.host.net.snapshot_frames import Ask
-from pyraft.host.replica.announcements import ANNOUNCE, Announcements
 from pyraft.host.replica.driver import Driver
-from pyraft.host.replica.lifecycle import Lifecycle
 from pyraft.host.runtime.complaints import Complaints
-from pyraft.host.runtime.host_levels import HostLevels
 from pyraft.host.runtime.rest import Rest
 from raftpb import Message
 
@@ -45,7 +44,6 @@ class Routing:
         fail: Callable[[BaseException], None],
         complaints: Complaints,
         announcements: Announcements,
-        levels: HostLevels,
         rest: Rest,
         note_removal: Callable[[int, int], None],
     ) -> None:
@@ -61,7 +59,6 @@ class Routing:
         self._fail = fail
         self._complaints = complaints
         self._announcements = announcements
-        self._levels = levels
         self.rest = rest
         self._joining: set[int] = set()
         """Groups whose founding number is being written."""
@@ -85,8 +82,8 @@ class Routing:
             for id in sorted(here.members.removed) if is_recovered else (sender,):
                 self._send_note(id, _REMOVAL_NOTE, _GROUP.pack(group))
             return None
-        if here.suspended:
-            raise GroupNotHereError(here.suspended)
+        if here.life.suspended:
+            raise GroupNotHereError(here.life.suspended)
         own = self.founding_of(group)
         if founding and own and founding != own:
             raise GroupNotHereError(
@@ -99,14 +96,6 @@ class Routing:
         if here.is_resting:
             self.rest.wake(group)
         return here
-
-    def is_too_old(self, group: int, id: int) -> bool:
-        """Return True if node `id` has not announced that it can read the log of a group. It would apply a change of
-        priorities as a refused one, and have other members from then on. So it gets no entries, and is not heard.
-        """
-        if id in self._levels.with_priorities or group not in self._groups:
-            return False
-        return self._groups[group].members.has_priorities
 
     def _adopt(self, group: Driver, founding: int) -> None:
         """Write down which group this newcomer joins, when a member first writes to it; then listen."""
@@ -129,7 +118,7 @@ class Routing:
         here = None if self._host.reason else self._find(sender, group, founding)
         if here is None:
             return
-        if self.is_too_old(group, sender):
+        if here.sender.is_too_old(sender):
             text = f"group {here.name} has leader priorities, and node {sender} needs a later release"
             self._complaints.note_too_old(sender, text)
             raise GroupNotHereError(text)
@@ -160,12 +149,12 @@ class Routing:
         here = None if self._host.reason else self._find(sender, ask.group, ask.founding)
         if here is None or sender not in here.members.ids:
             raise StepError("it is for members alone")
-        return await here.offer_files(sender, ask.index)
+        return await here.sender.offer_files(sender, ask.index)
 
     def note_damaged_snapshot(self, group: int) -> None:
         """Take note that the snapshot of a group cannot be read."""
         if group in self._groups:
-            self._groups[group].note_damaged_snapshot()
+            self._groups[group].sender.files.note_damage()
 
     def take_note(self, sender: int, kind: int, data: bytes) -> None:
         """Take a note; what makes no sense is ignored."""
@@ -173,7 +162,7 @@ class Routing:
             number, index, digest = _DIGEST.unpack(data)
             group = self._groups.get(number)
             if group is not None and sender in group.members.ids:
-                group.compare_digest(sender, index, digest)
+                group.applier.compare_digest(sender, index, digest)
         elif kind == _REMOVAL_NOTE and len(data) == _GROUP.size:
             self._note_removal(_GROUP.unpack(data)[0], sender)
         elif kind == _DROP_NOTE and len(data) == _GROUP.size:
@@ -198,7 +187,7 @@ class Routing:
     def note_snapshot(self, group: int, peer: int, ok: bool) -> None:
         """Take note of what became of a snapshot for `peer`."""
         if group in self._groups:
-            self._groups[group].report_snapshot(peer, ok)
+            self._groups[group].sender.report_snapshot(peer, ok)
 
     # -- what goes out
 

@@ -1,6 +1,6 @@
 """Slowness: what is slow for a whole host, and the lines of the log that say so: its disk, a link, its event loop.
 
-A slow state machine and refused requests belong to a group (`pyraft.host.replica.pace`, `admission`).
+A slow state machine and refused requests belong to a group (`pyraft.host.replica.machine.pace`, `requests.overload`).
 """
 
 from __future__ import annotations

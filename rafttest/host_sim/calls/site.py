@@ -12,6 +12,7 @@ from pyraft.host import (
     ClientServer,
     Group,
     GroupBusyError,
+    GroupDestroyedError,
     GroupError,
     Host,
     Listener,
@@ -111,7 +112,7 @@ class Site(ABC):
                 if name not in self.host.groups and not self.is_closing:
                     await self.open_group(name)
             except (GroupError, TimeoutError) as error:
-                if "was destroyed here" in str(error):
+                if isinstance(error, GroupDestroyedError):
                     self.kept_closed.add(name)
             except Exception as error:
                 if not self.is_expected(error):

@@ -107,7 +107,7 @@ REASONS: Final[Mapping[str, str]] = {
     "Host.open(streams) Host(streams)": "`rafttest.streams` checks a transport of one's own",
     "Host.send(group message) Host.set_peer(group id address) Host.forget_peer(group id) Host.wake_group(group) "
     "Host.announce(group levels) Host.announced(group id) Host.send_digest(group members index digest)": (
-        "the network as groups see it: every run calls them, and no application does"
+        "they forward to the groups' network, which every run calls; no application does"
     ),
     "Group.begin_request(done data client kind) Group.begin_registration(done) Group.forget_request(pending) "
     "ClientServer.refuse(connection code text)": "the port for clients calls them for each `Client`",

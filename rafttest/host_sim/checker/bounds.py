@@ -14,10 +14,10 @@ _SPARE_SNAPSHOTS = 2
 def find_long_queue(group: Group) -> str:
     """Return which queue of a member is longer than its options allow at any time; empty if none is."""
     driver, options = group.driver, group.options
-    if len(driver.outbox) > options.max_requests:
-        return f"{len(driver.outbox)} requests wait, and max_requests is {options.max_requests}"
-    if len(driver.reads) > options.max_reads:
-        return f"{len(driver.reads)} reads wait, and max_reads is {options.max_reads}"
+    if len(driver.requests.outbox) > options.max_requests:
+        return f"{len(driver.requests.outbox)} requests wait, and max_requests is {options.max_requests}"
+    if len(driver.requests.reads) > options.max_reads:
+        return f"{len(driver.requests.reads)} reads wait, and max_reads is {options.max_reads}"
     return ""
 
 
@@ -28,8 +28,8 @@ def find_excess(group: Group, stored: Storage, snapshots: Sequence[str], used: C
     processes so far, because any of them may have shortened the log last, or registered a client.
     """
     driver, options = group.driver, group.options
-    if driver.is_awaited:
-        return f"{len(driver.outbox)} requests and {len(driver.reads)} reads"
+    if driver.requests.is_awaited:
+        return f"{len(driver.requests.outbox)} requests and {len(driver.requests.reads)} reads"
     if len(snapshots) > options.keep_snapshots + _SPARE_SNAPSHOTS:
         return f"the snapshots {snapshots}, and keep_snapshots is {options.keep_snapshots}"
     if len(driver.state.clients) > (most := max(one.max_client_sessions for one in used)):

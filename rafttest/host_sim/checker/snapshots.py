@@ -25,8 +25,8 @@ def find_damage(store: LogStore, snapshots: SnapshotStore) -> str:
 
 def interrupted(host: Host) -> list[str]:
     """Return the coverage points that the end of `host` reaches now."""
-    groups = [group.driver.snapshots for group in host.groups.values()]
-    saving = [group.driver.machine_owner for group in host.groups.values()]
+    groups = [group.driver.applier.snapshots for group in host.groups.values()]
+    saving = [group.driver.applier.owner for group in host.groups.values()]
     moving = [peer.snapshot_is_sent for peer in host.peers().values() if peer.snapshot_bytes]
     reached = {
         "crashes while a snapshot was made": any(one.is_making for one in groups),

@@ -189,14 +189,14 @@ class Node:
 
     def _watch_messages(self, host: Host, observer: HostObserver) -> None:
         """Let `observer` see what members of the main group send."""
-        send, main = host.send, group_number(GROUP)
+        send, main = host._network.send, group_number(GROUP)
 
-        def watch(group: int, message: Message) -> None:
+        def watch(group: int, message: Message, delay: float = 0.0) -> None:
             if group == main:
                 observer.sent(message)
-            send(group, message)
+            send(group, message, delay)
 
-        host.send = watch  # type: ignore[method-assign]
+        host._network.send = watch  # type: ignore[method-assign]
 
     def _lose_notes(self, host: Host) -> None:
         """Lose notes, as a connection does whose buffer is full; few beats, or no group would stay at rest."""

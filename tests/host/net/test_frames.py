@@ -134,6 +134,7 @@ def test_codes_stay() -> None:
         "NO_MEMBER": 10,
         "BUSY": 11,
         "OTHER_CERTIFICATE": 12,
+        "UNKNOWN_GROUP": 13,
     }
 
 

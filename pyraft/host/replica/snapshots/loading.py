@@ -14,8 +14,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from pyraft import WritableStorage
-from pyraft.host.replica.owned_state import OwnedState
-from pyraft.host.replica.state import Machine, ReplicaState
+from pyraft.host.replica.machine.owned_state import OwnedState
+from pyraft.host.replica.machine.state import Machine, ReplicaState
 from pyraft.host.snapshots.inline import with_files
 from pyraft.host.snapshots.manifest import Reference
 from pyraft.host.snapshots.saved import SavedState, decode_saved

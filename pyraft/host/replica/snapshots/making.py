@@ -14,14 +14,14 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from pyraft import NO_LIMIT, WritableStorage
+from pyraft.host.base.flag import Flag
+from pyraft.host.base.lifecycle import Lifecycle
 from pyraft.host.base.workers import as_error
 from pyraft.host.log.interface import Record, Write
 from pyraft.host.machine import DurableStateMachine
 from pyraft.host.options import GroupOptions
-from pyraft.host.replica.flag import Flag
-from pyraft.host.replica.lifecycle import Lifecycle
-from pyraft.host.replica.machine_owner import MachineOwner
-from pyraft.host.replica.snapshots.capture import Captured
+from pyraft.host.replica.machine.capture import Captured
+from pyraft.host.replica.machine.machine_owner import MachineOwner
 from pyraft.host.replica.snapshots.state_files import KEPT_SECONDS, StateFiles
 from pyraft.host.snapshots.manifest import Reference
 from pyraft.host.snapshots.saved import SavedState

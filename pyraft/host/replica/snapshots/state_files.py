@@ -13,8 +13,8 @@ from contextlib import suppress
 from typing import Final
 
 from pyraft import WritableStorage
-from pyraft.host.replica.lifecycle import Lifecycle
-from pyraft.host.replica.machine_owner import MachineOwner
+from pyraft.host.base.lifecycle import Lifecycle
+from pyraft.host.replica.machine.machine_owner import MachineOwner
 from pyraft.host.replica.snapshots.begun import BegunSnapshots
 from pyraft.host.snapshots.inline import is_inline
 from pyraft.host.snapshots.manifest import Reference

@@ -10,9 +10,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from pyraft.host.replica.pace import CALL_SECONDS
-
 Resume = Callable[[], None]
+
+CALL_SECONDS: Final = 0.01
+"""The time that a call should take. Once applying has taken so long, the rest waits for another turn."""
 
 _MOST_TURNS: Final = 4
 """Turns for messages alone between two groups that are let in, if the host never gets through with them."""

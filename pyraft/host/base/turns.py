@@ -18,7 +18,7 @@ from contextvars import copy_context
 from typing import Final, Protocol
 
 from pyraft import DrivenNode, Duties, NodeProxy, RawNode, ReadyLoop, WritableStorage
-from pyraft.host.replica.apply_queue import ApplyQueue
+from pyraft.host.base.apply_queue import ApplyQueue
 from raftpb.errors import reduce_error
 
 _READYS: Final = 256

@@ -1,7 +1,7 @@
 """Outbox: the requests that this process has taken for a group and not answered yet.
 
     add ─> unsent ─> next_entry ─> the log ─> take_outcomes ─> whoever waits
-              └──────── again, when `pyraft.host.replica.retries` says so
+              └──────── again, when `pyraft.host.replica.requests.retries` says so
 
 A request is forwarded to the leader by a message that nobody acknowledges, so a process may have to propose it
 again, and the log may hold it several times; the session sees to it that it is applied once (`base.sessions`).

@@ -1,4 +1,4 @@
-"""MachineOwner: hands a group's state machine to threads, as `pyraft.host.replica.access` decides.
+"""MachineOwner: hands a group's state machine to threads, as `pyraft.host.replica.machine.access` decides.
 
     save       applying pauses ─> commit ─> applying goes on
     capture    applying pauses ─> commit ─> capture ─> applying goes on
@@ -15,12 +15,12 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final, NamedTuple
 
+from pyraft.host.base.flag import Flag
+from pyraft.host.base.scope import Scope
 from pyraft.host.base.workers import Workers, or_close
-from pyraft.host.replica.access import Access, Mode, Step
-from pyraft.host.replica.flag import Flag
-from pyraft.host.replica.scope import Scope
-from pyraft.host.replica.snapshots.capture import Captured
-from pyraft.host.replica.state import ReplicaState
+from pyraft.host.replica.machine.access import Access, Mode, Step
+from pyraft.host.replica.machine.capture import Captured
+from pyraft.host.replica.machine.state import ReplicaState
 from pyraft.host.snapshots.saved import SavedState
 
 _TICKS: Final = 10

@@ -1,4 +1,4 @@
-"""Admission: how many requests may wait on this node, so that those which it takes are answered in time.
+"""OverloadControl: how many requests may wait on this node, so that those which it takes are answered in time.
 
 A request that times out after it was sent costs as much as one that is answered. So new requests are refused, before
 they are sent, while one of these holds:
@@ -16,8 +16,8 @@ from collections import deque
 from typing import Final, NamedTuple
 
 from pyraft import NodeLike
-from pyraft.host.replica.outbox import Outbox
-from pyraft.host.replica.state import ReplicaState
+from pyraft.host.replica.machine.state import ReplicaState
+from pyraft.host.replica.requests.outbox import Outbox
 
 logger = logging.getLogger("pyraft.host.admission")
 
@@ -46,7 +46,7 @@ class _Applied(NamedTuple):
     requests: int
 
 
-class Admission:
+class OverloadControl:
     """Sets the `room` of an outbox at each tick."""
 
     def __init__(self, name: str, node: NodeLike, state: ReplicaState, outbox: Outbox, patience: int) -> None:

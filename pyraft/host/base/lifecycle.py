@@ -1,7 +1,9 @@
-"""Lifecycle: the phases of a group or a host, and the one way in which either shuts down.
+"""Lifecycle: the phases of a group or a host, whether it serves, and the one way in which either shuts down.
 
     LOADING ─> REPLAYING ─> SERVING ─> CLOSING ─> CLOSED
        └───────────┴───────────┴─> FAILED ─┘
+
+A group that runs still refuses calls once this node was removed from it, or while it is suspended.
 
 `close` may come in any phase. A host has nothing to replay. Shutting down has three steps:
 
@@ -19,11 +21,15 @@ import logging
 import math
 from collections.abc import Awaitable, Callable
 from enum import Enum, auto
+from typing import Final
 
-from pyraft.host.replica.flag import Flag
-from pyraft.host.replica.scope import Scope
+from pyraft.host.base.flag import Flag
+from pyraft.host.base.scope import Scope
+from pyraft.host.errors import NotServedError
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("pyraft.host.replica.lifecycle")
+
+REMOVED: Final = "this node has been removed from the group"
 
 
 class Phase(Enum):
@@ -62,9 +68,15 @@ class Lifecycle:
         """Why it has stopped; empty until then."""
         self.cause: BaseException | None = None
         """The error with which it has failed."""
+        self.is_removed = False
+        self.suspended = ""
+        """The reason why this node neither votes nor serves (`pyraft.host.runtime.doubts`); empty if it does."""
+        self.refusal = ""
+        """Why it serves no call: it has stopped, was removed, or is suspended. Empty if it serves."""
         self.settled = Flag()
         """Set once it serves, or has stopped."""
         self._on_failure: list[Callable[[BaseException], None]] = []
+        self._on_refusal: list[Callable[[], None]] = []
         self._on_stop: list[Callable[[], None]] = [scope.cancel]
         self._releases: list[Callable[[], Awaitable[None]]] = []
         self._on_closed: list[Callable[[], None]] = []
@@ -76,6 +88,10 @@ class Lifecycle:
     def on_failure(self, callback: Callable[[BaseException], None]) -> None:
         """Call `callback` with the first error, before the callbacks of `on_stop`."""
         self._on_failure.append(callback)
+
+    def on_refusal(self, callback: Callable[[], None]) -> None:
+        """Call `callback` when it is removed or suspended."""
+        self._on_refusal.append(callback)
 
     def on_stop(self, callback: Callable[[], None]) -> None:
         """Call `callback` once, when it fails or begins to close. The last one registered is called first."""
@@ -89,7 +105,50 @@ class Lifecycle:
         """Call `callback` when it is closed, with or without an error. The last one registered is called first."""
         self._on_closed.append(callback)
 
+    # -- waiting
+
+    def check_open(self, *, may_still_happen: bool = False) -> None:
+        """Raise NotServedError if it has stopped."""
+        if self.reason:
+            raise NotServedError(self.reason, may_still_happen=may_still_happen) from self.cause
+
+    async def until(
+        self,
+        condition: Callable[[], bool],
+        changed: Flag,
+        seconds: float,
+        reason: str,
+        *,
+        may_still_happen: bool = True,
+    ) -> None:
+        """Return once `condition` holds; look whenever `changed` is set. Raises NotServedError if it has stopped, and
+        with `reason` after `seconds`.
+        """
+        try:
+            async with asyncio.timeout(seconds):
+                while not condition():
+                    self.check_open(may_still_happen=may_still_happen)
+                    changed.clear()
+                    await changed.wait()
+        except TimeoutError:
+            raise NotServedError(reason, may_still_happen=may_still_happen) from None
+
     # -- transitions
+
+    def note_removal(self) -> None:
+        """Serve no more, for good: this node is no member."""
+        self.is_removed = True
+        self._refuse(is_new=True)
+
+    def suspend(self, reason: str) -> None:
+        """Send nothing and serve nobody, for `reason`; go on if it is empty."""
+        self.suspended = reason
+        self._refuse(is_new=bool(reason))
+
+    def _refuse(self, *, is_new: bool) -> None:
+        self.refusal = self.reason or (REMOVED if self.is_removed else self.suspended)
+        for callback in self._on_refusal if is_new and not self.reason else ():
+            callback()
 
     def advance(self, phase: Phase) -> None:
         """Go on to REPLAYING or SERVING, unless it has stopped."""
@@ -138,6 +197,7 @@ class Lifecycle:
         return shutdown.done()
 
     def _stop(self) -> None:
+        self.refusal = self.reason
         self.settled.set()
         _call_all(self._on_stop)
 
@@ -155,6 +215,7 @@ class Lifecycle:
     def _end(self) -> None:
         self.phase = Phase.CLOSED
         self._on_failure.clear()
+        self._on_refusal.clear()
         self._releases.clear()
         _call_all(self._on_closed)
 

@@ -11,11 +11,11 @@ import logging
 import math
 from typing import Final
 
+from pyraft.host.base.apply_queue import CALL_SECONDS
+
 logger = logging.getLogger("pyraft.host.pace")
 
 MOST_REQUESTS: Final = 128
-CALL_SECONDS: Final = 0.01
-"""The time that a call should take. Once applying has taken so long, the rest waits for another turn."""
 
 _FIRST_REQUESTS: Final = 16
 """The limit until larger calls have proved to be short."""

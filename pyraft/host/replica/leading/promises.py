@@ -3,7 +3,7 @@
 The core counts leases and promises in ticks, and takes them for equal on all members (`pyraft.lease`). But members may
 differ in `tick_seconds`, `election_ticks` and `promise_lease`, as they do during every rolling change of these. So:
 
-    a member    announces how long its promises last (`pyraft.host.replica.announcements`)
+    a member    announces how long its promises last (`pyraft.host.base.announcements`)
     a leader    has a lease only while every voter promises as long as it does itself; otherwise its reads ask a quorum
     a restart   with a shorter promise first waits until the longer one has ended; its length is on the disk
 
@@ -23,7 +23,7 @@ from pyraft.host.log.interface import NodesRecord
 from pyraft.host.log.writer import LogError, LogWriter
 from pyraft.host.net.nodes import NodeTable
 from pyraft.host.options import GroupOptions
-from pyraft.host.replica.lease_clock import promise_seconds
+from pyraft.host.replica.leading.lease_clock import promise_seconds
 from raftpb import Message
 from raftpb.enums import MSG_HEARTBEAT_RESP
 

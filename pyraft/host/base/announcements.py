@@ -22,11 +22,11 @@ ANNOUNCE: Final = 7
 OWN_PREFIX: Final = "pyraft."
 """Names that begin so are the library's."""
 PROMISE: Final = "pyraft.promise_microseconds"
-"""The time for which the node gives no vote after a message of a leader (`pyraft.host.replica.promises`)."""
+"""The time for which the node gives no vote after a message of a leader (`pyraft.host.replica.leading.promises`)."""
 REQUEST_BYTES: Final = "pyraft.request_bytes"
 """The longest request that fits into a message which the node takes."""
 ENTRY_REQUESTS: Final = "pyraft.entry_requests"
-"""The requests that an entry should have at most; only of a node that applies slowly (`pyraft.host.replica.pace`)."""
+"""The requests that an entry should have at most; only of a node that applies slowly (`replica.machine.pace`)."""
 BEHIND: Final = "pyraft.behind"
 """The node does not keep up (`pyraft.host.replica.fitness`), or does not serve the group."""
 

@@ -18,7 +18,7 @@ from pyraft.host.base.sessions import MAX_REPLIES, MAX_REPLY_BYTES, Outcome, Ref
 from pyraft.host.errors import ChangeRefusedError
 from pyraft.host.machine import DurableStateMachine, FileStateMachine, HasDigest, Request, StateMachine
 from pyraft.host.membership import Context, Goal, Members
-from pyraft.host.replica.snapshots.capture import Captured, OnePiece
+from pyraft.host.replica.machine.capture import Captured, OnePiece
 from pyraft.host.snapshots.saved import SavedState, encode_host, encode_saved, read_saved
 from pyraft.host.snapshots.store import SnapshotReader
 from pyraft.host.versions import check_state

@@ -14,8 +14,8 @@ from __future__ import annotations
 from typing import Final
 
 from pyraft import NodeLike
-from pyraft.host.replica.outbox import Outbox
-from pyraft.host.replica.reads import Reads
+from pyraft.host.replica.requests.outbox import Outbox
+from pyraft.host.replica.requests.reads import Reads
 
 _FIRST_TIMEOUTS: Final = 3
 _LAST_TIMEOUTS: Final = 60

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import cast
 
 from pyraft.host.machine import Capture, DurableStateMachine, HasDigest, Request
-from pyraft.host.replica.state import Machine
+from pyraft.host.replica.machine.state import Machine
 from pyraft.host.snapshots.saved import owner_of, with_owner
 from pyraft.host.snapshots.store import SnapshotReader
 

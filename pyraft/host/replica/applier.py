@@ -1,0 +1,286 @@
+"""Applier: gives the committed entries of one group to its state machine. It owns the pace of that, the snapshots and
+the digests, and it knows when the log is replayed.
+
+A job that needs the state machine in a thread belongs to `pyraft.host.replica.machine.machine_owner`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from pyraft import DrivenNode, LogWrite, ReadState, StepError
+from pyraft.host.base.apply_queue import CALL_SECONDS
+from pyraft.host.base.lifecycle import Phase
+from pyraft.host.base.turns import ApplyError, Turns
+from pyraft.host.base.workers import as_error
+from pyraft.host.errors import NotServedError
+from pyraft.host.membership import Members
+from pyraft.host.replica.group_log import Log
+from pyraft.host.replica.machine.access import Mode
+from pyraft.host.replica.machine.digests import EVERY, Digests
+from pyraft.host.replica.machine.machine_owner import MachineOwner
+from pyraft.host.replica.machine.pace import Pace
+from pyraft.host.replica.machine.state import Registered
+from pyraft.host.replica.replica import Replica
+from pyraft.host.replica.requests.requests import Requests
+from pyraft.host.replica.snapshots.making import Snapshots
+from pyraft.host.replica.steps import needed_from
+from pyraft.host.snapshots.store import SnapshotStore
+from raftpb import Entry, Message, Snapshot
+
+logger = logging.getLogger("pyraft.host.driver")
+
+_REPLAYING = Phase.REPLAYING  # looked up once
+_APPLYING = Mode.APPLYING
+
+
+class Applier:
+    """See the module. `members_changed` gets the members as they were before."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        driven: DrivenNode,
+        turns: Turns,
+        log: Log,
+        store: SnapshotStore,
+        requests: Requests,
+        members_changed: Callable[[Members], None],
+    ) -> None:
+        options, life = replica.options, replica.life
+        self.digests = Digests()
+        self.pace = Pace(replica.name, replica.tick_seconds, options.election_ticks)
+        self.owner = MachineOwner(replica.state, life.scope, driven.pause_applying, self._resume)
+        self.snapshots = Snapshots(
+            replica.group, self.owner, replica.storage, log, store, life, options, self._needed_from, replica.wake
+        )
+        self._replica = replica
+        self._state = replica.state
+        self._driven = driven
+        self._turns = turns
+        self._requests = requests
+        self._members_changed = members_changed
+        self._clock = asyncio.get_running_loop().time
+        self._replay_to = replica.storage.initial_state()[0].commit
+        self._held_reads: list[ReadState] = []
+        """Reads that the core has answered while a snapshot is being installed."""
+
+    @property
+    def index(self) -> int:
+        """That of the last entry that is applied."""
+        return self._state.index
+
+    @property
+    def is_readable(self) -> bool:
+        """True if no thread saves or replaces the state."""
+        return self.owner.access.mode is _APPLYING
+
+    @property
+    def is_idle(self) -> bool:
+        """True if no work on the state or its snapshots is running or due."""
+        return self.owner.is_settled and self.snapshots.is_idle
+
+    async def wait_readable(self) -> None:
+        """Return once `is_readable`. Raises NotServedError."""
+        replica, reason = self._replica, "the state is being saved or replaced"
+        seconds = replica.options.request_seconds
+        await replica.life.until(lambda: self.is_readable, self.owner.changed, seconds, reason, may_still_happen=False)
+
+    def on_ticks(self, ticks: int) -> None:
+        """Time passed: save, compare digests and make a snapshot, as far as that is due."""
+        self.snapshots.on_ticks(ticks)
+        self.owner.on_ticks(ticks)
+        if self.is_readable and self.digests.is_quiet_after(ticks, self._state.index):
+            self.send_digest()
+        if self._driven.wants_snapshot:
+            self._driven.wants_snapshot = False
+            self.snapshots.request()
+        if self.snapshots.is_due():
+            self._replica.wake()
+
+    # -- entries and reads
+
+    def apply(self, entries: list[Entry]) -> None:
+        """Apply requests in order, in calls that `Pace` sizes and that end at digests; leave the rest for another
+        turn once that has taken long.
+        """
+        applying, state = self._turns.applying, self._state
+        while entries:
+            is_spent = applying.seconds >= CALL_SECONDS
+            if state.index and (is_spent or ((applying.is_busy or self.pace.is_slow) and self._waits())):
+                self._driven.stop_applying_at(state.index)
+                break
+            first = entries[0].index
+            applying.spend(self._apply_requests(entries[: EVERY - (first - 1) % EVERY]))
+            if state.index % EVERY == 0:
+                state.forget_old_replies()
+                self.send_digest()
+            entries = entries[state.index - first + 1 :]
+        self.note_replayed()
+        if self.snapshots.is_due() or self._requests.outbox.has_unsent:
+            self._replica.wake()
+
+    def _waits(self) -> bool:
+        """Pause applying, and return True, unless it is this group's turn."""
+        if self._turns.applying.admits(self._end_wait):
+            return False
+        self._driven.pause_applying()
+        return True
+
+    def _end_wait(self) -> None:
+        if not self.owner.access.pauses_applying:
+            self._driven.resume_applying()
+
+    def _resume(self) -> None:
+        self._driven.resume_applying()
+        self._turns.ask()
+
+    def _apply_requests(self, entries: Sequence[Entry]) -> float:
+        """Apply the first of `entries`, as many as go into one call; return the seconds that it took."""
+        state, outbox, first = self._state, self._requests.outbox, entries[0].index
+        before, count, began = state.members, state.requests_applied, self._clock()
+        try:
+            decisions = state.apply_requests(entries, self.pace.requests)
+        except (Exception, asyncio.CancelledError) as raised:
+            error = as_error(raised)
+            raise self._apply_error(entries[: max(1, state.index - first + 1)], error) from error
+        seconds = self._clock() - began
+        if state.requests_applied != count:
+            self.pace.note_call(state.requests_applied - count, seconds)
+        entries = entries[: state.index - first + 1]
+        for entry in entries:
+            self.snapshots.note_applied(entry)
+        for decided in decisions:
+            if isinstance(decided, Registered):
+                outbox.take_registration(decided.nonce, decided.session)
+            elif decided.number == outbox.session and decided.session is not None:
+                outbox.take_outcomes(decided.outcomes())
+            elif decided.number == outbox.session:
+                outbox.lose_session()
+        self._replica.leadership.applied(entries[-1].term)
+        if state.members is not before:
+            if state.members.has_priorities and not before.has_priorities:
+                self.snapshots.request()  # release 0.2 refuses a snapshot with priorities, but would replay a log
+            self._members_changed(before)
+        return seconds
+
+    def _apply_error(self, entries: Sequence[Entry], error: Exception) -> ApplyError:
+        """Add the group and the indexes to an exception of the state machine, and wrap it for `Turns`."""
+        first, last, name = entries[0].index, entries[-1].index, self._replica.name
+        where = f"the entry at index {first}" if first == last else f"the entries at indexes {first} to {last}"
+        error.add_note(f"raised while group {name} applied {where}")
+        text = f"the state machine of group {name} raised {type(error).__name__} when it applied {where}"
+        return ApplyError(text, self._replica.group, error)
+
+    def note_replayed(self) -> None:
+        """Let the group serve if all is applied that was committed when it last stopped."""
+        life = self._replica.life
+        if life.phase is _REPLAYING and self._state.index >= self._replay_to:
+            life.advance(Phase.SERVING)
+
+    def answer_reads(self, reads: Sequence[ReadState]) -> None:
+        """Release the readers whose question is answered, unless a thread has the state machine."""
+        if self.owner.access.mode is not _APPLYING:
+            self._held_reads += reads
+            return
+        readers = self._requests.reads
+        for read in reads:
+            readers.answer(read.context)
+        if readers.has_unasked:
+            self._replica.wake()
+
+    # -- snapshots that this node makes
+
+    async def snapshot(self, seconds: float) -> int:
+        """As `Group.snapshot`."""
+        replica, snapshots = self._replica, self.snapshots
+        index, refusals = self._state.index, snapshots.refusals
+
+        def is_made() -> bool:
+            if replica.storage.snapshot().metadata.index >= index:
+                return not snapshots.is_being_named
+            if snapshots.refusals > refusals:
+                raise NotServedError(snapshots.problem, may_still_happen=False)
+            snapshots.request()
+            replica.wake()
+            return False
+
+        snapshots.end_back_off()
+        await replica.life.until(is_made, snapshots.made, seconds, "the snapshot is not finished yet")
+        return replica.storage.snapshot().metadata.index
+
+    def make_snapshot(self) -> None:
+        """Report one that is ready, and begin one that is due; part of a turn."""
+        if index := self.snapshots.end():
+            self._replica.leadership.notify("snapshot_made", index)
+        if self.snapshots.is_due():
+            self.snapshots.begin(self._replica.wake)
+
+    def _needed_from(self) -> int:
+        """Return the lowest index that a follower which answers, or to which something is in flight, has not got."""
+        replica, applied = self._replica, self._state.index
+        if not replica.leads:
+            return applied + 1
+        needed = needed_from(replica.node.status().progress, replica.id, applied)
+        return min(needed, self.snapshots.files.begun.needed_from(applied))
+
+    # -- snapshots of the leader
+
+    def check_snapshot(self, message: Message) -> None:
+        """Raise StepError unless the snapshot in a message refers to files."""
+        try:
+            if message.snapshot is not None:
+                self.snapshots.check(message.snapshot)
+        except ValueError as error:
+            raise StepError(f"MsgSnap from {message.from_}: {error}") from error
+
+    def install(self, write: LogWrite, snapshot: Snapshot) -> None:
+        """Write a snapshot to the log, put it into the state machine in a thread, and then finish `write`."""
+
+        def finish() -> None:
+            write.finish()
+            self._turns.ask()
+
+        self.owner.install(self._replica.log.write_snapshot(write), partial(self.snapshots.restore, snapshot), finish)
+
+    def restore(self, index: int) -> None:
+        """Go on from the snapshot that was installed."""
+        replica, outbox, before = self._replica, self._requests.outbox, self._state.members
+        self.owner.finish_install()
+        self.snapshots.note_installed()
+        held, self._held_reads = self._held_reads, []
+        self.answer_reads(held)
+        replica.life.scope.spawn(self.snapshots.sweep())
+        self.digests.restart()
+        outbox.take_session(self._state.processes.find(outbox.session))
+        self._members_changed(before)
+        self.note_replayed()
+        logger.info("group %s: installed a snapshot at index %d", replica.name, index)
+        replica.leadership.notify("snapshot_installed", index)
+
+    # -- digests
+
+    def send_digest(self) -> None:
+        """Send the digest of the state as it is to the other members."""
+        replica, state = self._replica, self._state
+        digest = self.digests.own(state.index) or state.digest()
+        for member in self.digests.add(state.index, digest, state.has_partial_digest):
+            self._note_differing(member)
+        replica.network.send_digest(replica.group, state.members.ids - {replica.id}, state.index, digest)
+
+    def compare_digest(self, member: int, index: int, digest: bytes) -> None:
+        """Take the digest of another member's state."""
+        if self.digests.compare(member, index, digest):
+            self._note_differing(member)
+
+    def _note_differing(self, member: int) -> None:
+        logger.error(
+            "group %s: the state of node %d differs from this one's at index %d. The state machine depends on more "
+            "than the log, or one of the two was damaged: find out which, remove that node, and add a new one",
+            self._replica.name,
+            member,
+            self.digests.differing[member],
+        )

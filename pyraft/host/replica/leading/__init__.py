@@ -1,0 +1,1 @@
+"""Who leads: elections, leases, and transfers of the leadership."""

@@ -1,0 +1,229 @@
+"""Transfers: moving the leadership of one group. Nothing else in the host asks the core for a transfer.
+
+Whoever wants it moved names a `Reason` and a target, at each tick for as long as that holds. The most urgent reason
+goes first: another waits while that is wanted or in flight.
+
+No proposal is taken during a transfer, so each attempt doubles the wait before the next one to the same node, up to 64
+election timeouts. That holds whether it has failed or the leadership has come back; but a leader that must go waits
+only after a failure, and an operator never does.
+
+A new reason gets its place in `Reason`, and a call of `want` from whatever notices it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from enum import IntEnum, auto
+from typing import Final
+
+from pyraft import Progress, ProgressState, Status
+from pyraft.host.base.announcements import DRAINING
+from pyraft.host.errors import ChangeRefusedError
+from pyraft.host.replica.leading.slow_disk import SlowDisk
+from pyraft.host.replica.replica import Replica
+
+logger = logging.getLogger("pyraft.host.handover")
+
+_MOST_DOUBLINGS: Final = 6
+_FORGET_TIMEOUTS: Final = 12 << _MOST_DOUBLINGS
+"""Election timeouts after which earlier attempts do not count any more."""
+_WANTED_TICKS: Final = 1.5
+_SLOW_DISK_WAITS: Final = 10
+"""After it has given way for its disk, the node should get no leadership for so many times the back-off."""
+
+
+class Reason(IntEnum):
+    """Why the leadership is to move, the least urgent first."""
+
+    RANK = auto()
+    """Another voter has a higher priority or hash, or this one still catches up (`pyraft.host.runtime.placement`)."""
+    SLOW_DISK = auto()
+    DRAINING = auto()
+    """From here on, the leader must go."""
+    LEAVING = auto()
+    """It is no voter in the goal of a membership change (`pyraft.host.replica.steps`)."""
+    REMOVED = auto()
+    ASKED = auto()
+    """`Group.transfer`."""
+
+
+@dataclass(frozen=True, slots=True)
+class BackOff:
+    """Attempts that make the next one wait, and the time of the last. Times have the unit of `timeout`."""
+
+    count: int = 0
+    at: float = float("-inf")
+
+    def doubled(self, time: float) -> float:
+        """Return `time`, doubled for each attempt."""
+        return time * (1 << min(self.count, _MOST_DOUBLINGS))
+
+    def is_over(self, now: float, timeout: float) -> bool:
+        """Return True if another attempt may be made."""
+        return now - self.at >= self.doubled(timeout)
+
+    def recent(self, now: float, timeout: float) -> BackOff:
+        """Return it, or a new one if it was long ago."""
+        return self if now - self.at < _FORGET_TIMEOUTS * timeout else BackOff()
+
+    def after_attempt(self, at: float, timeout: float) -> BackOff:
+        """Return it with one more attempt."""
+        return BackOff(self.recent(at, timeout).count + 1, at)
+
+
+@dataclass(frozen=True, slots=True)
+class _Attempt:
+    """`until`: the time up to which the core is asked again; by itself it gives up after an election timeout."""
+
+    reason: Reason
+    target: int
+    until: float
+
+
+class Transfers:
+    """The transfers that this node begins in one group. Times are the loop's."""
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._clock = asyncio.get_running_loop().time
+        self._timeout = replica.options.election_ticks * replica.tick_seconds
+        self._wanted: dict[Reason, float] = {}
+        """When each reason was last given."""
+        self._attempt: _Attempt | None = None
+        """The last one, until there is a new leader."""
+        self._back_offs: dict[int, BackOff] = {}
+        """By target."""
+        self._succeeded = 0
+        """The target of the last attempt, if it has become the leader."""
+        self._disk = SlowDisk(replica.options.election_ticks)
+        self._slow_until = float("-inf")
+
+    @property
+    def has_slow_disk(self) -> bool:
+        """True if this node's disk is slow now, or has made it give up leadership not long ago."""
+        replica = self._replica
+        return replica.log.ticks_under_way >= replica.options.election_ticks or self._clock() < self._slow_until
+
+    def core_status(self) -> Status:
+        """Return that of the core, with the progress of the members."""
+        return self._replica.node.status()
+
+    def back_off(self, target: int) -> BackOff:
+        """Return the recent attempts at `target`."""
+        return self._back_offs.get(target, BackOff()).recent(self._clock(), self._timeout)
+
+    def want(self, reason: Reason, target: int, ticks: int = 0) -> bool:
+        """Hand the leadership to `target`, unless that has to wait; return True if a transfer has begun. `ticks`: for
+        how long it is tried, if the target needs more than an election timeout.
+        """
+        replica, now = self._replica, self._clock()
+        status = replica.node.basic_status()
+        if status.soft_state.leader != replica.id or replica.life.suspended:
+            return False
+        self._wanted[reason] = now
+        if any(one > reason and now - at < _WANTED_TICKS * replica.tick_seconds for one, at in self._wanted.items()):
+            return False
+        attempt = self._attempt
+        is_in_flight = status.lead_transferee or (attempt is not None and now < attempt.until)
+        if is_in_flight and (attempt is None or attempt.reason >= reason or attempt.target == target):
+            return False
+        back_off, must_go = self.back_off(target), reason >= Reason.DRAINING
+        if not (back_off.is_over(now, self._timeout) or (must_go and self._succeeded == target)):
+            return False
+        until = now + ticks * replica.tick_seconds
+        if self._ask_core(_Attempt(reason, target, until)):
+            return False
+        self._back_offs[target], self._succeeded = back_off.after_attempt(until, self._timeout), 0
+        return True
+
+    def _ask_core(self, attempt: _Attempt) -> str:
+        """Return the core's refusal; empty if the transfer has begun."""
+        self._replica.wake()
+        if (refusal := self._replica.node.transfer_leader(attempt.target)) is not None:
+            return str(refusal.value)
+        self._attempt = attempt
+        return ""
+
+    def note_leader(self) -> None:
+        """Take note that there is a new leader, or the same in another term."""
+        attempt, self._attempt = self._attempt, None
+        if attempt is not None and attempt.target == self._replica.leadership.leader:
+            self._succeeded = attempt.target
+
+    # -- the reasons that need nothing but this group
+
+    async def transfer(self, to: int, seconds: float) -> int:
+        """As `Group.transfer`."""
+        replica, began = self._replica, self._clock()
+        leadership, until = replica.leadership, replica.life.until
+        target = to or self._best_other_voter()
+        if target is None:
+            raise ChangeRefusedError("no other voter that answers is known here")
+        if target == leadership.leader:
+            return target
+        if target not in replica.state.members.voters:
+            raise ChangeRefusedError(f"node {target} is not a voter, so it cannot lead")
+        if replica.is_behind(target) and not replica.is_behind(leadership.leader):
+            reason = f"node {target} has not caught up, and would keep the group from serving"
+            await until(
+                lambda: not replica.is_behind(target), leadership.changed, seconds, reason, may_still_happen=False
+            )
+            return await self.transfer(target, seconds and seconds - (self._clock() - began))
+        if refusal := self._ask_core(_Attempt(Reason.ASKED, target, began)):
+            raise ChangeRefusedError(refusal)
+        reason = f"node {target} does not lead yet; it may not answer, or lag behind"
+        await until(lambda: leadership.leader == target, leadership.changed, seconds, reason)
+        return target
+
+    def on_ticks(self, ticks: int) -> None:
+        """Time passed: go on with a long attempt, and give way if this node was removed or its disk is slow."""
+        replica = self._replica
+        if not replica.leads:
+            self._disk.stop()
+            return
+        if self._attempt is not None and self._clock() < self._attempt.until:
+            self._ask_core(self._attempt)
+        if replica.life.is_removed:
+            self._give_way_when_removed()
+        elif not replica.log.ticks_under_way:
+            self._disk.stop()
+        elif self._disk.is_slower(ticks, replica.log.ticks_under_way, replica.node.basic_status()):
+            self._give_way_for_disk()
+
+    def _give_way_when_removed(self) -> None:
+        """No other node may win without that: logs may be short. One that was removed too says that it is behind."""
+        target = self._best_other_voter()
+        if target is not None and not self._replica.is_behind(target) and self.want(Reason.REMOVED, target):
+            logger.warning("group %s: this node was removed; %d is to lead", self._replica.name, target)
+
+    def _give_way_for_disk(self) -> None:
+        replica, status = self._replica, self.core_status()
+        own = status.progress[replica.id].match if replica.id in status.progress else 0
+        fit = [id for id in status.progress if id != replica.id and not replica.is_behind(id)]
+        target = best_voter(fit, status.progress)
+        if status.commit > own and target is not None and self.want(Reason.SLOW_DISK, target):
+            self._slow_until = self._clock() + _SLOW_DISK_WAITS * self.back_off(target).doubled(self._timeout)
+            text = "group %s: the disk is slow: a write has taken %.1f s so far; node %d is faster, and is to lead"
+            logger.warning(text, replica.name, replica.log.ticks_under_way * replica.tick_seconds, target)
+
+    def _best_other_voter(self) -> int | None:
+        replica, progress = self._replica, self.core_status().progress
+        others = progress.keys() - {replica.id}
+        fit = [id for id in others if not replica.is_behind(id)]
+        staying = [id for id in fit if not replica.host_announces(id, DRAINING)]
+        return best_voter(staying, progress) or best_voter(fit, progress) or best_voter(others, progress)
+
+
+def best_voter(ids: Collection[int], progress: Mapping[int, Progress]) -> int | None:
+    """Return the voter among `ids` that has most of the log and answers; None if there is none. One that receives a
+    snapshot is none: requests would wait until it has it.
+    """
+    able = [
+        one
+        for id, one in progress.items()
+        if id in ids and one.recent_active and not one.is_learner and one.state is not ProgressState.StateSnapshot
+    ]
+    return max(able, key=lambda one: (one.match, -one.id)).id if able else None

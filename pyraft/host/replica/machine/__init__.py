@@ -1,0 +1,1 @@
+"""The state machine: its replicated state, and who may use it when."""

@@ -1,0 +1,110 @@
+"""Membership: the changes of one group's members on this node. It applies them, tells the network, and on the leader
+proposes the next step towards the goal (`pyraft.host.replica.steps`). The members themselves are replicated state.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from pyraft import ConfChangeError, ProposalDroppedError
+from pyraft.host.base.flag import Flag
+from pyraft.host.base.lifecycle import REMOVED
+from pyraft.host.base.requests import Kind
+from pyraft.host.errors import NotServedError
+from pyraft.host.membership import Members
+from pyraft.host.replica.leading.transfers import Reason, Transfers
+from pyraft.host.replica.replica import Replica
+from pyraft.host.replica.requests.requests import Requests
+from pyraft.host.replica.sending.sender import Sender
+from pyraft.host.replica.steps import Heir, Steps
+from raftpb import ConfChangeV2, ConfState, Entry, EntryType
+
+logger = logging.getLogger("pyraft.host.driver")
+
+_REFUSED: Final = "group %s: a membership change was refused: %s"
+
+
+class Membership:
+    """See the module."""
+
+    def __init__(self, replica: Replica, requests: Requests, sender: Sender, transfers: Transfers) -> None:
+        options = replica.options
+        self.changed = Flag()
+        """Set at each change; for waiting, clear it first."""
+        self._replica = replica
+        self._requests = requests
+        self._sender = sender
+        self._transfers = transfers
+        self._steps = Steps(replica.id, options.learner_margin, options.election_ticks, replica.name, replica.is_behind)
+
+    async def wait_for(self, condition: Callable[[], bool], seconds: float, reason: str) -> None:
+        """Return once `condition` on the members holds. Raises NotServedError, with `reason` after `seconds`."""
+        await self._replica.life.until(condition, self.changed, seconds, reason)
+
+    # -- from the log
+
+    def allows(self, entry: Entry) -> bool:
+        """Return False for a committed change that was overtaken."""
+        refusal = self._replica.state.refuse_change(entry)
+        if refusal is not None:
+            logger.info(_REFUSED, self._replica.name, refusal)
+        return refusal is None
+
+    def apply(self, entry: Entry, conf_state: ConfState, error: ConfChangeError | None) -> bool:
+        """Take the members that follow a change; return False if the core has refused it."""
+        replica = self._replica
+        if error is not None:
+            logger.info(_REFUSED, replica.name, error)
+            return False
+        replica.state.apply_change(entry, conf_state)
+        if entry.type is not EntryType.EntryConfChange:
+            replica.log.write_change(entry.index, self._sender.send_kept)
+        return True
+
+    def note_change(self, before: Members) -> None:
+        """Inform the network if the members have changed, and stop serving if this node is none of them."""
+        replica = self._replica
+        now, known = replica.state.members, before.ids | before.addresses.keys()
+        for id in sorted(now.ids | now.addresses.keys()):
+            if id != replica.id and (id not in known or before.addresses.get(id) != now.addresses.get(id)):
+                replica.network.set_peer(replica.group, id, now.addresses.get(id, ""))
+        for id in sorted(now.removed - before.removed):
+            replica.network.forget_peer(replica.group, id)
+            if id == replica.id:
+                self.note_removal()
+        if now != before:
+            self.changed.set()
+            replica.leadership.changed.set()  # a campaign waits for the founding
+
+    def note_removal(self) -> None:
+        """Serve nothing any more: the log says that this node was removed, or a member that has read it there does."""
+        if not self._replica.life.is_removed:
+            logger.warning("group %s: %s; stop the node unless it has other groups", self._replica.name, REMOVED)
+            self._replica.life.note_removal()
+
+    # -- on the leader
+
+    def on_ticks(self, ticks: int) -> None:
+        """Do the next step towards the members that the group shall have."""
+        replica = self._replica
+        members = replica.state.members
+        if members.goal is None:
+            return
+        if not replica.leads:
+            self._steps.stop()
+            return
+        step = self._steps.next(members, replica.node.status(), ticks)
+        if isinstance(step, ConfChangeV2):
+            try:
+                replica.node.propose_conf_change(step)
+            except ProposalDroppedError as error:
+                logger.info("group %s: a membership change has to wait: %s", replica.name, error.reason.value)
+        elif isinstance(step, Heir):
+            self._transfers.want(Reason.LEAVING, step.id, step.ticks)
+        elif isinstance(step, str):
+            with suppress(NotServedError):  # too many requests wait: later, then
+                self._requests.submit_and_forget(members.goal_number.to_bytes(8) + step.encode(), Kind.END_GOAL)
+        replica.wake()

@@ -1,0 +1,51 @@
+"""Replica: one group on this node, as its parts see it. It owns nothing: it is what the driver has made for them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from pyraft import NodeProxy, RawNode, WritableStorage
+from pyraft.host.base.announcements import BEHIND, HOST, Levels
+from pyraft.host.base.lifecycle import Lifecycle
+from pyraft.host.options import GroupOptions
+from pyraft.host.replica.group_log import GroupLog
+from pyraft.host.replica.leadership import Leadership
+from pyraft.host.replica.machine.state import ReplicaState
+from pyraft.host.replica.network import Network
+
+
+@dataclass(slots=True, kw_only=True)
+class Replica:
+    """`group`: its number; `id`: that of this node; `node`: the core. `wake` schedules the group's next turn."""
+
+    group: int
+    name: str
+    id: int
+    options: GroupOptions
+    tick_seconds: float
+    node: RawNode | NodeProxy
+    storage: WritableStorage
+    state: ReplicaState
+    log: GroupLog
+    leadership: Leadership
+    life: Lifecycle
+    network: Network
+    wake: Callable[[], None]
+
+    @property
+    def leads(self) -> bool:
+        """True if this node is the leader."""
+        return self.leadership.leader == self.id
+
+    def announced(self, id: int) -> Levels:
+        """Return what member `id` has announced for this group."""
+        return self.network.announced(self.group, id)
+
+    def host_announces(self, id: int, name: str) -> bool:
+        """Return True if node `id` has announced `name` for its whole process."""
+        return name in self.network.announced(HOST, id)
+
+    def is_behind(self, id: int) -> bool:
+        """Return True if member `id` has announced that it does not keep up."""
+        return BEHIND in self.announced(id)

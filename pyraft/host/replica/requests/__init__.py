@@ -1,0 +1,1 @@
+"""The requests and reads that callers on this node wait for."""

@@ -1,0 +1,160 @@
+"""Requests: what callers on this node wait for. It owns the outbox and the reads, and decides when they go to the core.
+
+An entry costs messages and a sync on every member, however few requests it has. So requests that come while an entry of
+this node is unanswered wait a moment, and share the next. None waits if nothing is in flight, or if there are enough to
+fill an entry.
+
+Source: Nagle's algorithm, RFC 896, with a limit to the wait.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+from pyraft import DropReason, ProposalDroppedError
+from pyraft.host.base.announcements import ENTRY_REQUESTS, REQUEST_BYTES
+from pyraft.host.base.requests import ClientNumber, Kind
+from pyraft.host.replica.machine.pace import MOST_REQUESTS
+from pyraft.host.replica.replica import Replica
+from pyraft.host.replica.requests.outbox import Outbox, Pending, Series, W
+from pyraft.host.replica.requests.overload import OverloadControl
+from pyraft.host.replica.requests.reads import Reads
+from pyraft.host.replica.requests.retries import Retries
+
+
+class Requests:
+    """The requests and reads of one group on this node. `nonce`: a number that no other opening of it has had."""
+
+    def __init__(self, replica: Replica, nonce: int) -> None:
+        options = replica.options
+        timeout_ticks = max(1, round(options.request_seconds / replica.tick_seconds))
+        self.nonce = nonce
+        self.outbox = Outbox(replica.id, nonce, options, timeout_ticks)
+        self.reads = Reads(replica.id, nonce, options.max_reads, timeout_ticks)
+        self.retries = Retries(replica.node, self.outbox, self.reads, options.election_ticks, replica.tick_seconds)
+        self.max_bytes = options.max_request_bytes
+        """The longest request that this node proposes and every member takes."""
+        self._replica = replica
+        self._wake = replica.wake
+        self._overload = OverloadControl(replica.name, replica.node, replica.state, self.outbox, timeout_ticks)
+        self._others_requests = MOST_REQUESTS
+        """The requests that an entry may have for the slowest member."""
+        self._loop = asyncio.get_running_loop()
+        self._batch_until = float("-inf")
+        self._batch_timer: asyncio.TimerHandle | None = None
+
+    @property
+    def is_awaited(self) -> bool:
+        """True if requests or reads wait here."""
+        return bool(len(self.outbox) or len(self.reads))
+
+    @property
+    def why_waiting(self) -> str:
+        """The reason why they wait, for people; empty if none does."""
+        return self.outbox.why_waiting if len(self.outbox) else self.reads.why_waiting if len(self.reads) else ""
+
+    def fits_messages(self, size: int) -> bool:
+        """Return True if every member takes a request of the host's own, which `max_bytes` does not limit."""
+        replica = self._replica
+        limits = [replica.announced(id).get(REQUEST_BYTES) for id in {replica.id, *replica.state.members.ids}]
+        return size <= min((limit for limit in limits if limit is not None), default=0)
+
+    # -- from callers
+
+    def submit(
+        self, data: bytes, kind: Kind = Kind.COMMAND, term: int = 0, client: ClientNumber | None = None
+    ) -> Pending[asyncio.Future[bytes]]:
+        """Queue a request, as `Outbox.add`; let the outbox `forget` it afterwards. Raises NotServedError."""
+        pending = self.outbox.add(data, kind, term, client)
+        self._wake()
+        return pending
+
+    def submit_all(self, requests: list[bytes], term: int) -> Series:
+        """Queue requests, as `Outbox.add_all`; let the outbox `forget_all` of them afterwards."""
+        series = self.outbox.add_all(requests, term)
+        self._wake()
+        return series
+
+    def submit_for(self, done: W, data: bytes, kind: Kind, client: ClientNumber | None) -> Pending[W]:
+        """As `submit`, but give the outcome to `done`."""
+        pending = self.outbox.add_for(done, data, kind, 0, client)
+        self._wake()
+        return pending
+
+    def submit_and_forget(self, data: bytes, kind: Kind = Kind.COMMAND) -> None:
+        """As `submit`, but retry until the request is applied, and drop the reply."""
+        self.outbox.add_and_forget(data, kind)
+        self._wake()
+
+    def read(self) -> asyncio.Future[None]:
+        """Queue a linearizable read. Raises NotServedError if too many wait."""
+        reader = self.reads.add()
+        self._wake()
+        return reader
+
+    # -- to the core
+
+    def propose(self, most_requests: int) -> None:
+        """Propose the unsent requests, in entries of at most so many, unless they are to wait for more."""
+        outbox = self.outbox
+        outbox.limit_entries(min(most_requests, self._others_requests))
+        if outbox.awaits_answer and not outbox.fills_entry() and (left := self._batch_until - self._loop.time()) > 0:
+            if self._batch_timer is None:
+                self._batch_timer = self._loop.call_later(left, self._end_batch)
+            return
+        while (entry := outbox.next_entry()) is not None:
+            try:
+                self._replica.node.propose(entry.encode())
+            except ProposalDroppedError as error:
+                outbox.put_back(self._why_dropped(error.reason))
+                break
+            outbox.note_sent()
+            self._cancel_timer()
+            self._batch_until = self._loop.time() + self._replica.options.batch_seconds
+
+    def _end_batch(self) -> None:
+        self._batch_timer, self._batch_until = None, float("-inf")
+        self._wake()
+
+    def _cancel_timer(self) -> None:
+        if self._batch_timer is not None:
+            self._batch_timer.cancel()
+            self._batch_timer = None
+
+    def _why_dropped(self, reason: DropReason) -> str:
+        replica = self._replica
+        if reason not in (DropReason.NO_LEADER, DropReason.CAMPAIGNING):
+            return str(reason.value)
+        if replica.id not in replica.state.members.ids and not replica.node.basic_status().is_member:
+            return "this node is not a member of the group yet; a member has to add it"
+        return "no leader is known; a majority of the voters has to run, and to reach each other"
+
+    # -- time and news
+
+    def on_ticks(self, missed: int, count: int) -> None:
+        """Time passed: requests time out by all that were `missed`; `count` of them count for retries."""
+        replica = self._replica
+        self.outbox.give_up_late(missed)
+        self._overload.on_ticks(missed)
+        if not replica.leads:
+            self.retries.on_ticks(count, replica.state.index)
+        self.reads.on_ticks(count, replica.options.election_ticks)
+
+    def time_out(self, ticks: int) -> None:
+        """So many ticks passed for the requests and reads that wait, and none for the core."""
+        self.outbox.give_up_late(ticks)
+        self.reads.on_ticks(ticks, self._replica.options.election_ticks)
+
+    def note_announcements(self) -> None:
+        """Take the members' limits for entries and requests."""
+        replica = self._replica
+        ids, own = replica.state.members.ids, replica.options.max_request_bytes
+        levels = (replica.announced(id).get(ENTRY_REQUESTS, MOST_REQUESTS) for id in ids - {replica.id})
+        self._others_requests = min(levels, default=MOST_REQUESTS)
+        self.max_bytes = min([own, *(replica.announced(id).get(REQUEST_BYTES, own) for id in ids)])
+
+    def fail_all(self, reason: str, cause: BaseException | None) -> None:
+        """Give an error to all who wait."""
+        self._cancel_timer()
+        self.outbox.fail_all(reason, cause)
+        self.reads.fail_all(reason, cause)

@@ -1,0 +1,1 @@
+"""What leaves the node for the other members."""

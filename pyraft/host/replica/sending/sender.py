@@ -1,0 +1,205 @@
+"""Sender: what leaves the node for the other members of one group. It alone holds, shortens or drops a message.
+
+    any message              is dropped while the node is suspended
+    all but heartbeats       wait while a membership change is not durable
+    an append, again         loses its entries while the first is unanswered
+    an append, empty         waits 2 ms for the next one, which replaces it
+    an append                is dropped for a node whose release cannot read the log
+    a pre-vote               is dropped while a better voter may campaign (`pyraft.host.runtime.lost_leaders`)
+    a heartbeat's answer     may wait half a tick for this node's own heartbeats
+
+Until a follower has answered an append, the core repeats it whenever the follower answers a heartbeat: ten copies a
+second of up to a mebibyte, just where a link or a disk is slow. The answer to an empty one tells the leader as much.
+
+The core tells each follower of a new commit index at once, and the follower answers. When one write follows the other,
+that is half of all messages, and the next append says the same.
+
+To Raft each of these is a message that is late, or lost. Those to one node keep their order.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import Final
+
+from pyraft import SnapshotStatus, StepError
+from pyraft.host.base.announcements import BEHIND, PRIORITIES, Levels, with_level
+from pyraft.host.log.writer import LogError
+from pyraft.host.replica.replica import Replica
+from pyraft.host.replica.snapshots.state_files import StateFiles
+from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotReader
+from raftpb import Message
+from raftpb.enums import MSG_APP, MSG_HEARTBEAT, MSG_HEARTBEAT_RESP, MSG_PRE_VOTE, MSG_SNAP
+
+logger = logging.getLogger("pyraft.host.driver")
+
+HOLD_SECONDS: Final = 0.002
+_HEARTBEATS: Final = (MSG_HEARTBEAT, MSG_HEARTBEAT_RESP)
+
+
+class Sender:
+    """The messages, snapshots and announcements of one group. Making it announces `levels`, and that it is behind."""
+
+    def __init__(self, replica: Replica, files: StateFiles, levels: Levels) -> None:
+        self.files = files
+        self._replica = replica
+        self._kept: list[Message] = []
+        """Messages that wait until a membership change is durable."""
+        self._in_flight: dict[int, tuple[int, int]] = {}
+        """By follower, the term and the index of the last append with entries that it has not answered."""
+        self._held: dict[int, Message] = {}
+        """By follower, an empty append."""
+        self._timer: asyncio.TimerHandle | None = None
+        self._forwarding: dict[int, int] = {}
+        """Followers that have forwarded a proposal, and the ticks for which they get empty appends at once."""
+        self._levels: Levels = {name: level for name, level in {BEHIND: 1, **levels}.items() if level}
+        replica.network.announce(replica.group, self._levels)
+        replica.life.on_refusal(self._note_refusal)
+
+    # -- messages
+
+    def send(self, messages: list[Message]) -> None:
+        """Send the messages of a Ready, as the module says."""
+        replica = self._replica
+        if replica.life.suspended:
+            return
+        if replica.log.changes_under_way:
+            self._kept += [one for one in messages if one.type not in _HEARTBEATS]
+            messages = [one for one in messages if one.type in _HEARTBEATS]
+        for message in messages:
+            if message.type is MSG_APP:
+                self._send_append(message)
+            else:
+                self._send_other(message)
+
+    def _send_append(self, append: Message) -> None:
+        to = append.to
+        if append.entries:
+            if self._in_flight.get(to) == (place := (append.term, append.index)):
+                append = Message(
+                    MSG_APP, to, append.from_, append.term, append.log_term, append.index, commit=append.commit
+                )
+            self._in_flight[to] = place
+        if not append.entries and to not in self._forwarding:
+            self._held[to] = append
+            if self._timer is None:
+                self._timer = asyncio.get_running_loop().call_later(HOLD_SECONDS, self._send_held)
+            return
+        if to in self._held:
+            self._take_held(to)
+        self._transmit_append(append)
+
+    def _transmit_append(self, append: Message) -> None:
+        replica = self._replica
+        if not (replica.state.members.has_priorities and self.is_too_old(append.to)):
+            replica.network.send(replica.group, append)
+
+    def _send_other(self, message: Message) -> None:
+        replica, kind = self._replica, message.type
+        if message.to in self._held:
+            self._transmit_append(self._take_held(message.to))
+        if kind is MSG_PRE_VOTE and replica.network.waits_for_better_voter(replica.group):
+            return
+        may_wait = kind is MSG_HEARTBEAT_RESP and not message.context  # with many groups: a quarter fewer frames
+        replica.network.send(replica.group, message, replica.tick_seconds / 2 if may_wait else 0.0)
+
+    def is_too_old(self, id: int) -> bool:
+        """Return True if node `id` has not announced that it can read this log. It would apply a change of priorities
+        as a refused one, and have other members from then on. So it gets no entries, and is not heard.
+        """
+        return self._replica.state.members.has_priorities and not self._replica.host_announces(id, PRIORITIES)
+
+    def _take_held(self, to: int) -> Message:
+        held = self._held.pop(to)
+        if not self._held:
+            self._drop_held()
+        return held
+
+    def _send_held(self) -> None:
+        held = list(self._held.values())
+        self._drop_held()
+        for append in held:
+            self._transmit_append(append)
+
+    def _drop_held(self) -> None:
+        self._held.clear()
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def send_kept(self, _: LogError | None) -> None:
+        """Send what waited for membership changes, if none is left."""
+        if not self._replica.log.changes_under_way:
+            kept, self._kept = self._kept, []
+            self.send(kept)
+
+    def forget_append(self, id: int) -> None:
+        """Let the next append to node `id` be whole: it has answered, or something was lost."""
+        self._in_flight.pop(id, None)
+
+    def note_forwarded(self, id: int) -> None:
+        """Take note that callers on node `id` wait to learn of a commit."""
+        self._forwarding[id] = 2
+
+    def on_tick(self) -> None:
+        """Time passed."""
+        if self._forwarding:
+            self._forwarding = {id: ticks - 1 for id, ticks in self._forwarding.items() if ticks > 1}
+
+    def _note_refusal(self) -> None:
+        if self._replica.life.suspended:
+            self._drop_held()
+        self.announce_own(BEHIND, 1)
+
+    def stop(self) -> None:
+        """Send nothing more; but the last commit index, unless the group has failed."""
+        self._kept.clear()
+        (self._send_held if self._replica.life.cause is None else self._drop_held)()
+
+    # -- announcements
+
+    def announce(self, name: str, level: int) -> None:
+        """Announce a level of the application's. Raises TypeError, ValueError."""
+        self._levels = with_level(self._levels, name, level)
+        self._replica.network.announce(self._replica.group, self._levels)
+
+    def announce_own(self, name: str, level: int) -> None:
+        """Announce a level of the host's, if it has changed."""
+        if level != self._levels.get(name, 0):
+            self._levels = {key: one for key, one in {**self._levels, name: level}.items() if one}
+            self._replica.network.announce(self._replica.group, self._levels)
+
+    # -- snapshots
+
+    async def send_snapshot(self, message: Message) -> None:
+        """Give it to the network with its files, which may be those of another snapshot that will do as well.
+
+        Source: etcd server createMergedSnapshotMessage.
+        """
+        assert message.snapshot is not None
+        try:
+            message.snapshot = (await self.files.open_for(message.to, message.snapshot)).snapshot()
+        except (OSError, SnapshotDamagedError) as error:
+            logger.warning("group %s: no snapshot can be sent to node %d: %s", self._replica.name, message.to, error)
+            if isinstance(error, SnapshotDamagedError):
+                self.files.note_damage()
+            self.report_snapshot(message.to, False)
+        else:
+            self._send_other(message)
+
+    def report_snapshot(self, id: int, ok: bool) -> None:
+        """Report to the core whether a snapshot has arrived at `id`."""
+        self.files.begun.report(id, ok)
+        self._replica.node.report_snapshot(id, SnapshotStatus.SnapshotFinish if ok else SnapshotStatus.SnapshotFailure)
+        self._replica.wake()
+
+    async def offer_files(self, to: int, index: int) -> tuple[Message, SnapshotReader]:
+        """Return a snapshot at `index` or later for `to`, which has lost its state. Raises StepError, OSError."""
+        replica = self._replica
+        if replica.state.index < index:
+            raise StepError(
+                f"expected a question for at most index {replica.state.index}, got {index}; ask again later"
+            )
+        reader = await self.files.open_files(index)
+        return Message(MSG_SNAP, to, replica.id, replica.node.basic_status().term, snapshot=reader.snapshot()), reader

@@ -1,0 +1,70 @@
+"""HostNetwork: the `Network` of a host's groups. It owns which nodes the transport connects to on their behalf."""
+
+from __future__ import annotations
+
+from pyraft.host.base.announcements import REQUEST_BYTES, Announcements, Levels
+from pyraft.host.net.nodes import NodeTable
+from pyraft.host.net.transport import Transport
+from pyraft.host.runtime.lost_leaders import LostLeaders
+from pyraft.host.runtime.peers import GroupPeers
+from pyraft.host.runtime.routing import Routing
+from raftpb import Message
+
+
+class HostNetwork:
+    """`pyraft.host.replica.network` describes the methods. `request_bytes`: the longest that this node takes."""
+
+    def __init__(
+        self,
+        nodes: NodeTable,
+        transport: Transport,
+        routing: Routing,
+        announcements: Announcements,
+        lost_leaders: LostLeaders,
+        request_bytes: int,
+    ) -> None:
+        self.peers = GroupPeers(transport)
+        self._node = nodes.me.id
+        self._nodes = nodes
+        self._transport = transport
+        self._routing = routing
+        self._announcements = announcements
+        self._lost_leaders = lost_leaders
+        self._request_bytes = request_bytes
+
+    def send(self, group: int, message: Message, delay: float = 0.0) -> None:
+        """See `Network`."""
+        self._transport.send(group, self._routing.founding_of(group), message, delay)
+
+    def waits_for_better_voter(self, group: int) -> bool:
+        """See `Network`."""
+        return self._lost_leaders.holds_back(group)
+
+    def set_peer(self, group: int, id: int, address: str) -> None:
+        """See `Network`."""
+        if id == self._node:
+            return
+        if address:
+            self._nodes.hint(id, address)
+        self.peers.add(group, id)
+
+    def forget_peer(self, group: int, id: int) -> None:
+        """See `Network`."""
+        if id != self._node:
+            self.peers.remove(group, id)
+
+    def wake_group(self, group: int) -> None:
+        """See `Network`."""
+        self._routing.rest.wake(group)
+
+    def announce(self, group: int, levels: Levels) -> None:
+        """See `Network`."""
+        self._announcements.announce(group, {**levels, REQUEST_BYTES: self._request_bytes})
+
+    def announced(self, group: int, id: int) -> Levels:
+        """See `Network`."""
+        return self._announcements.of(group, id)
+
+    def send_digest(self, group: int, members: frozenset[int], index: int, digest: bytes) -> None:
+        """See `Network`."""
+        self._routing.send_digest(group, members, index, digest)
