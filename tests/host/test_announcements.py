@@ -43,7 +43,7 @@ def test_an_announcement_holds_for_one_opening_in_one_process() -> None:
         await asyncio.sleep(3)
         assert supported(hosts) == {1}, "a node that is down counts as it was"
         host = await hosts.start(3)
-        host.announce = lambda group, levels: None  # type: ignore[method-assign]
+        host._network.announce = lambda group, levels: None  # type: ignore[method-assign]
         await hosts.open_group(3, "main")  # as a release without announcements
         await hosts.until(lambda: hosts.group(1).announcements()[3] == {})
         assert hosts.group(1).supported("orders") == 0

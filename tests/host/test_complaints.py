@@ -18,7 +18,8 @@ PATIENCE = 50
 def without_leader(number: int) -> Any:
     """A group of three on node 1, as far as complaints look at it."""
     members = Members(ConfState(voters=(1, 2, 3)))
-    quiet = {"leader": 0, "is_removed": False, "is_resting": False, "suspended": "", "write_ticks": 0}
+    quiet = {"leader": 0, "is_resting": False, "log": SimpleNamespace(ticks_under_way=0)}
+    quiet["life"] = SimpleNamespace(is_removed=False, suspended="")
     return SimpleNamespace(id=1, group=number, name=f"g{number}", members=members, **quiet)
 
 
@@ -98,7 +99,7 @@ def test_a_disk_that_hangs_is_named_once(caplog: pytest.LogCaptureFixture) -> No
     for ticks in (PATIENCE - 1, PATIENCE, PATIENCE + 1, 0, PATIENCE):
         for group in groups.values():
             group.leader = 1
-            group.write_ticks = ticks
+            group.log.ticks_under_way = ticks
         complaints.on_ticks(1, groups)
     text = "no write to the log has ended for 5 s: the disk is overloaded, or hangs, and holds up group "
     assert caplog.messages == [f"{text}g1, g2, g3 and 2 more"] * 2

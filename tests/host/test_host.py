@@ -189,8 +189,6 @@ class TestGroupsComeAndGo:
         run(scenario())
 
     def test_what_it_used_is_given_back(self, tmp_path: Path) -> None:
-        """The short form of 500 groups on a busy cluster: `python -m benchmarks.memory groups`."""
-
         async def scenario() -> None:
             async with cluster(tmp_path, "main") as nodes:
 

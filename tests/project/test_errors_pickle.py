@@ -21,6 +21,7 @@ from raftpb.errors import InvalidReason
 SAMPLES = {
     "str": "text",
     "int": 3,
+    "RefusalCode": "version",
     "bool": True,
     "HTTPStatus": HTTPStatus.CONFLICT,
     "Path": Path("somewhere"),

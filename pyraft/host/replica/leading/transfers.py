@@ -96,8 +96,8 @@ class Transfers:
         """The last one, until there is a new leader."""
         self._back_offs: dict[int, BackOff] = {}
         """By target."""
-        self._succeeded = 0
-        """The target of the last attempt, if it has become the leader."""
+        self._succeeded: frozenset[int] = frozenset()
+        """The targets that have become the leader at the last attempt."""
         self._disk = SlowDisk(replica.options.election_ticks)
         self._slow_until = float("-inf")
 
@@ -131,12 +131,13 @@ class Transfers:
         if is_in_flight and (attempt is None or attempt.reason >= reason or attempt.target == target):
             return False
         back_off, must_go = self.back_off(target), reason >= Reason.DRAINING
-        if not (back_off.is_over(now, self._timeout) or (must_go and self._succeeded == target)):
+        if not (back_off.is_over(now, self._timeout) or (must_go and target in self._succeeded)):
             return False
         until = now + ticks * replica.tick_seconds
         if self._ask_core(_Attempt(reason, target, until)):
             return False
-        self._back_offs[target], self._succeeded = back_off.after_attempt(until, self._timeout), 0
+        self._back_offs[target] = back_off.after_attempt(until, self._timeout)
+        self._succeeded -= {target}
         return True
 
     def _ask_core(self, attempt: _Attempt) -> str:
@@ -151,7 +152,7 @@ class Transfers:
         """Take note that there is a new leader, or the same in another term."""
         attempt, self._attempt = self._attempt, None
         if attempt is not None and attempt.target == self._replica.leadership.leader:
-            self._succeeded = attempt.target
+            self._succeeded |= {attempt.target}
 
     # -- the reasons that need nothing but this group
 
