@@ -14,6 +14,7 @@ from unittest.mock import patch
 
 from pyraft.host import GroupOptions, LogStore, MemoryLog, SnapshotStore, backup
 from pyraft.host.log.interface import Record, Write
+from pyraft.host.snapshots import new_directory
 from pyraft.host.snapshots.files import Files
 from pyraft.service import Service, Settings
 from pyraft.service.machine import Machine
@@ -105,20 +106,24 @@ class SimulatedCluster(Cluster):
         return _parts_of(self._replay(self.members[0], index))
 
     def _fill_disk(self, node: ClusterNode, path: Path) -> None:
-        """Run the real `restore`, with a virtual disk in place of its directory."""
+        """Run the real `restore`, with a virtual disk for the log and the snapshots of its directory."""
+        files = node._disk.files
 
-        def open_log(_: Path, **identity: Any) -> LogStore:
+        def open_log(directory: Path, **identity: Any) -> LogStore:
+            directory.mkdir()
+            (directory / "raft.mark").touch()  # a restore ends by moving it
             number = self._loop.random.getrandbits(61)
             make_log = partial(MemoryLog, random=lambda _: number, **identity)
             node._disk = VirtualDisk(node.id, self._loop.random, self._loop.spend, make_log)
+            node._disk.files = files
             return node._disk.open()
 
-        settings = node.settings
-        with patch.multiple(
-            backup, find_kind=lambda _: SimpleNamespace(open=open_log), snapshots_in=lambda _: _snapshots_of(node)
+        settings, directory = node.settings, path.with_name(f"node-{node.id}")
+        with (
+            patch.object(backup, "find_kind", lambda _: SimpleNamespace(open=open_log)),
+            patch.object(new_directory, "snapshots_in", lambda _: _snapshots_of(node)),
         ):
-            unused = path.with_name("unused")
-            backup.restore(path, unused, cluster=settings.cluster, node=node.id, founders=settings.founders)
+            backup.restore(path, directory, cluster=settings.cluster, node=node.id, founders=settings.founders)
 
     # -- snapshots
 

@@ -215,6 +215,13 @@ def test_the_command_finds_nothing_and_a_seed_is_the_same_run_in_another_process
     assert (f"trace {result.trace_hash}\n" in done.stdout, done.stderr) == (True, "")
 
 
+@pytest.mark.long
+def test_a_run_with_a_restore_keeps_the_laws():
+    runs = islice((one for one in map(PartsRun, count(1)) if restores(one.options())), 10)
+    result = next(one for one in map(simulate, runs) if one.violation or "restores" in one.counts)
+    assert result.violation is None
+
+
 def test_an_unknown_fault_is_refused():
     with pytest.raises(ValueError, match="got power"):
         PartsRun(1, ("crash", "power")).options()
