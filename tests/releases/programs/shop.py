@@ -19,8 +19,12 @@ import msgspec
 
 from pyraft.__main__ import main as pyraft
 from pyraft.host import GroupOptions
-from pyraft.host.replica import digests
 from pyraft.service import AsyncClient, LockTimeoutError, Service, Settings, State, command, query
+
+try:  # an internal module, so its path is no promise
+    from pyraft.host.replica.machine import digests
+except ImportError:
+    from pyraft.host.replica import digests
 
 
 class Kind(Enum):
