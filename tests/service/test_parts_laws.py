@@ -222,6 +222,12 @@ def test_a_run_with_a_restore_keeps_the_laws():
     assert result.violation is None
 
 
+@pytest.mark.long
+def test_a_key_expires_in_time_after_a_question_for_the_time_has_waited_for_a_quorum():
+    """Both members start, one after the other, so neither can answer."""
+    assert simulate(PartsRun(107)).violation is None
+
+
 def test_an_unknown_fault_is_refused():
     with pytest.raises(ValueError, match="got power"):
         PartsRun(1, ("crash", "power")).options()

@@ -20,6 +20,8 @@ new leader begins with short ones."""
 _POLL_SECONDS: Final = 0.02
 _ANSWER_SECONDS: Final = 1.0
 """The longest that a node that has started waits for the step of another, and a leader that stops for its own."""
+_NO_STEP: Final = ASK - 1
+"""No step has this number, so one that follows it changes nothing."""
 
 
 def milliseconds(name: str, seconds: float, least: float = 0.001) -> int:
@@ -95,12 +97,21 @@ async def _ask(node: LocalNode) -> None:
     await node.group.read()
     if node.state(PartsState).next_step() is None or node.group.members.ids == {node.id}:
         return
-    began = now()
-    await node.call(PartsState.step, ASK, 0)
+    seconds = await _answer_seconds(node, ASK)
     with suppress(TimeoutError):  # nobody answers if all have just started
-        async with asyncio.timeout(min(_SHORTEST_STEP / 1000 + 2 * (now() - began), _ANSWER_SECONDS)):
-            while node.state(PartsState).clock.is_asked:
-                await node.changed()
+        async with asyncio.timeout(seconds):
+            if seconds > _ANSWER_SECONDS / 2:  # the question may have waited for a quorum: measure again
+                seconds = await _answer_seconds(node, _NO_STEP)
+            async with asyncio.timeout(seconds):
+                while node.state(PartsState).clock.is_asked:
+                    await node.changed()
+
+
+async def _answer_seconds(node: LocalNode, after: int) -> float:
+    """Propose a step that counts no time. Return how long to wait for that of another node, judging by this one."""
+    began = now()
+    await node.call(PartsState.step, after, 0)
+    return min(_SHORTEST_STEP / 1000 + 2 * (now() - began), _ANSWER_SECONDS)
 
 
 async def _step(node: LocalNode, term: int) -> bool:
