@@ -17,7 +17,7 @@ from pyraft.admin import AdminClient, AdminError, UnavailableError
 pytestmark = pytest.mark.long
 
 SHOP = Path(__file__).parent / "programs" / "shop.py"
-ALARM = "differs|the last snapshot|failed|stopped"
+ALARM = "differs|(?<!what the leader has in its )snapshot|failed|stopped"  # but a node may be catching up
 
 
 class ShopNodes(Nodes):
