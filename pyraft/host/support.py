@@ -3,10 +3,12 @@
 outlive, report_crash, abort, QuietLog                tasks, transports, and log lines that a client can cause
 sync_directory, has_log, kind_of, refuse_traces       files in or beside a data directory
 errno_of, is_of_disk                                  what is behind an error of the system, SQLite or RocksDB
+crc32                                                 zlib's checksum, faster with the extra `fast`
 LATE_MILLISECONDS                                     the buckets of late ticks in `Host.figures`
 HELLO_BYTES, decode_hello, split_frame, Kind, Lane    what nodes send each other (docs/wire.md)
 """
 
+from pyraft.host.base.checksum import crc32
 from pyraft.host.base.figures import LATE_MILLISECONDS
 from pyraft.host.base.workers import outlive
 from pyraft.host.log.directory import errno_of, has_log, is_of_disk, kind_of, refuse_traces, sync_directory
@@ -24,6 +26,7 @@ __all__ = [
     "Lane",
     "QuietLog",
     "abort",
+    "crc32",
     "decode_hello",
     "errno_of",
     "has_log",

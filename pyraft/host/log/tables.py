@@ -14,13 +14,13 @@ from __future__ import annotations
 
 import sqlite3
 import struct
-import zlib
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from pyraft import MemoryStorage
+from pyraft.host.base.checksum import crc32
 from pyraft.host.identity import Identity
 from pyraft.host.log import format_1
 from pyraft.host.log.directory import DataDirectoryError, damaged, in_use, unusable
@@ -214,11 +214,11 @@ class Reader:
 def checksum(table: str, numbers: Sequence[object], *contents: object) -> int:
     """Return the CRC-32 over a row; -1 for values that no row of ours has."""
     try:
-        crc = zlib.crc32(struct.pack(f">{len(numbers)}q", *numbers), zlib.crc32(table.encode()))
+        crc = crc32(struct.pack(f">{len(numbers)}q", *numbers), crc32(table.encode()))
         for content in contents:
             if not isinstance(content, bytes):
                 return -1
-            crc = zlib.crc32(content, zlib.crc32(struct.pack(">q", len(content)), crc))
+            crc = crc32(content, crc32(struct.pack(">q", len(content)), crc))
     except struct.error:
         return -1
     return crc

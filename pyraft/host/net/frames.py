@@ -13,8 +13,8 @@ from collections.abc import Iterable, Iterator
 from enum import IntEnum
 from struct import Struct
 from typing import Final
-from zlib import crc32
 
+from pyraft.host.base.checksum import crc32
 from pyraft.host.identity import MAX_ADDRESS_BYTES, MAX_ID
 from pyraft.host.net.nodes import MAX_NAME_BYTES, Hello, Node, Refusal
 

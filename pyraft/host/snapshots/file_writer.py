@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import zlib
 from collections.abc import Callable
 from hashlib import blake2b
 from types import TracebackType
 from typing import Final
 
+from pyraft.host.base.checksum import crc32
 from pyraft.host.snapshots.files import Files
 from pyraft.host.snapshots.manifest import BLOCK_BYTES, File
 
@@ -24,7 +24,7 @@ class Sums:
 
     def add(self, block: bytes) -> None:
         """Take the next block."""
-        self._checks += zlib.crc32(block).to_bytes(4)
+        self._checks += crc32(block).to_bytes(4)
         self._digest.update(block)
 
     def file(self, name: str, size: int) -> File:

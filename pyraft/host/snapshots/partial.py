@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import zlib
 from contextlib import suppress
 from typing import Protocol
 
+from pyraft.host.base.checksum import crc32
 from pyraft.host.snapshots.file_writer import SYNC_BLOCKS
 from pyraft.host.snapshots.files import Files
 from pyraft.host.snapshots.manifest import BLOCK_BYTES, Blocks, File, Manifest
@@ -58,7 +58,7 @@ class Partial:
             data = self._files.read(f"{self._directory}/{file.name}", block * BLOCK_BYTES, size)
         except OSError:
             return False
-        return len(data) == size and zlib.crc32(data) == file.check(block)
+        return len(data) == size and crc32(data) == file.check(block)
 
     def size(self, number: int) -> int:
         """Return the length of a block. Raises ValueError if there is none of that number."""
@@ -68,7 +68,7 @@ class Partial:
     def put(self, number: int, data: bytes) -> None:
         """Take a block. Raises ValueError if it is not what the manifest says, OSError."""
         file, block = self._blocks.find(number)
-        if len(data) != file.block_size(block) or zlib.crc32(data) != file.check(block):
+        if len(data) != file.block_size(block) or crc32(data) != file.check(block):
             raise ValueError(f"expected block {number} as in the manifest, got another")
         path = f"{self._directory}/{file.name}"
         self._files.write(path, block * BLOCK_BYTES, data)

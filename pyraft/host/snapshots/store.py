@@ -19,7 +19,6 @@ import os
 import re
 import threading
 import time
-import zlib
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -28,6 +27,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final
 
+from pyraft.host.base.checksum import crc32
 from pyraft.host.membership import Members
 from pyraft.host.snapshots.block_file import BlockFile
 from pyraft.host.snapshots.file_writer import FileWriter, Sums
@@ -510,7 +510,7 @@ class SnapshotReader:
             data = self._files.read(path, block * BLOCK_BYTES, file.block_size(block))
         except OSError as error:
             raise SnapshotDamagedError(f"{path}: {error}") from error
-        if len(data) != file.block_size(block) or zlib.crc32(data) != file.check(block):
+        if len(data) != file.block_size(block) or crc32(data) != file.check(block):
             raise SnapshotDamagedError(f"{path}: block {block} has a wrong checksum")
         return data
 

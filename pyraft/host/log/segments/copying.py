@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import zlib
 from collections.abc import Iterator
 
+from pyraft.host.base.checksum import crc32
 from pyraft.host.log.directory import damaged
 from pyraft.host.log.segments import frames
 from pyraft.host.log.segments.files import Segment
@@ -73,6 +73,6 @@ class Copier:
                     yield from ((frames.COPIED, group, item) for item in frames.encode_entries(entries, first))
 
     def _checked(self, content: memoryview, location: Location) -> bytes:
-        if zlib.crc32(content) != location.crc:
+        if crc32(content) != location.crc:
             raise damaged(self.segment.path, f"the record at byte {location.at} is not what was written")
         return bytes(content)

@@ -17,11 +17,11 @@ entries has one term, and at most ITEM_BYTES unless a single entry is longer.
 from __future__ import annotations
 
 import struct
-import zlib
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from pyraft.host.base.checksum import crc32
 from pyraft.host.log.directory import damaged
 from raftpb import Entry, EntryType
 
@@ -85,7 +85,7 @@ class Frame(NamedTuple):
 def encode_header(number: int, salt: int) -> bytes:
     """Return the header of a segment."""
     text = _HEADER.pack(_MAGIC, FORMAT, number, salt, 0)[:-4]
-    return text + zlib.crc32(text).to_bytes(4)
+    return text + crc32(text).to_bytes(4)
 
 
 def decode_header(data: bytes | memoryview) -> Header | None:
@@ -93,7 +93,7 @@ def decode_header(data: bytes | memoryview) -> Header | None:
     if len(data) < HEADER_BYTES:
         return None
     magic, format, number, salt, crc = _HEADER.unpack_from(data)
-    if magic != _MAGIC or zlib.crc32(data[: HEADER_BYTES - 4]) != crc:
+    if magic != _MAGIC or crc32(data[: HEADER_BYTES - 4]) != crc:
         return None
     if format != FORMAT:
         raise ValueError(f"format {format}; this version reads {FORMAT}")
@@ -103,9 +103,9 @@ def decode_header(data: bytes | memoryview) -> Header | None:
 def encode_frame(salt: int, sequence: int, durable: int, previous: int, items: Sequence[Item]) -> bytes:
     """Return the bytes of a frame. Its checksum is `checksum_of` them."""
     head = FRAME.pack(salt, sequence, sequence - durable, len(items), previous)
-    table = [ITEM.pack(kind, group, len(data), zlib.crc32(data)) for kind, group, data in items]
+    table = [ITEM.pack(kind, group, len(data), crc32(data)) for kind, group, data in items]
     guarded = b"".join([head, *table])
-    return b"".join([zlib.crc32(guarded).to_bytes(4), guarded, *[data for _, _, data in items]])
+    return b"".join([crc32(guarded).to_bytes(4), guarded, *[data for _, _, data in items]])
 
 
 def checksum_of(frame: bytes) -> int:
@@ -123,7 +123,7 @@ def decode_frame(data: memoryview, at: int, salt: int) -> Frame | None:
     content_at = table_at + count * ITEM.size
     if found != salt or content_at > len(data) or behind > sequence:
         return None
-    crc = zlib.crc32(data[head_at:content_at])
+    crc = crc32(data[head_at:content_at])
     if crc != int.from_bytes(data[at:head_at]):
         return None
     items = list(ITEM.iter_unpack(data[table_at:content_at]))

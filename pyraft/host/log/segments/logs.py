@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import zlib
 from bisect import bisect_left
 from collections.abc import Iterator
 from functools import partial
@@ -10,6 +9,7 @@ from operator import attrgetter
 from threading import Lock
 
 from pyraft import CompactedError, WritableStorage
+from pyraft.host.base.checksum import crc32
 from pyraft.host.log import records
 from pyraft.host.log.directory import damaged
 from pyraft.host.log.segments import frames
@@ -80,6 +80,6 @@ class Logs:
         """Read an item, and check it."""
         segment = self._segment(location)
         content = segment.read(location.at, location.length)
-        if zlib.crc32(content) != location.crc:
+        if crc32(content) != location.crc:
             raise damaged(segment.path, f"the record at byte {location.at} is not what was written")
         return content

@@ -15,11 +15,11 @@ Source: the torn tail of etcd's WAL (wal/repair.go), which is cut without the qu
 from __future__ import annotations
 
 import struct
-import zlib
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from pyraft.host.base.checksum import crc32
 from pyraft.host.identity import Identity
 from pyraft.host.log import records
 from pyraft.host.log.directory import DataDirectoryError, damaged
@@ -135,7 +135,7 @@ class _Reader:
     def _replay(self, segment: Segment, data: bytes, sequence: int) -> None:
         """Take the frames, up to the first that is none. `sequence`: that of the first, if it is known."""
         found, view, at = self.found, memoryview(data), frames.HEADER_BYTES
-        crc32, salt = zlib.crc32, segment.salt
+        salt = segment.salt
         while self._next is None:
             frame = decode_frame(view, at, salt)
             if frame is None or frame.previous != found.crc or frame.sequence != (sequence or frame.sequence):

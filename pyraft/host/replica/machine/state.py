@@ -7,12 +7,12 @@ concerns. Nothing here knows whether anybody on this node waits for it.
 from __future__ import annotations
 
 import struct
-import zlib
 from collections.abc import Sequence
 from dataclasses import dataclass
 from hashlib import blake2b
 from typing import Any, Final, cast
 
+from pyraft.host.base.checksum import crc32
 from pyraft.host.base.requests import Batch, Item, Kind, Registration, decode_entry
 from pyraft.host.base.sessions import MAX_REPLIES, MAX_REPLY_BYTES, Outcome, Refusal, Session, Sessions
 from pyraft.host.errors import ChangeRefusedError
@@ -160,7 +160,7 @@ class ReplicaState:
                 raise ValueError(
                     f"expected {len(commands.requests)} replies from the state machine, got {len(replies)}"
                 )
-            self.replies_crc = zlib.crc32(b"".join(commands.take(replies)), self.replies_crc)
+            self.replies_crc = crc32(b"".join(commands.take(replies)), self.replies_crc)
         self._problem = before
         return decided
 
