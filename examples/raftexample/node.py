@@ -33,6 +33,7 @@ from pyraft.host import (
     NotServedError,
     new_event_loop,
     serve_clients,
+    tune_garbage_collector,
 )
 from pyraft.host.support import QuietLog, is_of_disk
 
@@ -277,6 +278,7 @@ async def run(options: Settings) -> int:
         return 0
     except Exception as error:
         return report(error, is_starting=True)
+    tune_garbage_collector()
     node.host.failure.add_done_callback(lambda _: stop.set())
     if options.go_compat:
         removal = asyncio.create_task(wait_until_removed(node.host, node.group))

@@ -13,7 +13,7 @@ from functools import partial
 from importlib import import_module
 from typing import Final
 
-from pyraft.host import DataDirectoryError, GroupOptions, Host, HostOptions, new_event_loop
+from pyraft.host import DataDirectoryError, GroupOptions, Host, HostOptions, new_event_loop, tune_garbage_collector
 from pyraft.user_input import argument, escape_record, typed_list, typed_members, typed_path, typed_text
 
 from . import certificates, exits, settings
@@ -150,6 +150,7 @@ async def _run(options: HostOptions, group_options: GroupOptions, state: StateOp
                 problem=node.why_not_ready,
             )
             await stack.enter_async_context(await admin)
+        tune_garbage_collector()
         raise await node.host.failure
 
 

@@ -48,7 +48,7 @@ from pyraft.host.errors import (
     UnknownGroupError,
     VersionError,
 )
-from pyraft.host.event_loop import new_event_loop
+from pyraft.host.event_loop import new_event_loop, tune_garbage_collector
 from pyraft.host.group import Group, GroupStatus, NodeAddresses
 from pyraft.host.host import Host
 from pyraft.host.identity import cluster_id, normalize_address
@@ -149,4 +149,5 @@ __all__ = [
     "open_sqlite",
     "run_stream",
     "serve_clients",
+    "tune_garbage_collector",
 ]

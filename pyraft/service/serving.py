@@ -10,7 +10,7 @@ import signal
 import sys
 from typing import Any, Final
 
-from pyraft.host import GroupError, new_event_loop
+from pyraft.host import GroupError, new_event_loop, tune_garbage_collector
 from pyraft.service.service import Service, end_process
 
 logger = logging.getLogger(__name__)
@@ -78,6 +78,7 @@ async def _run(service: Service) -> int:
     except GroupError as error:
         print(f"pyraft: {error}", file=sys.stderr)
         return 1
+    tune_garbage_collector()
     try:
         await asyncio.wait([stopped, host.failure], return_when=asyncio.FIRST_COMPLETED)
     finally:
