@@ -131,9 +131,10 @@ class Node:
         options = self.options
         asyncio.get_running_loop().set_exception_handler(self._end_on_error)
         self._clients = ClientListener(options.max_clients, IDLE_SECONDS, credentials.clients)
+        snapshot_entries = options.snapshot_count or GroupOptions().snapshot_entries
         group_options = GroupOptions(
-            snapshot_entries=options.snapshot_count,
-            catch_up_entries=options.snapshot_count // 2,
+            snapshot_entries=snapshot_entries,
+            catch_up_entries=snapshot_entries // 2,
             max_client_sessions=MAX_SESSIONS,
             promise_lease=options.lease != "off",
             lease_reads=options.lease == "read",
