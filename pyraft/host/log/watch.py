@@ -3,8 +3,9 @@
 The system lets a process write to an open file that has lost its name, and syncs it without an error. The next start
 would not find what was written, so a store asks its FileWatch before each commit.
 
-A check usually costs one `stat` of the directory, whose times change with every name in it, and one of each file whose
-size is watched.
+A check usually costs one `stat` of the directory, whose times change with every name in it, and one call for each
+file whose size is watched. That is `lseek` where the file's descriptor is known: after a `stat`, Linux may give the
+file a new time at its next write, and the sync then has to write the inode too.
 """
 
 from __future__ import annotations
@@ -24,17 +25,18 @@ seconds. So an unchanged time proves nothing until all names were checked this l
 
 @dataclass(slots=True)
 class WatchedFile:
-    """A file that this process has open. `size`: the least that it may have. `grows_to`: as in `FileWatch.add`."""
+    """A file that this process has open. `size`: the least that it may have. Others: as in `FileWatch.add`."""
 
     path: str
     inode: tuple[int, int]
     size: int
     grows_to: int
+    fd: int
 
     @staticmethod
-    def of(path: Path, found: os.stat_result, grows_to: int) -> WatchedFile:
+    def of(path: Path, found: os.stat_result, grows_to: int, fd: int = -1) -> WatchedFile:
         """Return the file at `path`, as it was `found`."""
-        return WatchedFile(str(path), (found.st_dev, found.st_ino), min(found.st_size, grows_to), grows_to)
+        return WatchedFile(str(path), (found.st_dev, found.st_ino), min(found.st_size, grows_to), grows_to, fd)
 
 
 class FileWatch:
@@ -59,11 +61,11 @@ class FileWatch:
 
     def add(self, name: str, *, fd: int = -1, grows_to: int = 0) -> None:
         """Watch the file `name`, which this process has open, as `fd` if that is given. `grows_to`: the file never
-        becomes shorter, unless it is longer than this.
+        becomes shorter, unless it is longer than this; checks then move the position of `fd`.
         """
         path = self._directory / name
         found = os.fstat(fd) if fd >= 0 else self._stat(path)
-        self._files[name] = WatchedFile.of(path, found, grows_to)
+        self._files[name] = WatchedFile.of(path, found, grows_to, fd)
         self._sized = [file for file in self._files.values() if file.grows_to]
 
     def forget(self, name: str) -> None:
@@ -78,7 +80,10 @@ class FileWatch:
         before, since, is_settled = self._seen
         if stamp == before and is_settled:
             for file in self._sized:
-                self.check_file(file)
+                if file.fd < 0:
+                    self.check_file(file)
+                else:
+                    self._check_size(file, os.lseek(file.fd, 0, os.SEEK_END))
             return
         for file in self._files.values():
             self.check_file(file)
@@ -95,9 +100,12 @@ class FileWatch:
         found = self._stat(file.path)
         if (found.st_dev, found.st_ino) != file.inode:
             raise self._error(Path(file.path), "was replaced while it was in use")
-        if found.st_size < file.size:
+        self._check_size(file, found.st_size)
+
+    def _check_size(self, file: WatchedFile, size: int) -> None:
+        if size < file.size:
             raise self._error(Path(file.path), "was truncated or overwritten while it was in use")
-        file.size = min(found.st_size, file.grows_to)
+        file.size = min(size, file.grows_to)
 
     def _stat(self, path: Path | str) -> os.stat_result:
         try:
