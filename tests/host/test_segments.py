@@ -30,7 +30,7 @@ from pyraft.host.log.directory import DataDirectoryError
 from pyraft.host.log.interface import GroupRecord, LogStore, NodesRecord, Write
 from pyraft.host.log.segments import files, frames, store
 from pyraft.host.log.writer import LogError
-from raftpb import HardState
+from raftpb import Entry, HardState
 
 IDS = (1, 2, 3, 2**63 - 1)
 
@@ -142,6 +142,78 @@ def test_space_is_bounded_while_a_group_rests(tmp_path: Path, monkeypatch: pytes
         assert log.load(2).entries(1, 11, 1 << 60) == entries(1, 10, size=1000)
     assert max(sizes) < 3 * max(needed, 16 << 10) + (32 << 10)
     assert max(sizes[15:]) <= max(sizes[:15]), "it does not grow"
+
+
+class Cycles:
+    """Writes entries of 1,000 bytes to group 1, in commits of ten."""
+
+    def __init__(self, log: LogStore, directory: Path) -> None:
+        self.log, self.directory, self.index = log, directory, 0
+        log.commit([group(1), group(2)])
+
+    def write(self, count: int, *, keeping: int = 0) -> None:
+        """`keeping`: a snapshot after each commit leaves so many."""
+        for _ in range(count // 10):
+            self.index += 10
+            ten = [Entry(term=1, index=index, data=bytes(1000)) for index in range(self.index - 9, self.index + 1)]
+            self.commit(Write(1, ten, HardState(1, 0, self.index)))
+            if keeping:
+                self.compact(keeping)
+
+    def compact(self, keeping: int = 0) -> None:
+        self.commit(Write(1, snapshot=snapshot(self.index), compact_to=self.index - keeping))
+
+    def commit(self, record: Write | GroupRecord) -> None:
+        self.log.commit([record])
+        for _ in range(3):
+            self.log.maintain()
+
+    def size(self) -> int:
+        return sum(path.stat().st_size for path in segments(self.directory))
+
+
+@pytest.fixture
+def cycles(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cycles]:
+    monkeypatch.setattr(store, "LEAST_SEGMENT_BYTES", 16 << 10)
+    monkeypatch.setattr(files, "ZEROED_BYTES", 4 << 10)
+    with closing(SegmentsPlace(tmp_path).open()) as log:
+        yield Cycles(log, tmp_path)
+
+
+def test_the_files_of_one_cycle_serve_the_next(cycles: Cycles, monkeypatch: pytest.MonkeyPatch) -> None:
+    for _ in range(4):
+        cycles.write(1000)
+        cycles.compact()
+    before = cycles.size()
+    monkeypatch.setattr(Path, "unlink", lambda path: pytest.fail(f"{path} was deleted"))
+    for _ in range(4):
+        cycles.write(1000)
+        cycles.compact()
+    assert 1_000_000 < before <= cycles.size() < 2_600_000
+
+
+def test_space_is_given_back_after_a_smaller_cycle(cycles: Cycles) -> None:
+    cycles.write(3000)
+    cycles.compact()
+    assert cycles.size() > 3_000_000
+    cycles.write(100)
+    cycles.compact()
+    cycles.write(50)
+    assert cycles.size() < 600_000
+
+
+def test_space_is_given_back_if_the_log_stays_short(cycles: Cycles) -> None:
+    cycles.write(1000)
+    cycles.compact(50)
+    cycles.write(2700, keeping=50)
+    assert cycles.size() < 300_000
+
+
+def test_the_space_of_a_destroyed_group_is_given_back_at_once(cycles: Cycles) -> None:
+    cycles.write(3000)
+    cycles.compact(1000)
+    cycles.commit(GroupRecord(1, "group 1", 7, is_destroyed=True))
+    assert cycles.size() < 600_000
 
 
 # -- old entries

@@ -5,8 +5,9 @@
 
 Space: beyond the last one, segments hold at most COPY_AT times the bytes that are needed. Where an idle group, or one
 that keeps entries for a slow follower, has little in a segment, that little is written once more, a part with each
-commit, so that no commit waits long for it, and the segment goes. Some of those that are not needed wait to be used
-again: a file that is overwritten is synced faster than a new one.
+commit, so that no commit waits long for it, and the segment goes. Those that are not needed wait to be used again,
+because a file that is overwritten is synced faster than a new one. They are deleted as far as all segments have more
+than KEPT_AT times what is needed now, or what was needed at the end of the last cycle (`_Cycles`) if that is more.
 
 Errors of the file system pass through as they are; `pyraft.host.log.writer` decides what they mean. After the first,
 the store neither writes nor reads any more until it is opened again.
@@ -39,12 +40,12 @@ from pyraft.host.log.transaction import CheckedStore, Contents, LogSummary, Tran
 from pyraft.user_input import StrPath, as_path
 
 SEGMENT_BYTES: Final = 64 << 20
-"""The length at which a segment is full. It is shorter if less is needed: a quarter of that."""
+"""The length of a full segment. It is shorter if less is needed, or was in the last cycle: an eighth of that."""
 LEAST_SEGMENT_BYTES: Final = 1 << 20
 COPY_AT: Final = 2
 """Times the bytes that are needed which segments hold before some of them is copied."""
 KEPT_AT: Final = 2.5
-"""Times the bytes that are needed which all segments have before one that waits to be used again is deleted."""
+"""Times the bytes that are needed, or were in the last cycle, which all segments have before a free one is deleted."""
 
 _LEAST_COPIED: Final = 64 << 10
 """Bytes of the oldest segment that are looked at with each commit, at least, when it has to go."""
@@ -69,6 +70,32 @@ def open_offline(directory: Path) -> SegmentLog:
     Raises DataDirectoryError as `open_segments`, or if there is none.
     """
     return _open(directory, None, secrets.randbits)
+
+
+class _Cycles:
+    """Remembers how much the log held before its last snapshot: it will most likely grow to that again.
+
+    A cycle ends when less than half is needed of the most that was. The next one replaces it, however small that is.
+    """
+
+    def __init__(self) -> None:
+        self.last = 0
+        """The most bytes that were needed in the last cycle; 0 once that says nothing about the next."""
+        self._most = 0
+        self._written = 0
+        self._logs = 0
+
+    def note(self, needed: int, written: int, logs: int) -> None:
+        """Take the bytes that are needed now, those that were written since the last call, and the number of logs."""
+        self._written += written
+        if logs < self._logs:  # what a destroyed group held does not come again
+            self.last = self._most = 0
+        elif 2 * needed < self._most:
+            self.last, self._most, self._written = self._most, 0, 0
+        elif self._written > KEPT_AT * self.last:  # all that was kept has had its turn
+            self.last = 0
+        self._most = max(self._most, needed)
+        self._logs = logs
 
 
 class SegmentLog(CheckedStore):
@@ -104,6 +131,8 @@ class SegmentLog(CheckedStore):
         self._written = 0
         """Bytes that were written since the last `maintain`."""
         self._full_at = LEAST_SEGMENT_BYTES
+        self._head_bytes = 0
+        self._cycles = _Cycles()
         if not self._chain.segments:
             self._begin_segment()
         with self.transaction(sync=True) as transaction:
@@ -182,26 +211,37 @@ class SegmentLog(CheckedStore):
         held = [segment.number for segment in chain.segments if self._locations.live.get(segment.number)]
         if chain.segments:
             head.append((frames.HELD, 0, frames.encode_held(held)))
-        chain.begin_segment(head, self._take(free[0]) if free else None)
+        # The longest: if all took turns, each would grow to the full length.
+        chain.begin_segment(head, self._take(max(free, key=lambda one: one.size)) if free else None)
         self._held = frozenset(held)
-        needed = sum(self._locations.live.values())
-        self._full_at = max(LEAST_SEGMENT_BYTES, 8 * chain.last.end, min(SEGMENT_BYTES, needed // 8))
+        self._head_bytes = chain.last.end
+        self._choose_length()
+
+    def _choose_length(self) -> None:
+        """Decide when the last segment is full."""
+        needed = max(sum(self._locations.live.values()), self._cycles.last)
+        self._full_at = max(LEAST_SEGMENT_BYTES, 8 * self._head_bytes, min(SEGMENT_BYTES, needed // 8))
 
     def _make_space(self) -> None:
         """Delete segments of which nothing is needed; copy what is needed of one that holds little."""
         chain, live = self._chain, self._locations.live
         budget = _LEAST_COPIED + 2 * self._written
+        needed, cycle = sum(live.values()), self._cycles.last
+        self._cycles.note(needed, self._written, len(self._contents.logs))
         self._written = 0
-        needed = max(2 * self._full_at, sum(live.values()))
+        if self._cycles.last < cycle:
+            self._choose_length()
+        needed = max(2 * self._full_at, needed)
         size = sum(segment.size for segment in chain.segments)
         if size <= COPY_AT * needed:
             return
+        kept = KEPT_AT * max(needed, self._cycles.last)
         for segment in self._free_segments():
-            if size > KEPT_AT * needed:
+            if size > kept:
                 size -= segment.size
                 self._take(segment).close()
                 segment.path.unlink()
-        if size > KEPT_AT * needed and any(not live.get(number) for number in self._held):
+        if size > kept and any(not live.get(number) for number in self._held):
             self._begin_segment()  # its head names them no more, and then they can go
         held = [segment for segment in chain.segments[:-1] if live.get(segment.number)]
         if sum(segment.end for segment in held) <= COPY_AT * needed:
