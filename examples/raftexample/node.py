@@ -35,13 +35,14 @@ from pyraft.host import (
     serve_clients,
     tune_garbage_collector,
 )
-from pyraft.host.support import QuietLog, is_of_disk
+from pyraft.host.support import QuietLog, is_of_disk, report_crash
 
 from . import logs
 from .api import MAX_LINE_BYTES, MAX_VALUE_BYTES, HttpApi, check_command
 from .clients import ClientListener, is_of_client, with_any_url
 from .connections import Connection
 from .convert.record import data_directory
+from .founding import is_first_leader, raise_when_all_can
 from .operation.endpoints import Operation
 from .operation.events import Events
 from .operation.traffic import Traffic
@@ -93,6 +94,9 @@ class Node:
         self.client_port = 0
         self._is_founder = False
         """The store was new when this process began."""
+        self._was_empty = False
+        """The data directory had nothing of the store when this process began."""
+        self._founding: asyncio.Task[None] | None = None
         self._log = QuietLog(logger, time.monotonic)
         self._stream: ClientServer | None = None
         self._clients: ClientListener
@@ -140,6 +144,7 @@ class Node:
             lease_reads=options.lease == "read",
         )
         events = Events(self.store, self._begin_store)
+        self._was_empty = not self.host.founding_of(GROUP)
         self.group = await self.host.open_group(GROUP, self.store, options=group_options, listener=events)
         self._is_founder = not options.join and self.store.is_new
         traffic = Traffic()
@@ -198,6 +203,9 @@ class Node:
         """Have a new store get the format of new ones, as its first leader."""
         if self._is_founder and self.store.format < formats.FOUNDING:
             self.group.submit(raise_format(formats.FOUNDING))
+            if self._was_empty and is_first_leader(self.group):
+                self._founding = asyncio.create_task(raise_when_all_can(self.group, self.host.options.tick_seconds))
+                self._founding.add_done_callback(report_crash)
 
     def _make_node(self, config: Config) -> RawNode | NodeProxy:
         """Return the core, recorded if that was asked for."""
@@ -222,6 +230,8 @@ class Node:
         Every request gets an answer: what is not done after a second is answered when its group closes.
         """
         self.operation.health.leave()
+        if self._founding is not None:
+            self._founding.cancel()
         if self.group.leader == self.host.node and len(self.group.members.voters) > 1:
             try:
                 await self.group.transfer(seconds=_TRANSFER_TICKS * self.host.options.tick_seconds)

@@ -101,9 +101,7 @@ class Keyspace:
     def _set(self, key: bytes, value: bytes, revision: int) -> bool:
         """Write a value; return True if the key is new."""
         before = self.pairs.get(key)
-        hash = int.from_bytes(
-            blake2b(_HASHED.pack(len(key), revision) + key + value, digest_size=DIGEST_BYTES).digest()
-        )
+        hash = self._hash(key, value, revision)
         self.pairs[key] = (value, revision, hash)
         if before is None:
             self.size += PAIR_BYTES + len(key) + len(value)
@@ -112,3 +110,9 @@ class Keyspace:
         self.size += len(value) - len(before[0])
         self.hashes_sum += hash - before[2]
         return False
+
+    def _hash(self, key: bytes, value: bytes, revision: int) -> int:
+        """Return what a pair adds to the digest. Members of different releases compare it, so it must not change."""
+        hash = blake2b(_HASHED.pack(len(key), revision) + key, digest_size=DIGEST_BYTES)
+        hash.update(value)
+        return int.from_bytes(hash.digest())

@@ -27,7 +27,7 @@ def test_any_node_takes_any_request_and_nothing_is_lost_when_all_are_killed(tmp_
                 assert await at.client.get(1 + (number + 1) % 3, f"key{number}") == b"value %d" % number
             await at.client.delete(2, "key0")
             assert await at.client.get(3, "key0") is None
-            while (await at.client.describe(1))["format"] != store.formats.FOUNDING:
+            while (await at.client.describe(1))["format"] != store.NEWEST_FORMAT:
                 await asyncio.sleep(0.05)  # the first leader has asked for it
             before = await at.cluster.wait_until_equal(at.client)
             for id in at.cluster.nodes:

@@ -6,17 +6,19 @@ import asyncio
 import random
 import time
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from store_node import run, serving
 
-from examples.raftexample import ctl
+from examples.raftexample import ctl, node
 from examples.raftexample.chaos.template import Template
 from examples.raftexample.client import Client, RefusedError, UnavailableError, UnknownOutcomeError
 from examples.raftexample.cluster_processes import ClusterProcesses
 from examples.raftexample.load import Load
 from examples.raftexample.node import EXIT_REFUSED
+from examples.raftexample.settings import parse
 from examples.raftexample.store import (
     NEWEST_FORMAT,
     Store,
@@ -28,7 +30,7 @@ from examples.raftexample.store import (
     raise_format,
 )
 from examples.raftexample.store.commands import Outcome, Reply
-from pyraft.host import NewerVersionError, Request
+from pyraft.host import ChangeRefusedError, NewerVersionError, NotServedError, Request
 
 LIMITS = {3: 200_000, 4: 1_000_000}
 VERSIONS = f"""
@@ -119,7 +121,155 @@ def test_deletions_make_room_from_format_5_on(format, outcome):
     assert store.size == (2500 if outcome == Outcome.DONE else 2482)
 
 
-def test_a_format_is_raised_only_when_all_members_have_announced_it(tmp_path):
+class TestDigest:
+    VALUES = (b"", bytes(511), bytes(512), bytes(range(256)) * 300)
+
+    def filled(self, format: int) -> Store:
+        store = Store()
+        reply(store, raise_format(format))
+        for number, value in enumerate(self.VALUES):
+            reply(store, command(put(b"key %d" % number, value)))
+        return store
+
+    @pytest.mark.parametrize(
+        ("format", "digest"),
+        [
+            (3, "2e20846c2d78694eb71dee2ae711e2d8"),
+            (4, "2f20846c2d78694eb71dee2ae711e2d8"),
+            (5, "3020846c2d78694eb71dee2ae711e2d8"),
+            (6, "53bbaac6752c2741c1f025538248a136"),
+        ],
+    )
+    def test_that_of_a_format_never_changes(self, format: int, digest: str) -> None:
+        assert self.filled(format).digest().hex() == digest
+
+    @pytest.mark.parametrize("before", [3, 5, 6])
+    def test_it_is_the_same_after_an_upgrade_and_from_a_snapshot(self, before: int) -> None:
+        store, new, copy = self.filled(before), self.filled(6), Store()
+        encode, digest = store.capture(), store.digest()
+        reply(store, raise_format(6))
+        copy.install(encode())
+        assert copy.digest() == digest
+        copy.install(store.capture()())
+        for change in (delete(b"absent"), delete(b"key 3"), put(b"key 2", b"small"), put(b"key 0", VALUE)):
+            for one in (store, new, copy):
+                reply(one, command(change))
+            assert store.digest() == new.digest() == copy.digest()
+
+    def test_it_shows_any_difference_in_a_large_pair(self) -> None:
+        digests = set()
+        for key, value in ((b"a", VALUE), (b"b", VALUE), (b"a", VALUE + b"\0"), (b"a", VALUE[:-1] + b"\1")):
+            store = self.filled(6)
+            reply(store, command(put(key, value)))
+            digests.add(store.digest())
+        assert len(digests) == 4
+
+
+@pytest.mark.parametrize(("count", "size"), [(256, 10), (700, 10), (300, 5000)])
+def test_a_snapshot_of_several_slices_has_everything(count: int, size: int) -> None:
+    store, copy = Store(), Store()
+    for number in range(count):
+        reply(store, command(put(b"%d" % number, random.randbytes(size))))
+    copy.install(store.capture()())
+    assert (len(copy), copy.digest()) == (count, store.digest())
+    assert copy.changes(2, count) == store.changes(2, count)
+
+
+def test_a_new_store_gets_the_newest_format(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with serving(tmp_path) as ask:
+            while ask.node.store.format != NEWEST_FORMAT:
+                await asyncio.sleep(0.01)
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("format", [3, 4])
+def test_an_existing_store_does_not_even_if_it_is_empty(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, format: int
+) -> None:
+    async def scenario() -> None:
+        with monkeypatch.context() as patch:
+            patch.setattr(formats, "FOUNDING", format)
+            patch.setattr(node, "is_first_leader", lambda _: False)
+            async with serving(tmp_path) as ask:
+                while ask.node.store.format != format:
+                    await asyncio.sleep(0.01)
+        async with serving(tmp_path) as ask:
+            await asyncio.sleep(0.1)
+            assert (await ask("PUT", "/a", b""))[0] == 204
+            assert ask.node.store.format == formats.FOUNDING
+
+    run(scenario())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("third", ["late", "announces 5", "announces nothing", "late in an old store"])
+def test_the_founders_decide_the_format(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, third: str) -> None:
+    ports = ClusterProcesses(tmp_path, 3)
+    urls = [one.peer_url for one in ports.nodes.values()]
+    nodes: dict[int, node.Node] = {}
+
+    async def start(id: int, store: Store | None = None) -> None:
+        arguments = ["--id", str(id), "--cluster", ",".join(urls), "--port", "0", "--tick-ms", "50"]
+        one = node.Node(parse([*arguments, "--data-dir", str(tmp_path / f"d{id}")]))
+        one.store = one.store if store is None else store
+        await one.start()
+        nodes[id] = one
+
+    async def write(id: int) -> None:
+        while True:
+            with suppress(NotServedError):
+                await nodes[id].group.propose(command(put(b"a", VALUE)))
+                return
+            await asyncio.sleep(0.05)
+
+    async def founders() -> None:
+        if third == "late in an old store":
+            with monkeypatch.context() as patch:
+                patch.setattr(formats, "FOUNDING", 3)
+                await asyncio.gather(start(1), start(2))
+                await write(1)
+            for one in nodes.values():
+                one._is_founder = False
+            await start(3)
+            await write(3)
+            while nodes[3].group.leader != 3:
+                with suppress(ChangeRefusedError, NotServedError):
+                    await nodes[3].group.transfer(3)
+                await asyncio.sleep(0.05)
+        else:
+            await asyncio.gather(start(1), start(2))
+            await write(1)
+            await write(1)
+            assert nodes[1].store.format == formats.FOUNDING
+        if third.startswith("announces"):
+            old = Store()
+            old.versions = replace(old.versions, **({"newest": 5} if "5" in third else {"name": "other"}))
+            await start(3, old)
+            await write(3)
+            await asyncio.sleep(0.2)
+            await nodes.pop(3).stop()
+        if 3 not in nodes:
+            await start(3)
+        await write(3)
+        await asyncio.sleep(0.3)
+        await write(3)
+        assert (nodes[3].store.format == NEWEST_FORMAT) == (third == "late")
+
+    async def scenario() -> None:
+        try:
+            await founders()
+        finally:
+            await asyncio.gather(*(one.stop() for one in nodes.values()))
+
+    with ports:
+        run(scenario())
+
+
+def test_a_format_is_raised_only_when_all_members_have_announced_it(tmp_path, monkeypatch):
+    monkeypatch.setattr(node, "is_first_leader", lambda _: False)
+
     async def scenario():
         async with serving(tmp_path) as ask:
             ask.node.group.announce(formats.FEATURE, 0)

@@ -18,7 +18,8 @@ from __future__ import annotations
 import struct
 from enum import IntEnum
 from typing import Final, NamedTuple
-from zlib import crc32
+
+from pyraft.host.support import crc32
 
 FORMAT: Final = 3
 
@@ -75,7 +76,7 @@ class Reply(NamedTuple):
 
     def encode(self, command: bytes) -> bytes:
         """Return it as bytes, as the reply to `command`."""
-        return _REPLY.pack(*self, crc32(command))
+        return _REPLY.pack(self.outcome, self.revision, self.failed, crc32(command))
 
     @staticmethod
     def decode(data: bytes) -> Reply:
@@ -91,6 +92,11 @@ def done(revision: int, command: bytes) -> bytes:
     return _REPLY.pack(0, revision, 0, crc32(command))
 
 
+def revision_if_done(data: bytes) -> int:
+    """Return the revision in an encoded reply DONE; 0 for any other bytes."""
+    return int.from_bytes(data[1:9]) if len(data) == _REPLY.size and data[0] == 0 else 0
+
+
 def is_reply_to(data: bytes, command: bytes) -> bool:
     """Return whether the reply in `data` is one to `command`, and not to another."""
     return data[-_CHECKSUM_BYTES:] == crc32(command).to_bytes(_CHECKSUM_BYTES)
@@ -98,7 +104,12 @@ def is_reply_to(data: bytes, command: bytes) -> bool:
 
 def command(*items: bytes) -> bytes:
     """Return the command that consists of `items`, conditions first."""
-    return _FORMAT + b"".join(items)
+    return b"".join((_FORMAT, *items))
+
+
+def put_command(key: bytes, value: bytes, conditions: bytes = b"") -> bytes:
+    """Return `command(conditions, put(key, value))`, and copy the value only once."""
+    return b"".join((_FORMAT, conditions, _ITEM.pack(PUT, len(key), len(value)), key, value))
 
 
 def put(key: bytes, value: bytes) -> bytes:

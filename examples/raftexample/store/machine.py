@@ -145,7 +145,7 @@ class Store:
     def _carry_out(self, data: bytes) -> bytes:
         single = decode_put(data)
         if single is not None:
-            return self._put(data, *single)
+            return self._put(data, single[0], single[1])
         if data[:1] != _FORMAT:
             if data[:1] == formats.RAISE:
                 return self._raise_format(data)
@@ -203,7 +203,7 @@ class Store:
         to = formats.VERSIONS.requested(data)
         if to is None:
             return Reply(Outcome.NONSENSE).encode(data)
-        self._contents.format = max(self._contents.format, to)
+        self._contents.raise_format(to)
         return done(self._contents.revision, data)
 
     def digest(self) -> bytes:

@@ -10,6 +10,7 @@ The length of a deletion's value is DELETED. The keys are in order, so that whoe
 from __future__ import annotations
 
 import struct
+import time
 from collections.abc import Callable, Iterator
 from typing import Final
 
@@ -25,6 +26,11 @@ DELETED: Final = 0xFFFFFFFF
 _HEAD: Final = struct.Struct(">QQQ")
 _PAIR: Final = struct.Struct(">IIQ")
 
+_SLICE: Final = 256
+"""Pairs or events that are encoded without a pause."""
+_JOINED_BYTES: Final = 512 << 10
+_PAUSE_SECONDS: Final = 0.0001
+
 
 def encoder(contents: Contents) -> Callable[[], bytes]:
     """Keep the contents as they are; return the function that encodes them, for another thread."""
@@ -36,15 +42,35 @@ def encoder(contents: Contents) -> Callable[[], bytes]:
 
     def encode() -> bytes:
         parts = [magic, head]
-        for key in keys:
-            value, revision, _ = pairs[key]
-            parts += (_PAIR.pack(len(key), len(value), revision), key, value)
-        for revision, key, changed in events:
-            length = len(changed) if changed is not None else DELETED
-            parts += (_PAIR.pack(len(key), length, revision), key, changed or b"")
-        return b"".join(parts)
+        for begin in range(0, len(keys), _SLICE):
+            some: list[bytes] = []
+            for key in keys[begin : begin + _SLICE]:
+                value, revision, _ = pairs[key]
+                some += (_PAIR.pack(len(key), len(value), revision), key, value)
+            _end_slice(parts, some)
+        for begin in range(0, len(events), _SLICE):
+            some = []
+            for revision, key, changed in events[begin : begin + _SLICE]:
+                length = len(changed) if changed is not None else DELETED
+                some += (_PAIR.pack(len(key), length, revision), key, changed or b"")
+            _end_slice(parts, some)
+        return b"".join(parts)  # lets other threads run while it copies
 
     return encode
+
+
+def _end_slice(parts: list[bytes], some: list[bytes]) -> None:
+    """Add the parts of a slice to `parts`, and let the event loop have the interpreter.
+
+    Otherwise the loop would wait 5 ms for it after each of its system calls. Small parts are joined here, because the
+    last join holds the interpreter for a time that grows with their number. Large ones are not worth a second copy.
+    """
+    if sum(map(len, some)) <= _JOINED_BYTES:
+        parts.append(b"".join(some))
+    else:
+        parts += some
+    if len(some) == 3 * _SLICE:
+        time.sleep(_PAUSE_SECONDS)
 
 
 def decode(data: bytes) -> Contents:
