@@ -19,6 +19,16 @@ from pyraft.user_input import StrPath, as_path, typed_list, typed_text
 _LONGEST_SECONDS: Final = 365 * 86400
 _SHORTEST_TICK_SECONDS: Final = 1e-6
 
+
+class _Unset(int):
+    """The default of a limit. It reads as a number, and is told from the same number that somebody has set."""
+
+    __slots__ = ()
+
+
+_SNAPSHOT_ENTRIES: Final[int] = _Unset(10_000)
+_SNAPSHOT_BYTES: Final[int] = _Unset(16 << 20)
+
 if TYPE_CHECKING:
 
     class OptionalPath:
@@ -65,9 +75,10 @@ class HostOptions:
     """The directory of logs and snapshots; a `str` may begin with `~`, and is stored as a `Path`. None: in memory, for
     tests and caches; all is lost with the process."""
 
-    log: str = "sqlite"
-    """The kind of log in `data_dir`: `sqlite`, `segments`, or `rocksdb` (with the extra of that name). A directory
-    keeps its kind until `pyraft migrate-log` changes it. A log of your own goes to `Host.open`."""
+    log: str = ""
+    """The kind of log in `data_dir`: `segments`, `sqlite`, or `rocksdb` (with the extra of that name). Empty: the kind
+    that the directory has, and `segments` in a new one. A directory keeps its kind until `pyraft migrate-log` changes
+    it. A log of your own goes to `Host.open`."""
 
     founders: Mapping[int, str] = field(default_factory=dict)
     """The addresses of the founding nodes by id, including this one. Later the node asks them for the present addresses
@@ -118,7 +129,7 @@ class HostOptions:
             raise ValueError(f"node is {self.node}; expected a number from 1 to 2^63 - 1")
         if not self.cluster or len(self.cluster) > 100 or not self.cluster.isprintable():
             raise ValueError(f"cluster is {self.cluster!r}; expected a name of 1 to 100 printable characters")
-        if self.log not in DATA:
+        if self.log != "" and self.log not in DATA:
             raise ValueError(f"log is {self.log!r}; expected one of {', '.join(DATA)}")
         if self.founders and self.join:
             raise ValueError("founders and join are both given; a node founds a cluster, or joins one")
@@ -194,11 +205,14 @@ class GroupOptions:
     inflight_bytes: int = 16 << 20
     """Bytes of entries that one follower has not acknowledged yet."""
 
-    snapshot_entries: int = 10_000
-    """A snapshot is made after so many applied entries."""
+    snapshot_entries: int = _SNAPSHOT_ENTRIES
+    """A snapshot is made after so many applied entries. If it is not set, 10,000 is only a minimum with a log in
+    `segments` or `rocksdb`: the snapshot waits until the log has four times the size of the last one, or would take
+    five seconds to replay. That of a durable state machine does not wait."""
 
-    snapshot_bytes: int = 16 << 20
-    """A snapshot is also made after so many bytes of applied entries."""
+    snapshot_bytes: int = _SNAPSHOT_BYTES
+    """A snapshot is also made after so many bytes of applied entries. If it is not set, 16 MiB is a minimum in the same
+    way."""
 
     snapshot_seconds: float = 0.0
     """A snapshot is also made so many seconds after the first request that the last one lacks, even if the group rests
@@ -267,6 +281,12 @@ class GroupOptions:
         for name in ("max_request_bytes", "batch_bytes"):
             if getattr(self, name) > most:
                 raise ValueError(f"{name} is {getattr(self, name)}; expected at most {most}, or larger message_bytes")
+
+
+def firm_snapshot_limits(options: GroupOptions) -> tuple[int, int]:
+    """Return `snapshot_entries` and `snapshot_bytes` as far as somebody has set them; 0 for a default."""
+    entries, size = options.snapshot_entries, options.snapshot_bytes
+    return 0 if isinstance(entries, _Unset) else entries, 0 if isinstance(size, _Unset) else size
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -30,12 +30,12 @@ def refused(capsys: pytest.CaptureFixture[str], arguments: list[str], environmen
         ("5", "6", "7", 5),
         (None, "6", "7", 6),
         (None, None, "7", 7),
-        (None, None, None, 10_000),
+        (None, None, None, None),
     ],
     ids=["the command line", "the environment", "the file", "the default"],
 )
 def test_the_first_source_that_says_something_counts(
-    tmp_path: Path, flag: str | None, variable: str | None, key: str | None, counts: int
+    tmp_path: Path, flag: str | None, variable: str | None, key: str | None, counts: int | None
 ) -> None:
     file = tmp_path / "node.toml"
     file.write_text(f"snapshot-count = {key}\n" if key else "")

@@ -27,7 +27,7 @@ from .values import (
 
 DEFAULT_CLUSTER: Final = "http://127.0.0.1:9021"
 
-LOGS: Final = ("sqlite", "segments", "rocksdb")
+LOGS: Final = ("segments", "sqlite", "rocksdb")
 _MOST: Final = (1 << 63) - 1
 _LATER: Final[Any] = None
 """The default of what follows from other settings (`checks.complete`)."""
@@ -67,11 +67,11 @@ class Settings:
         default=_LATER, metadata=_about(typed_path, "D", "the data directory (default: raftexample-N)")
     )
     log: str = field(
-        default="sqlite",
+        default="",
         metadata=_about(
             choice(*LOGS),
             "KIND",
-            f"the kind of log, the same at every start: {', '.join(LOGS)}",
+            f"the kind of log: {', '.join(LOGS)} (default: that of the data directory; {LOGS[0]} in a new one)",
         ),
     )
 
@@ -139,7 +139,10 @@ class Settings:
         ),
     )
 
-    snapshot_count: int = field(default=10_000, metadata=_about(number(1, _MOST), "N", "entries between snapshots"))
+    snapshot_count: int | None = field(
+        default=None,
+        metadata=_about(number(1, _MOST), "N", "entries between snapshots (default: 10000; more with a large store)"),
+    )
     tick_ms: int = field(
         default=100,
         metadata=_about(

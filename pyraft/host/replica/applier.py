@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from functools import partial
+from typing import Final
 
 from pyraft import DrivenNode, LogWrite, ReadState, StepError
 from pyraft.host.base.apply_queue import CALL_SECONDS
@@ -33,8 +34,8 @@ from raftpb import Entry, Message, Snapshot
 
 logger = logging.getLogger("pyraft.host.driver")
 
-_REPLAYING = Phase.REPLAYING  # looked up once
-_APPLYING = Mode.APPLYING
+_REPLAYING: Final = Phase.REPLAYING  # looked up once
+_APPLYING: Final = Mode.APPLYING
 
 
 class Applier:
@@ -153,6 +154,7 @@ class Applier:
         entries = entries[: state.index - first + 1]
         for entry in entries:
             self.snapshots.note_applied(entry)
+        self.snapshots.note_apply_seconds(seconds)
         for decided in decisions:
             if isinstance(decided, Registered):
                 outbox.take_registration(decided.nonce, decided.session)

@@ -9,7 +9,7 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from pyraft.host.log.interface import LogStore
-from pyraft.host.log.kinds import find_kind
+from pyraft.host.log.kinds import choose_kind, find_kind
 from pyraft.host.log.memory import MemoryLog
 from pyraft.host.options import HostOptions
 
@@ -52,5 +52,5 @@ async def open_store(options: HostOptions, cluster_id: str) -> LogStore:
 def _open(options: HostOptions, cluster_id: str) -> LogStore:
     if options.data_dir is None:
         return MemoryLog(cluster=options.cluster, cluster_id=cluster_id, node=options.node)
-    open = find_kind(options.log).open
+    open = find_kind(choose_kind(options.data_dir, options.log)).open
     return open(options.data_dir, cluster=options.cluster, cluster_id=cluster_id, node=options.node)

@@ -4,6 +4,10 @@
 
 A durable state machine keeps its state itself: then the log names the host's part alone, once the state machine has
 synced its own, and `state_files` makes files of the whole state when a follower needs them.
+
+A snapshot costs as much as the state is large. So a limit that nobody has set is only a minimum, and the log first
+grows to a multiple of the last snapshot (thesis §5.1.2), as long as a start replays it soon. That is only done where
+a long log costs no memory, and where a snapshot is a copy of the state.
 """
 
 from __future__ import annotations
@@ -18,8 +22,9 @@ from pyraft.host.base.flag import Flag
 from pyraft.host.base.lifecycle import Lifecycle
 from pyraft.host.base.workers import as_error
 from pyraft.host.log.interface import Record, Write
+from pyraft.host.log.tail import TailStorage
 from pyraft.host.machine import DurableStateMachine
-from pyraft.host.options import GroupOptions
+from pyraft.host.options import GroupOptions, firm_snapshot_limits
 from pyraft.host.replica.machine.capture import Captured
 from pyraft.host.replica.machine.machine_owner import MachineOwner
 from pyraft.host.replica.snapshots.state_files import KEPT_SECONDS, StateFiles
@@ -29,6 +34,13 @@ from pyraft.host.snapshots.store import SnapshotStore
 from raftpb import Entry, Snapshot
 
 logger = logging.getLogger("pyraft.host.snapshots.making")
+
+LOG_PER_SNAPSHOT: Final = 4
+"""Times the size of the last snapshot to which the log grows."""
+REPLAY_SECONDS: Final = 5.0
+"""It grows no further once a start would need so long for it: to apply it as it was applied, and to read it."""
+_READ_SECONDS_PER_ENTRY: Final = 25e-6
+_READ_BYTES_PER_SECOND: Final = 200e6
 
 _WRITING: Final = "writing a snapshot"
 _REMOVING: Final = "removing snapshots"
@@ -101,6 +113,9 @@ class Snapshots:
         self._options = options
         self._entries = 0
         self._bytes = 0
+        self._apply_seconds = 0.0
+        self._firm_entries, self._firm_bytes = firm_snapshot_limits(options)
+        self._is_in_proportion = isinstance(storage, TailStorage) and self._state.durable is None
         self._wake = wake
         self._timer: asyncio.TimerHandle | None = None
         """Runs from the first request that the last one lacks (`GroupOptions.snapshot_seconds`)."""
@@ -115,6 +130,7 @@ class Snapshots:
             group, owner, storage, store, life, lambda: self._task is None and not self.is_installing
         )
         named = storage.snapshot()
+        self._last_size = self._size_of(named)
         self._names_copy = self._state.durable is not None and not named.is_empty() and self.files.has_files(named)
         """The last one is a whole copy of a durable state, from a leader or a backup. The next one frees its space."""
         self._uncounted = range(storage.snapshot().metadata.index + 1, self._state.index + 1)
@@ -161,6 +177,10 @@ class Snapshots:
         if seconds and self._timer is None and entry.data:  # a new leader's entry has none
             self._timer = asyncio.get_running_loop().call_later(seconds, self._note_time)
 
+    def note_apply_seconds(self, seconds: float) -> None:
+        """Count the time that the state machine took for entries since the last one."""
+        self._apply_seconds += seconds
+
     def _note_time(self) -> None:
         if not self._life.reason:
             self.request()
@@ -168,12 +188,26 @@ class Snapshots:
 
     def is_due(self) -> bool:
         """Return True if it is time for another."""
-        options = self._options
-        if not (self.wanted or self._entries >= options.snapshot_entries or self._bytes >= options.snapshot_bytes):
+        if not (self.wanted or self._is_log_long()):
             return False
         if self._task is not None or self.is_installing or self.files.is_clearing or self._pause_ticks > 0:
             return False
         return self._state.index > self._storage.snapshot().metadata.index
+
+    def _is_log_long(self) -> bool:
+        """Return True if the entries since the last one call for another."""
+        options, entries, size = self._options, self._entries, self._bytes
+        if entries < options.snapshot_entries and size < options.snapshot_bytes:
+            return False
+        if not self._is_in_proportion or 0 < self._firm_entries <= entries or 0 < self._firm_bytes <= size:
+            return True
+        if size >= LOG_PER_SNAPSHOT * self._last_size:
+            return True
+        return self._apply_seconds + entries * _READ_SECONDS_PER_ENTRY + size / _READ_BYTES_PER_SECOND >= REPLAY_SECONDS
+
+    def _size_of(self, snapshot: Snapshot) -> int:
+        """Return the bytes of the files of `snapshot`, if the next one depends on them; 0 otherwise."""
+        return Reference.decode(snapshot.data).size if self._is_in_proportion and not snapshot.is_empty() else 0
 
     def on_ticks(self, ticks: int) -> None:
         """Time passed."""
@@ -258,6 +292,7 @@ class Snapshots:
         self._uncounted = range(0)
         self._entries = 0
         self._bytes = 0
+        self._apply_seconds = 0.0
 
     async def _make(self, captured: Captured) -> int:
         """Return its index, or 0 if one of the leader came first, or the disk did not take it."""
@@ -277,6 +312,7 @@ class Snapshots:
         compact_to = await self._compact_to(index)
         if self._is_overtaken(index):
             return 0
+        self._last_size = self._size_of(snapshot)
         # Its files are durable. The core has it before entries go: a log may read them from the disk, and a follower
         # that needs one which is gone has to be sent something.
         storage.create_snapshot(index, snapshot.metadata.conf_state, snapshot.data)
@@ -369,6 +405,7 @@ class Snapshots:
         self.made.set()
         self._failure = ""
         self._restart()
+        self._last_size = self._size_of(self._storage.snapshot())
         self._names_copy = self._state.durable is not None
 
     def request(self) -> None:
