@@ -59,7 +59,8 @@ def add_arguments(parser: ArgumentParser) -> None:
     add("--election-ticks", type=int, default=10, help="without a leader before an election (%(default)s)")
     add("--no-balance", action="store_true", help="leave the leaders where they are elected; the same on all nodes")
     add("--request-seconds", type=float, default=5.0, help="for which this node tries a request (%(default)s)")
-    add("--snapshot-entries", type=int, default=10_000, help="the log is shortened after so many (%(default)s)")
+    entries = _LONG_LOG.snapshot_entries  # the library's own default, which a large state in memory may exceed
+    add("--snapshot-entries", type=int, default=entries, help="the log is shortened after so many (%(default)s)")
     add("--snapshot-bytes", type=sized, help="or after so many bytes (64MiB; 16MiB with a log in sqlite)")
     add("--catch-up-entries", type=int, default=5_000, help="stay in it, for a member that was down (%(default)s)")
     add("--catch-up-bytes", type=sized, help="but no more than so many bytes (32MiB; 4MiB in sqlite)")
@@ -72,7 +73,7 @@ def read(given: Namespace) -> tuple[HostOptions, GroupOptions, StateOptions]:
     """Return the options of a node. Raises ValueError, DataDirectoryError, ModuleNotFoundError."""
     _import_extras(given)
     founders, data_dir = given.cluster, given.data_dir or Path(f"shardkv-{given.id}")
-    log = given.log or kind_of(data_dir) or LOGS[0]
+    log = given.log or ""
     host = HostOptions(
         cluster="shardkv",
         node=given.id,
@@ -89,7 +90,8 @@ def read(given: Namespace) -> tuple[HostOptions, GroupOptions, StateOptions]:
     )
     if given.catch_up_entries < 0:
         raise ValueError(f"catch_up_entries is {given.catch_up_entries}; expected at least 0")
-    sizes = GroupOptions() if log == "sqlite" else _LONG_LOG  # sqlite has all its entries in memory
+    is_in_memory = (log or kind_of(data_dir)) == "sqlite"  # with all its entries
+    sizes = GroupOptions() if is_in_memory else _LONG_LOG
     group = GroupOptions(
         election_ticks=given.election_ticks,
         request_seconds=given.request_seconds,

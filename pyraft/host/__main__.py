@@ -83,7 +83,7 @@ def parser(more: Iterable[Callable[..., None]] = ()) -> argparse.ArgumentParser:
     add("directory", type=path)
     add("--name", type=typed_text, required=True, help="the name of the new cluster")
     add("--node", type=argument(_id), required=True, metavar="ID", help="the founder's id")
-    add("--log", type=kind, metavar=kinds, default="sqlite", help="the kind of log (default: sqlite)")
+    add("--log", type=kind, metavar=kinds, help="the kind of log (default: segments)")
     add("--keep-voters", action="store_true", help="each group of a directory has its old voters, not all founders")
     add("--unlisted", action="store_true", help=_UNLISTED)
     add("founders", nargs="+", metavar="ID=HOST:PORT", help="the addresses of all founders")
@@ -184,7 +184,7 @@ def _verify(options: Namespace) -> int:
 
 def _restore(options: Namespace) -> int:
     founders, directory, node = _addresses(options.founders), options.directory, options.node
-    new = {"cluster": options.name, "node": node, "founders": founders, "log": options.log}
+    new = {"cluster": options.name, "node": node, "founders": founders, "log": options.log or ""}
     if options.backup.is_dir():
         how = {"keep_voters": options.keep_voters, "unlisted": options.unlisted}
         _say(f"restored {_count(restore_all(options.backup, directory, **new, **how, progress=_progress()))}")

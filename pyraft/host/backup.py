@@ -30,7 +30,7 @@ from pyraft.host.host import Host
 from pyraft.host.identity import cluster_id, group_number, normalize_address
 from pyraft.host.log.directory import sync_directory
 from pyraft.host.log.interface import NodesRecord
-from pyraft.host.log.kinds import find_kind
+from pyraft.host.log.kinds import choose_kind, find_kind
 from pyraft.host.membership import Members
 from pyraft.host.net.nodes import table_replacing
 from pyraft.host.options import HostOptions
@@ -153,7 +153,7 @@ def _verify_set(directory: Path, unlisted: bool, progress: _Progress) -> dict[Pa
 
 
 def restore(
-    path: StrPath, directory: StrPath, *, cluster: str, node: int, founders: Mapping[int, str], log: str = "sqlite"
+    path: StrPath, directory: StrPath, *, cluster: str, node: int, founders: Mapping[int, str], log: str = ""
 ) -> Backup:
     """Make `directory` that of `node`, a founder of a new cluster that begins with the state in an archive.
 
@@ -183,7 +183,7 @@ def restore_all(
     cluster: str,
     node: int,
     founders: Mapping[int, str],
-    log: str = "sqlite",
+    log: str = "",
     keep_voters: bool = False,
     unlisted: bool = False,
     progress: _Progress = lambda done, total: None,
@@ -222,7 +222,8 @@ def _options_of(cluster: str, node: int, founders: Mapping[int, str], log: str) 
     if node not in addresses:
         raise ValueError(f"node {node} is not among the founders {sorted(addresses)}")
     options = HostOptions(cluster=cluster, node=node, founders=addresses, log=log)
-    find_kind(log)
+    options = replace(options, log=choose_kind(None, options.log))
+    find_kind(options.log)
     return options
 
 

@@ -10,8 +10,7 @@ from pyraft.host.base.sessions import Sessions
 from pyraft.host.identity import founding_number, group_number, normalize_address
 from pyraft.host.log.format_1 import CONVERSION_FILE, CONVERTED, is_converted
 from pyraft.host.log.interface import GroupRecord, NodesRecord, Write
-from pyraft.host.log.kinds import find_kind
-from pyraft.host.log.sqlite import open_sqlite
+from pyraft.host.log.kinds import choose_kind, find_kind
 from pyraft.host.machine import FileStateMachine, StateMachine
 from pyraft.host.membership import Goal, Members
 from pyraft.host.net.nodes import table_replacing
@@ -51,18 +50,19 @@ def write_directory(
     index: int,
     term: int,
 ) -> None:
-    """Make a new data directory for `node`, with a SQLite log that has one snapshot: `machine` at `index` and `term`.
+    """Make a new data directory for `node`, with a log that has one snapshot: `machine` at `index` and `term`.
 
     Call it for each member, with all other arguments equal. `cluster_id`: 32 hexadecimal digits that differ between
-    conversions with different results. Raises DataDirectoryError, OSError, sqlite3.Error.
+    conversions with different results. Raises DataDirectoryError, OSError.
     """
     directory = as_path(directory, "directory")
     state = ReplicaState(machine)
     state.install_snapshot(SavedState(index, members, 0, 0, Sessions(), Sessions()))
     number = group_number(group)
     record = GroupRecord(number, group, founding_number(cluster_id, group, members.addresses))
+    open_log = find_kind(choose_kind(directory)).open
     with (
-        closing(open_sqlite(directory, cluster=cluster, cluster_id=cluster_id, node=node)) as log,
+        closing(open_log(directory, cluster=cluster, cluster_id=cluster_id, node=node)) as log,
         closing(state.capture(term)) as captured,
     ):
         snapshot = captured.write(snapshots_in(directory), number)
@@ -90,7 +90,8 @@ def write_groups(
         if not voters or not addresses.keys() >= {*voters}:
             raise ValueError(f"expected some of the founders as the voters of group {name}, got {sorted(voters)}")
     own = {name: group for name, group in groups.items() if options.node in group[1]}
-    open_log = partial(find_kind(options.log).open, cluster=options.cluster, cluster_id=cluster_id, node=options.node)
+    kind = find_kind(choose_kind(None, options.log))
+    open_log = partial(kind.open, cluster=options.cluster, cluster_id=cluster_id, node=options.node)
     with closing(NewDirectory(options.data_dir)) as new:
         snapshots = {}
         for name, (machine, voters) in own.items():

@@ -46,8 +46,8 @@ class Settings:
     data_dir: StrPath = ""
     """The directory of the log and the snapshots. Empty: `pyraft-data-ID` in the working directory; `pyraft-data`
     without `founders` and `join`, so that a first try does not pass for a founder of a later cluster."""
-    log: str = "sqlite"
-    """The kind of log, as in `HostOptions`."""
+    log: str = ""
+    """The kind of log, as in `HostOptions`. Empty: that of the directory; `segments` in a new one."""
     founders: Mapping[int, str] = field(default_factory=dict)
     """The addresses of the founding nodes by id, including this one: `1=HOST:PORT,2=HOST:PORT`."""
     join: Sequence[str] = ()

@@ -1,4 +1,4 @@
-"""What the releases do with a directory that has leader priorities."""
+"""What the releases do with a directory of today: one with leader priorities, or with the default log."""
 
 import pytest
 from released_code import SECOND, THIRD, TODAY, run
@@ -18,7 +18,8 @@ class Count:
     def install(self, data): self.count = int(data)
 
 async def main():
-    options = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"}, data_dir=pathlib.Path(sys.argv[1]))
+    log = {"log": "segments"} if "segments" in sys.argv else {}
+    options = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"}, data_dir=pathlib.Path(sys.argv[1]), **log)
     async with await Host.open(options) as host:
         group = await host.open_group("g", machine := Count())
         await group.read()
@@ -41,6 +42,15 @@ def look(version, directory, *more):
 def test_bcd9ed3_has_them_and_1069777_refuses_the_directory(tmp_path):
     written = look(TODAY, tmp_path, "write")
     assert written == "1 2 {1: 5}"
-    assert look(THIRD, tmp_path) == written
-    assert "the manifest is not the one that was written" in run(SECOND, "-c", LOOK, tmp_path, code=1)
+    assert look(THIRD, tmp_path, "segments") == written
+    assert "the manifest is not the one that was written" in run(SECOND, "-c", LOOK, tmp_path, "segments", code=1)
     assert look(TODAY, tmp_path) == written
+
+
+@pytest.mark.parametrize("release", [SECOND, THIRD])
+def test_a_release_takes_a_new_directory_if_it_is_told_the_kind_or_after_a_migration(tmp_path, release):
+    written = look(TODAY, tmp_path)
+    assert "holds a log of the kind segments, and sqlite was asked for" in run(release, "-c", LOOK, tmp_path, code=1)
+    assert look(release, tmp_path, "segments") == written
+    run(TODAY, "-m", "pyraft", "migrate-log", "--from", "segments", "--to", "sqlite", tmp_path)
+    assert look(release, tmp_path) == look(TODAY, tmp_path) == written

@@ -72,7 +72,7 @@ def test_a_host(tmp_path, release, log, how):
     groups = {group.record.name: group for group in describe(tmp_path / "data").groups}
     assert groups.keys() == {*GROUPS, "destroyed"}
     assert 0 < groups["memory"].snapshot < groups["memory"].last, "a snapshot, and entries after it"
-    assert read_host_data(tmp_path, log) == state_after(30, "bank reader 1")
+    assert read_host_data(tmp_path, "") == state_after(30, "bank reader 1"), "nobody has to name the kind"
     if how == "kill":  # and what today's code has added to it
         assert read_host_data(tmp_path, log) == state_after(30, "bank reader 1", "bank reader 1")
 
@@ -84,7 +84,7 @@ def test_backups_of_groups(tmp_path, release):
         backup, folder = str(tmp_path / f"{group}.tar"), tmp_path / f"restored-{group}"
         assert pyraft(["verify", backup]) == 0
         assert pyraft(["restore", backup, str(folder / "data"), "--name", "bank", "--node", "1", "1=127.0.0.1:1"]) == 0
-        assert read_host_data(folder, "sqlite", group) == {group: state_after(20, "bank reader 1")[group]}
+        assert read_host_data(folder, "", group) == {group: state_after(20, "bank reader 1")[group]}
 
 
 # -- raftexample

@@ -268,9 +268,9 @@ def parse(arguments: Sequence[str] | None = None) -> argparse.Namespace:
     parser.add_argument(
         "--log",
         type=argument(typed_choice, LOGS),
-        default="sqlite",
+        default="segments",
         metavar="KIND",
-        help="as raftexample has it (default: sqlite)",
+        help="as raftexample has it (default: segments)",
     )
     parser.add_argument(
         "--directory", type=argument(typed_path), help="where to keep the nodes' files (default: a new one in /tmp)"

@@ -38,7 +38,7 @@ class NewCluster:
         """Conversions with different results are different clusters, whose nodes refuse each other."""
 
     def write(self, directory: Path, node: int) -> None:
-        """Make the data directory of a member. Raises DataDirectoryError, OSError, sqlite3.Error."""
+        """Make the data directory of a member. Raises DataDirectoryError, OSError."""
         write_directory(
             directory,
             self._store,

@@ -13,9 +13,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pyraft.host.identity import Identity
-from pyraft.host.log.directory import DATA, DataDirectory, kind_of
+from pyraft.host.log.directory import DATA, DataDirectory
 from pyraft.host.log.interface import GroupRecord
-from pyraft.host.log.kinds import find_kind, kind_in
+from pyraft.host.log.kinds import choose_kind, find_kind, kind_in
 from pyraft.host.log.transaction import CheckedStore, View
 from pyraft.host.log.writer import LogError
 from raftpb import ConfState
@@ -67,13 +67,13 @@ def describe(directory: Path) -> Description:
 
 def place_of(directory: Path) -> Path:
     """Return the file or the directory that has the log."""
-    return directory / DATA[kind_of(directory) or "sqlite"]
+    return directory / DATA[choose_kind(directory)]
 
 
 @contextmanager
 def reading(directory: Path) -> Iterator[View]:
     """Open the store of a stopped node without a write to it."""
-    kind = kind_of(directory) or "sqlite"
+    kind = choose_kind(directory)
     with closing(DataDirectory(directory, kind, create=False)) as data, find_kind(kind).look(data) as view:
         yield view
 

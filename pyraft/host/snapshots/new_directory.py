@@ -22,12 +22,12 @@ from pyraft.host.log.directory import (
     DataDirectory,
     DataDirectoryError,
     has_log,
-    kind_of,
     make_directory,
     refuse_traces,
     sync_directory,
 )
 from pyraft.host.log.interface import GroupRecord, LogStore, NodesRecord, Write
+from pyraft.host.log.kinds import choose_kind
 from pyraft.host.log.offline import describe
 from pyraft.host.snapshots.store import snapshots_in
 from raftpb import HardState, Snapshot
@@ -46,7 +46,7 @@ class NewDirectory:
         self._note = path / "snapshots" / "unfinished"
         self._log = path / "unfinished-log"
         self._check_unused()
-        self._lock = DataDirectory(path, kind_of(path) or "sqlite")
+        self._lock = DataDirectory(path, choose_kind(path))
         try:
             self._check_unused()
             make_directory(self._note.parent, 0o700)
