@@ -79,6 +79,14 @@ func connect(protocol, address string, clients int) store {
 	return grpcStore{client}
 }
 
+func expect(s store, key string, written []byte) error {
+	value, err := s.get(key)
+	if err == nil && !bytes.Equal(value, written) {
+		err = fmt.Errorf("%s does not have what was written last", key)
+	}
+	return err
+}
+
 // measure gives each client a key of its own. The load counts if each reads back what it wrote last.
 func measure(s store, job load.Job) load.Result {
 	keys, values, counts := make([]string, job.Clients), make([][]byte, job.Clients), make([]int, job.Clients)
@@ -87,13 +95,7 @@ func measure(s store, job load.Job) load.Result {
 		copy(values[client], fmt.Sprintf("%012d", counts[client]))
 		return s.put(keys[client], values[client])
 	}
-	get := func(client int) error {
-		value, err := s.get(keys[client])
-		if err == nil && !bytes.Equal(value, values[client]) {
-			err = fmt.Errorf("%s does not have what was written last", keys[client])
-		}
-		return err
-	}
+	get := func(client int) error { return expect(s, keys[client], values[client]) }
 	for client := range job.Clients {
 		keys[client], values[client] = fmt.Sprintf("key-%d", client), bytes.Repeat([]byte("v"), job.ValueBytes)
 		load.Check(put(client))
@@ -103,6 +105,18 @@ func measure(s store, job load.Job) load.Result {
 		load.Check(get(client))
 	}
 	return result
+}
+
+func run(protocol, address string, job load.Job) load.Result {
+	switch job.Kind {
+	case "failover":
+		return failover(protocol, job)
+	case "fill":
+		return fill(connect(protocol, address, job.Clients), job)
+	case "tail":
+		return tail(connect(protocol, address, job.Clients), job)
+	}
+	return measure(connect(protocol, address, job.Clients), job)
 }
 
 func main() {
@@ -116,5 +130,5 @@ func main() {
 	}
 	var job load.Job
 	load.Check(json.Unmarshal([]byte(os.Args[3]), &job))
-	json.NewEncoder(os.Stdout).Encode(measure(connect(os.Args[1], os.Args[2], job.Clients), job))
+	json.NewEncoder(os.Stdout).Encode(run(os.Args[1], os.Args[2], job))
 }

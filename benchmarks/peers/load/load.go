@@ -21,6 +21,11 @@ type Job struct {
 	ValueBytes int     `json:"value_bytes"`
 	WarmUp     float64 `json:"warm_up_seconds"`
 	Seconds    float64 `json:"seconds"`
+
+	// For the stores only: the keys of "fill" and "tail"; the leader's process and the other nodes, for "failover".
+	Keys      int      `json:"keys"`
+	Process   int      `json:"process"`
+	Followers []string `json:"followers"`
 }
 
 // Result has the requests a second after the warm-up, and the number of all that were answered.
@@ -28,6 +33,10 @@ type Result struct {
 	Rate     float64 `json:"a_second"`
 	Requests int64   `json:"requests"`
 	Error    string  `json:"error,omitempty"`
+
+	// For the stores only: the p99.9 of "tail" or the time of "failover", and the longest write of "tail".
+	Milliseconds float64 `json:"ms,omitempty"`
+	Longest      float64 `json:"longest_ms,omitempty"`
 }
 
 // Run repeats request for each client until the job's time is over. The first error ends it.
@@ -50,17 +59,18 @@ func Run(job Job, request func(client int) error) Result {
 			}
 		}()
 	}
-	sleep(job.WarmUp)
+	time.Sleep(Duration(job.WarmUp))
 	before, start := answered.Load(), time.Now()
-	sleep(job.Seconds)
+	time.Sleep(Duration(job.Seconds))
 	rate := float64(answered.Load()-before) / time.Since(start).Seconds()
 	over.Store(true)
 	clients.Wait()
 	text, _ := failure.Load().(string)
-	return Result{rate, answered.Load(), text}
+	return Result{Rate: rate, Requests: answered.Load(), Error: text}
 }
 
-func sleep(seconds float64) { time.Sleep(time.Duration(seconds * float64(time.Second))) }
+// Duration converts the seconds of a job.
+func Duration(seconds float64) time.Duration { return time.Duration(seconds * float64(time.Second)) }
 
 // Place is what a node is told on its command line. Node i has the address Peers[i-1].
 type Place struct {
