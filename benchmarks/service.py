@@ -7,7 +7,8 @@ every write to a disk; PySyncObj syncs nothing.
 
 `--only watches`: the leader's processor time for a write beside 2,000 idle watches, its own or those of a client in
 another process, against one without. `--only large`: elections and the longest wait of a write, while a state of
-300,000 records is written to and makes snapshots.
+300,000 records is written to and makes snapshots. `--only tail`: the p99.9 of 16 callers' writes to 100,000 records;
+with `--before`, beside that of another checkout.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ from typing import Any, Final
 import msgspec
 
 from benchmarks import builds
+from benchmarks.engines import built_there
 from pyraft.host import Group, HostError, Request, new_event_loop
 from pyraft.processes import Child, Supervisor, free_ports
 from pyraft.service import AsyncClient, Service, Settings, State, command
@@ -39,7 +41,10 @@ TARGET: Final = 0.7
 WATCHES_TARGET: Final = 1.5
 WATCHES: Final = 2000
 RECORDS: Final = 300_000
-PARTS: Final = ("commands", "watches", "large")
+TAIL_RECORDS: Final = 100_000
+TAIL_CALLERS: Final = 16
+TAIL_TARGET: Final = 0.1
+PARTS: Final = ("commands", "watches", "large", "tail")
 WAITING: Final = (1, 256)
 KEYS: Final = [f"key-{number:04}" for number in range(1000)]
 VALUE: Final = bytes(16)
@@ -254,6 +259,26 @@ async def run_large(options: argparse.Namespace) -> None:
         raise await service.node.host.failure
 
 
+async def run_tail(options: argparse.Namespace) -> None:
+    """Be a node; the first one measures the seconds of each write, for all rounds without a break."""
+    async with Service(Large, settings=_settings(options)) as service:
+        if options.node == 1:
+            await _lead(service.node.group)
+            for begin in range(0, TAIL_RECORDS, 2000):
+                await service.call(Large.fill, begin, begin + 2000)
+            numbers, waits = count(), []
+
+            async def write(_: str) -> None:
+                begin = time.perf_counter()
+                with suppress(HostError):  # a long pause can end in an election
+                    await service.call(Large.touch, next(numbers) * 7919 % TAIL_RECORDS)
+                waits.append(time.perf_counter() - begin)
+
+            await rate(write, TAIL_CALLERS, options.rounds * options.seconds)
+            _report({"tail": {"waits": waits}}, options)
+        raise await service.node.host.failure
+
+
 async def run_pysyncobj(options: argparse.Namespace) -> None:
     """Be a node; the first leader measures."""
     from benchmarks.cluster_load.nodes.pysyncobj_node import Store
@@ -277,7 +302,8 @@ def run_cluster(system: str, modules: Sequence[Path], options: argparse.Namespac
     """Start three nodes, and return what one of them has measured. Raises NodeDiedError, TimeoutError."""
     environment = {"PYTHONPATH": os.pathsep.join(map(str, modules))}
     with tempfile.TemporaryDirectory(dir=options.directory) as folder:
-        line = [sys.executable, "-P", "-m", "benchmarks.service", "--system", system, "--directory", folder]
+        # By its path: `modules` may be those of another checkout, which has its own `benchmarks`.
+        line = [sys.executable, "-P", __file__, "--system", system, "--directory", folder]
         line += ["--rounds", str(options.rounds), "--seconds", str(options.seconds), "--addresses"]
         line += [f"127.0.0.1:{port}" for port in free_ports(3)]
         result, end = Path(folder) / "rates.json", time.monotonic() + 120 + 8 * options.rounds * (options.seconds + 1)
@@ -302,6 +328,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--directory", type=Path, help="for the logs: its disk decides what a sync costs")
     parser.add_argument("--interpreted", action="store_true", help="do not compile, and do not build uvloop")
     parser.add_argument("--only", choices=PARTS, action="append", help="measure this alone; may be repeated")
+    parser.add_argument("--before", type=Path, metavar="CHECKOUT", help="measure the tail of that checkout as well")
     parser.add_argument("--watch", help=argparse.SUPPRESS)
     parser.add_argument("--system", help=argparse.SUPPRESS)
     parser.add_argument("--node", type=int, help=argparse.SUPPRESS)
@@ -309,11 +336,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     if options.rounds < 1 or not options.seconds > 0:
         parser.error("expected --rounds and --seconds above 0")
+    if options.before and not (options.before / "pyraft" / "service").is_dir():
+        parser.error(f"expected a checkout with pyraft/service at {options.before}")
     if options.watch:
         asyncio.run(run_watcher(options.watch))
         return 0
     if options.node:
         systems = {"pyraft": run_pyraft, "pysyncobj": run_pysyncobj, "watches": run_watches, "large": run_large}
+        systems["tail"] = run_tail
         with asyncio.Runner(loop_factory=new_event_loop) as runner:
             runner.run(systems[options.system](options))
     options.directory = options.directory and options.directory.resolve()
@@ -321,6 +351,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     print(f"pyraft is {build}; a first build takes some minutes", file=sys.stderr)
     try:
         modules = (builds.ROOT,) if options.interpreted else (builds.core(), builds.ROOT, builds.uvloop())
+        before = _modules_of(options.before.resolve(), options) if options.before else ()
     except builds.NotBuiltError as error:
         print(f"{error}\n--interpreted needs no build", file=sys.stderr)
         return 2
@@ -328,9 +359,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     met = [_print_commands(modules, options, build)] if "commands" in chosen else []
     rows = _watch_rows(modules, options) if "watches" in chosen else []
     rows += _large_rows(modules, options) if "large" in chosen else []
+    rows += _tail_rows(modules, before, options) if "tail" in chosen else []
     if rows:
         print(f"\npyraft is {build}.\n| case | measured | target |\n|---|---|---|", *(row for row, _ in rows), sep="\n")
     return 0 if all(met) and all(is_met for _, is_met in rows) else 1
+
+
+def _modules_of(checkout: Path, options: argparse.Namespace) -> tuple[Path, ...]:
+    return (checkout,) if options.interpreted else (built_there(checkout, "core"), checkout, builds.uvloop())
 
 
 def _watch_rows(modules: Sequence[Path], options: argparse.Namespace) -> list[tuple[str, bool]]:
@@ -350,6 +386,20 @@ def _large_rows(modules: Sequence[Path], options: argparse.Namespace) -> list[tu
     case = f"{RECORDS:,} records, with snapshots, under {found['writes']:,} writes of {max(WAITING)} callers"
     text = f"{found['elections']} elections; the longest wait is {found['wait']:.2f} s"
     return [(f"| {case} | {text} | 0 elections |", not found["elections"])]
+
+
+def _tail_rows(modules: Sequence[Path], before: Sequence[Path], options: argparse.Namespace) -> list[tuple[str, bool]]:
+    def tail(of: Sequence[Path]) -> tuple[float, str]:
+        waits = sorted(1000 * wait for wait in run_cluster("tail", of, options)["tail"]["waits"])
+        found = waits[(len(waits) - 1) * 999 // 1000]
+        return found, f"{found:.1f} ms (of {len(waits):,} writes; the longest {waits[-1]:.0f} ms)"
+
+    case, (now, text) = f"p99.9 of {TAIL_CALLERS} callers among {TAIL_RECORDS:,} records", tail(modules)
+    if not before:
+        return [(f"| {case} | {text} | |", True)]
+    then, other = tail(before)
+    text += f"; before {other}: {now / then:.3f} times"
+    return [(f"| {case} | {text} | at most {TAIL_TARGET} times |", now / then <= TAIL_TARGET)]
 
 
 def _print_commands(modules: Sequence[Path], options: argparse.Namespace, build: str) -> bool:
