@@ -1,45 +1,70 @@
-"""What is compared with what, and the least ratio of requests a second that the project aims at."""
+"""What is compared with what, and the ratio that the project aims at."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from typing import Final
 
+TAIL: Final = "tail"
+"""A kind of load: writes among many keys. Its figure is their p99.9."""
+FAILOVER: Final = "failover"
+"""A kind of load: the leader is killed. Its figure is the time until a write is acknowledged."""
+_KEYS: Final = 100_000
+
 
 @dataclass(frozen=True)
 class Load:
-    """One kind of request to one side, by so many clients."""
+    """One kind of request to one side, by so many clients, on a cluster to which so many `keys` were written first."""
 
     side: str
     kind: str
     clients: int
     value_bytes: int = 128
+    keys: int = 0
+
+    @property
+    def is_time(self) -> bool:
+        """True if its figure is in milliseconds, and less is better; otherwise it is in requests a second."""
+        return self.kind in (TAIL, FAILOVER)
+
+    @property
+    def label(self) -> str:
+        """Its name, without the side."""
+        if self.kind == FAILOVER:
+            return "kill -9 to the next write"
+        if self.kind == TAIL:
+            return f"p99.9 of put {self.clients:,} among {self.keys:,} keys"
+        size = "" if self.value_bytes == Load.value_bytes else f" of {self.value_bytes // 1024} KiB"
+        return f"{self.kind} {self.clients:,}{size}"
 
 
 @dataclass(frozen=True)
 class Row:
-    """Two loads, and the target for ours divided by theirs."""
+    """Two loads, and the target for ours divided by theirs: the most for a time, and the least for a rate."""
 
     ours: Load
     theirs: Load
-    least: float
+    target: float
 
     @property
     def label(self) -> str:
         """Its name in tables."""
-        size = "" if self.ours.value_bytes == Load.value_bytes else f" of {self.ours.value_bytes // 1024} KiB"
-        return f"{self.ours.side} / {self.theirs.side}: {self.ours.kind} {self.ours.clients:,}{size}"
+        return f"{self.ours.side} / {self.theirs.side}: {self.ours.label}"
 
 
-def _rows(ours: str, theirs: str, kind: str, targets: dict[int, float], size: int = Load.value_bytes) -> list[Row]:
-    return [Row(Load(ours, kind, count, size), Load(theirs, kind, count, size), at) for count, at in targets.items()]
+def _rows(ours: str, theirs: str, kind: str, targets: dict[int, float], **more: int) -> list[Row]:
+    return [
+        Row(Load(ours, kind, count, **more), Load(theirs, kind, count, **more), at) for count, at in targets.items()
+    ]
 
 
 ROWS: Final = (
-    *_rows("raftexample", "etcd", "put", {1: 1.0, 16: 1.3, 64: 1.3, 256: 1.2}),
-    *_rows("raftexample", "etcd", "get", {1: 1.32, 64: 1.46}),
-    *_rows("raftexample", "etcd", "put", {16: 1.1}, size=64 * 1024),
-    *_rows("host", "dragonboat", "propose", {1: 1.3, 16: 1.2, 256: 1.0, 1024: 0.8}),
+    *_rows("raftexample", "etcd", "put", {1: 1.0, 16: 1.4, 64: 1.7, 256: 1.5}),
+    *_rows("raftexample", "etcd", "get", {1: 1.55, 64: 1.6}),
+    *_rows("raftexample", "etcd", "put", {16: 1.5}, value_bytes=64 * 1024),
+    *_rows("raftexample", "etcd", TAIL, {64: 1.0}, keys=_KEYS),
+    *_rows("raftexample", "etcd", FAILOVER, {1: 1.0}, keys=_KEYS),
+    *_rows("host", "dragonboat", "propose", {1: 1.3, 16: 1.4, 256: 1.4, 1024: 1.25}),
     *_rows("host", "hashicorp", "propose", {1: 1.4, 16: 3.0, 256: 1.7, 1024: 1.2}),
     Row(Load("host", "propose_all", 1024), Load("dragonboat", "propose", 1024), 1.1),
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass
@@ -16,6 +17,7 @@ from benchmarks.cluster_load.wire import ask
 from benchmarks.versus.etcd import Etcd
 
 _PATIENCE_SECONDS: Final = 90.0
+_HOST: Final = "pyraft.host, built as raftexample, with tune_garbage_collector()"
 
 
 @dataclass(frozen=True)
@@ -27,10 +29,15 @@ class Job:
     value_bytes: int
     warm_up_seconds: float
     seconds: float
+    keys: int = 0
+    process: int = 0
+    """For a failover: the leader's process, which the client kills."""
+    followers: tuple[str, ...] = ()
+    """For a failover: where the other nodes listen for clients."""
 
 
 Answer = Mapping[str, Any]
-"""`a_second` and `requests`, or `error`."""
+"""`a_second` and `requests`, for a time also `ms` and perhaps `longest_ms`; or `error`."""
 
 
 @dataclass(frozen=True)
@@ -39,6 +46,10 @@ class Side:
 
     nodes: Nodes
     load: Callable[[Place, Job], Answer]
+    snapshots: Callable[[Place], int] | None = None
+    """Asks a node how many it has made."""
+    make_snapshot: Callable[[Place], object] | None = None
+    """For a side whose snapshots are too rare to be sure to fall into a measurement."""
 
 
 class Library:
@@ -56,12 +67,28 @@ class Library:
         """See Nodes."""
         program = self._program()
         peers = ",".join(f"{host}:{port}" for host, port in place.peers.values())
-        options = ("--id", str(place.id), "--peers", peers, "--control", f"{place.client[0]}:{place.client[1]}")
+        options = ("--id", str(place.id), "--peers", peers, "--control", client_address(place))
         return Command((*program.arguments, *options, "--data-dir", str(place.directory / "data")), program.environment)
 
     def leader(self, place: Place) -> int:
         """See Nodes."""
         return cast(int, ask(place.client, "/leader"))
+
+
+def client_address(place: Place) -> str:
+    """Return where a node listens for clients."""
+    return f"{place.client[0]}:{place.client[1]}"
+
+
+def _snapshots_made(place: Place) -> int:
+    found = re.search(r"^raftexample_snapshots_made_total (\S+)$", str(ask(place.client, "/-/metrics")), re.MULTILINE)
+    if found is None:
+        raise ClusterError("the metrics of raftexample do not count its snapshots")
+    return round(float(found[1]))
+
+
+def _make_snapshot(place: Place) -> object:
+    return ask(place.client, "/-/snapshot", {}, seconds=_PATIENCE_SECONDS)
 
 
 def _within(place: Place, job: Job) -> Answer:
@@ -70,8 +97,7 @@ def _within(place: Place, job: Job) -> Answer:
 
 def _by_go_client(protocol: str) -> Callable[[Place, Job], Answer]:
     def load(place: Place, job: Job) -> Answer:
-        address = f"{place.client[0]}:{place.client[1]}"
-        command = [str(builds.go_peer("etcd")), protocol, address, json.dumps(asdict(job))]
+        command = [str(builds.go_peer("etcd")), protocol, client_address(place), json.dumps(asdict(job))]
         try:
             done = subprocess.run(command, capture_output=True, timeout=job.seconds + _PATIENCE_SECONDS, check=True)
         except subprocess.SubprocessError as error:
@@ -93,9 +119,9 @@ def sides(store: Raftexample) -> dict[str, Side]:
         return store.python(str(Path(__file__).with_name("library_node.py")))
 
     return {
-        "raftexample": Side(store, _by_go_client("http")),
+        "raftexample": Side(store, _by_go_client("http"), _snapshots_made, _make_snapshot),
         "etcd": Side(Etcd(), _by_go_client("grpc")),
-        "host": Side(Library("pyraft.host, built as raftexample", library_node), _within),
+        "host": Side(Library(_HOST, library_node), _within),
         "dragonboat": _go_library("dragonboat", "dragonboat 3.3.8, without sessions and snapshots"),
         "hashicorp": _go_library("hashicorp", "hashicorp/raft 1.7.2 on BoltDB"),
     }

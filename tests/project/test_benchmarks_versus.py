@@ -1,6 +1,9 @@
 """The comparison with the Go peers: its table, and our side of it. Only the benchmark builds the Go programs."""
 
 import sys
+from dataclasses import replace
+from pathlib import Path
+from xml.etree import ElementTree
 
 import pytest
 
@@ -8,18 +11,77 @@ from benchmarks import builds
 from benchmarks.builds import ROOT
 from benchmarks.cluster_load.systems.base import ClusterError
 from benchmarks.cluster_load.systems.raftexample import Raftexample
-from benchmarks.versus.__main__ import Sample, line, main, measure
-from benchmarks.versus.rows import ROWS, Load
-from benchmarks.versus.sides import Side, sides
+from benchmarks.versus import __main__ as versus
+from benchmarks.versus.__main__ import by_cluster, main, measure
+from benchmarks.versus.results import Result, Run, Sample
+from benchmarks.versus.rows import FAILOVER, ROWS, TAIL, Load
+from benchmarks.versus.sides import Side, client_address, sides
+
+needs_nodes = pytest.mark.skipif(
+    not (ROOT / "pyraft").is_dir() or sys.platform != "linux", reason="needs the checkout, and /proc"
+)
+
+
+def row_of(text):
+    return next(row for row in ROWS if row.label.endswith(text))
+
+
+def interpreted(name):
+    side = sides(Raftexample("P", "interpreted", compiled=False, find=lambda: (ROOT,)))[name]
+    side.nodes.build()
+    return side
+
+
+@pytest.fixture
+def results(tmp_path, monkeypatch):
+    monkeypatch.setattr(versus, "RESULTS", tmp_path / "versus.json")
+    return versus.RESULTS
 
 
 def test_a_row_divides_the_medians_and_shows_each_round():
-    row = next(row for row in ROWS if row.label == "host / dragonboat: propose 16")
-    samples = {
-        row.ours: [Sample(1000, 5), Sample(1100, 7), Sample(3000, 9)],
-        row.theirs: [Sample(1000, 1), Sample(500, 2), Sample(2000, 3)],
-    }
-    assert line(row, samples)[1:] == ["1,100", "1,000", "1.10", "1.00 2.20 1.50", "1.20", "MISSED", "7", "2"]
+    ours = [Sample(1000, 5), Sample(1100, 7), Sample(3000, 9)]
+    theirs = [Sample(1000, 1), Sample(500, 2), Sample(2000, 3)]
+    result = Result(row_of("dragonboat: propose 16"), ours, theirs)
+    assert result.cells()[1:] == ["/s", "1,100", "1,000", "1.10", "1.00 2.20 1.50", "≥ 1.40", "MISSED", "7", "2"]
+    assert result.times_as_good == 1.1
+
+
+def test_of_a_time_less_is_better():
+    row, short, long = row_of("to the next write"), [Sample(50)], [Sample(1000)]
+    assert Result(row, short, long).cells()[1:] == ["ms", "50.0", "1,000", "0.05", "0.05", "≤ 1.00", "kept", "", ""]
+    assert Result(row, short, long).times_as_good == 20
+    assert not Result(row, long, short).is_kept
+
+
+def test_loads_share_a_cluster_by_their_keys_and_none_follows_the_kill():
+    kill, tail = Load("etcd", FAILOVER, 1, keys=9), Load("etcd", TAIL, 2, keys=9)
+    put, get = Load("etcd", "put", 1), Load("etcd", "get", 1)
+    assert by_cluster([kill, put, tail, get]) == [[put, get], [tail, kill]]
+
+
+def test_the_chart_is_drawn_from_the_file_alone(results):
+    titles = {load.side: f"{load.side}-1.0" for row in ROWS for load in (row.ours, row.theirs)}
+    rows = [Result(row, [Sample(200, 1, 31, 2)], [Sample(1600, 1, 47)]) for row in ROWS]
+    run = Run("today", "Measured on an abacus.", titles, rows)
+    run.write(results)
+    assert Run.read(results) == run
+    table = results.with_suffix(".md").read_text(encoding="utf-8")
+    assert "took 31 ms, theirs 47. Snapshots that our leader made meanwhile, by round: 2." in table
+    assert main(["--draw"]) == 0
+    picture = results.with_suffix(".svg").read_text(encoding="utf-8")
+    assert ElementTree.fromstring(picture).tag.endswith("svg")
+    assert all(text in picture for text in ("abacus", "raftexample-1.0", "etcd-1.0", "dragonboat-1.0"))
+    assert "hashicorp" not in picture
+    assert picture.count("<!-- 8.00 -->") == 2  # the two times
+
+
+@pytest.mark.parametrize("text", [None, "", "[]", '{"when": "", "where": "", "sides": {}, "results": []}'])
+def test_without_results_nothing_is_drawn(results, capsys, text):
+    if text is not None:
+        results.write_text(text)
+    assert main(["--draw"]) == 2
+    assert "nothing to draw" in capsys.readouterr().out
+    assert not results.with_suffix(".svg").exists()
 
 
 def test_a_match_of_no_row_is_refused(capsys):
@@ -29,14 +91,33 @@ def test_a_match_of_no_row_is_refused(capsys):
 
 
 @pytest.mark.long
-@pytest.mark.skipif(not (ROOT / "pyraft").is_dir() or sys.platform != "linux", reason="needs the checkout, and /proc")
+@needs_nodes
 def test_our_nodes_answer_both_loads_and_an_error_does_not_count():
-    side = sides(Raftexample("P", "interpreted", compiled=False, find=lambda: (ROOT,)))["host"]
+    side = interpreted("host")
     loads = [Load("host", "propose", 4), Load("host", "propose_all", 512)]
-    side.nodes.build()
     assert list(measure(side, loads, 0.2, lambda _: None)) == loads
     with pytest.raises(ClusterError, match="host: 3 were lost"):
         measure(Side(side.nodes, lambda *_: {"error": "3 were lost"}), loads, 0.2, lambda _: None)
+
+
+@pytest.mark.long
+@needs_nodes
+def test_the_keys_come_first_a_snapshot_falls_into_the_tail_and_the_client_is_told_whom_to_kill():
+    store, jobs = interpreted("raftexample"), []
+
+    def client(place, job):
+        jobs.append(job)
+        if job.kind == FAILOVER:
+            assert store.nodes.leader(place) == place.id
+            assert str(place.directory) in Path(f"/proc/{job.process}/cmdline").read_text()
+            assert len({client_address(place), *job.followers}) == 3
+        return {"a_second": 1, "requests": 1, "ms": 7, "longest_ms": 9}
+
+    loads = [Load("raftexample", TAIL, 2, keys=10), Load("raftexample", FAILOVER, 1, keys=10)]
+    tail, kill = measure(replace(store, load=client), loads, 0.125, lambda _: None).values()
+    assert [(job.kind, job.seconds) for job in jobs] == [("fill", 0), (TAIL, 0.75), (FAILOVER, 0.125)]
+    assert {job.keys for job in jobs} == {10}
+    assert (tail.figure, tail.longest_ms, tail.snapshots, kill) == (7, 9, 1, Sample(7))
 
 
 @pytest.mark.skipif(not (ROOT / "pyraft").is_dir(), reason="needs the checkout")

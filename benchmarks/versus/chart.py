@@ -1,0 +1,80 @@
+"""A run as one picture: how many times as good as etcd and dragonboat ours is, row by row."""
+
+from __future__ import annotations
+
+import textwrap
+from pathlib import Path
+from typing import Final
+
+import matplotlib as mpl
+from matplotlib.axes import Axes
+from matplotlib.figure import Figure
+
+from benchmarks.versus.results import Result, Run
+from benchmarks.versus.rows import FAILOVER, TAIL, Load
+
+_PEERS: Final = {
+    "etcd": ("raftexample, the key-value store, beside etcd", "#1b6ca8"),
+    "dragonboat": ("pyraft.host, the library, beside dragonboat", "#2a9d5c"),
+}
+_KINDS: Final = {"put": "writes", "get": "linearizable reads", TAIL: "p99.9 of writes"}
+_LONGEST: Final = 3.0
+"""A longer bar ends in an arrow, so that it does not squeeze the others."""
+_GREY: Final = "#57606a"
+_BAR_INCHES: Final = 0.26
+
+
+def write(path: Path, run: Run) -> None:
+    """Draw a panel for each peer. The picture has its own white ground, so the page's colour does not matter."""
+    mpl.rcParams["svg.hashsalt"] = "pyraft"  # the same run gives the same file
+    panels = {peer: found for peer in _PEERS if (found := [one for one in run.results if one.row.theirs.side == peer])}
+    if not panels:
+        raise ValueError(f"the run has no row of {' or '.join(_PEERS)}")
+    heights = [len(results) for results in panels.values()]
+    figure = Figure(figsize=(9, 2 + _BAR_INCHES * sum(heights)), facecolor="white")
+    figure.set_layout_engine("constrained", w_pad=0.12, h_pad=0.08)
+    every = figure.subplots(len(panels), sharex=True, squeeze=False, height_ratios=heights)[:, 0]
+    for axes, (peer, results) in zip(every, panels.items(), strict=True):
+        _draw(axes, results, *_PEERS[peer])
+    every[-1].set_xlabel("times as good as the peer (more requests a second, or less time)", fontsize=9)
+    figure.supxlabel(textwrap.fill(_caption(run, panels), 150), x=0.01, ha="left", fontsize=8, color=_GREY)
+    figure.savefig(path, format="svg", metadata={"Date": None})
+
+
+def _draw(axes: Axes, results: list[Result], title: str, colour: str) -> None:
+    for place, one in enumerate(results):
+        length = min(one.times_as_good, _LONGEST)
+        axes.barh(place, length, height=0.68, color=colour)
+        if one.times_as_good > _LONGEST:
+            axes.plot(length, place, marker=9, markersize=12, color=colour)  # 9: an arrow with its base at the point
+        text = f"{one.times_as_good:.2f}"
+        axes.annotate(text, (max(length, 1), place), (14, 0), textcoords="offset points", va="center", fontsize=9)
+        figures = " / ".join(one.shown()) + (" ms" if one.row.ours.is_time else " a second")
+        axes.text(1.01, place, figures, transform=axes.get_yaxis_transform(), va="center", fontsize=8, color=_GREY)
+    axes.text(1.01, 1.02, "ours / theirs", transform=axes.transAxes, fontsize=8, color=_GREY)
+    axes.axvline(1.0, color="black", linewidth=1)
+    axes.set_yticks(range(len(results)), [_name(one.row.ours) for one in results], fontsize=9)
+    axes.set_ylim(len(results) - 0.4, -0.6)
+    axes.set_xlim(0, _LONGEST + 0.45)
+    axes.set_xticks(range(int(_LONGEST) + 1))
+    axes.tick_params(axis="y", length=0)
+    axes.spines[["top", "right"]].set_visible(False)
+    axes.set_title(title, loc="left", fontsize=10, fontweight="bold")
+
+
+def _name(load: Load) -> str:
+    if load.kind == FAILOVER:
+        return "next write after kill -9 of the leader"
+    if load.kind not in _KINDS:
+        return f"{load.kind}, {load.clients:,} waiting"
+    size = "" if load.value_bytes == Load.value_bytes else f" of {load.value_bytes // 1024} KiB"
+    keys = f", {load.keys:,} keys" if load.keys else ""
+    return f"{_KINDS[load.kind]}{size}, {load.clients:,} client{'' if load.clients == 1 else 's'}{keys}"
+
+
+def _caption(run: Run, panels: dict[str, list[Result]]) -> str:
+    rows = [one.row for results in panels.values() for one in results]
+    titles = "; ".join(
+        run.sides[name] for name in dict.fromkeys(load.side for r in rows for load in (r.ours, r.theirs))
+    )
+    return f"Three nodes on one machine, each syncing its log; medians. {run.where} Builds: {titles}."

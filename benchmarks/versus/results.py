@@ -1,0 +1,126 @@
+"""A run: its samples, what follows from them, and its files."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from statistics import median
+from typing import Any, Final
+
+from benchmarks.table import markdown
+from benchmarks.versus.rows import TAIL, Load, Row
+
+COLUMNS: Final = (
+    *("ours / theirs: load", "unit", "ours", "theirs", "ratio", "by round"),
+    *("target", "", "our µs", "their µs"),
+)
+LEGEND: Final = "Requests a second or milliseconds, and processor time of three nodes for one request; medians."
+
+
+@dataclass(frozen=True)
+class Sample:
+    """One load in one round. What a load or a side does not tell is None."""
+
+    figure: float
+    """See `Load.is_time`."""
+    microseconds: float | None = None
+    """Processor time for a request, of all three nodes."""
+    longest_ms: float | None = None
+    snapshots: int | None = None
+    """Those that the leader made meanwhile."""
+
+
+@dataclass(frozen=True)
+class Result:
+    """A row, and the samples of its two loads by round."""
+
+    row: Row
+    ours: Sequence[Sample]
+    theirs: Sequence[Sample]
+
+    @property
+    def medians(self) -> tuple[float, float]:
+        """Our figure and theirs."""
+        return median(one.figure for one in self.ours), median(one.figure for one in self.theirs)
+
+    @property
+    def ratio(self) -> float:
+        """Our figure divided by theirs."""
+        return _divide(*self.medians)
+
+    @property
+    def times_as_good(self) -> float:
+        """The ratio for a rate and its inverse for a time, so that more is always better."""
+        return _divide(1, self.ratio) if self.row.ours.is_time else self.ratio
+
+    @property
+    def is_kept(self) -> bool:
+        """True if the ratio meets the target."""
+        return self.ratio <= self.row.target if self.row.ours.is_time else self.ratio >= self.row.target
+
+    def shown(self) -> list[str]:
+        """Return the medians as text."""
+        return [f"{figure:,.{int(self.row.ours.is_time and figure < 100)}f}" for figure in self.medians]
+
+    def cells(self) -> list[str]:
+        """Return its line of the table."""
+        unit, bound = ("ms", "≤") if self.row.ours.is_time else ("/s", "≥")
+        rounds = (_divide(one.figure, other.figure) for one, other in zip(self.ours, self.theirs, strict=True))
+        costs = (
+            [one.microseconds for one in side if one.microseconds is not None] for side in (self.ours, self.theirs)
+        )
+        return [
+            *(self.row.label, unit, *self.shown(), f"{self.ratio:.2f}", " ".join(f"{one:.2f}" for one in rounds)),
+            *(f"{bound} {self.row.target:.2f}", "kept" if self.is_kept else "MISSED"),
+            *(f"{median(side):,.0f}" if side else "" for side in costs),
+        ]
+
+
+@dataclass(frozen=True)
+class Run:
+    """All that `versus.json` has: a sentence on the machine, the title of each side by name, and the rows."""
+
+    when: str
+    where: str
+    sides: dict[str, str]
+    results: Sequence[Result]
+
+    def notes(self) -> list[str]:
+        """Return what a p99.9 does not show: the longest writes, and whether snapshots fell into the time."""
+        notes = []
+        for one in (one for one in self.results if one.row.ours.kind == TAIL):
+            ours, theirs = (max(sample.longest_ms or 0 for sample in side) for side in (one.ours, one.theirs))
+            made = ", ".join(str(sample.snapshots) for sample in one.ours)
+            notes.append(
+                f"{one.row.label}: the longest write took {ours:,.0f} ms, theirs {theirs:,.0f}. "
+                f"Snapshots that our leader made meanwhile, by round: {made}."
+            )
+        return notes
+
+    def write(self, path: Path) -> None:
+        """Write the samples to `path` as JSON, and the table beside it as Markdown."""
+        about = "; ".join(f"{name}: {title}" for name, title in self.sides.items())
+        table = markdown(COLUMNS, [one.cells() for one in self.results]).rstrip()
+        text = "\n\n".join([f"{about}.", f"{LEGEND} {self.where}", table, *self.notes()])
+        path.write_text(json.dumps(asdict(self), indent=1) + "\n", encoding="utf-8")
+        path.with_suffix(".md").write_text(text + "\n", encoding="utf-8")
+
+    @staticmethod
+    def read(path: Path) -> Run:
+        """Return what `write` has written. Raises OSError, and ValueError if the file holds something else."""
+        try:
+            found = json.loads(path.read_text(encoding="utf-8"))
+            return Run(found["when"], found["where"], found["sides"], [_result(one) for one in found["results"]])
+        except (KeyError, TypeError, ValueError) as error:
+            raise ValueError(f"{path} does not hold a run: {error!r}") from None
+
+
+def _result(found: dict[str, Any]) -> Result:
+    row = Row(Load(**found["row"]["ours"]), Load(**found["row"]["theirs"]), found["row"]["target"])
+    return Result(row, [Sample(**one) for one in found["ours"]], [Sample(**one) for one in found["theirs"]])
+
+
+def _divide(one: float, other: float) -> float:
+    return one / (other or 1)
