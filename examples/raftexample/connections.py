@@ -12,6 +12,9 @@ write. This module saves that for the most frequent requests. Nobody can tell th
   complete request, and the bytes up to the first empty line and those of the body must be all that there are. Either
   condition alone is not enough: the parser does not tell what follows, and it skips empty lines before a request.
 - Bytes that arrive while a request is answered here wait. Reading is paused until then.
+- The parser is skipped for header lines that it has accepted on this connection (`examples.raftexample.heads`).
+- The body of a PUT may come in several reads, and is gathered here. It counts as an upload. If it is late, the node
+  stops, or anything else is unusual, aiohttp gets all its bytes and answers, with the time that is left.
 - aiohttp keeps the connection for good as soon as it has a byte of a second request.
 """
 
@@ -21,7 +24,7 @@ import asyncio
 import time
 from email.utils import formatdate
 from enum import Enum, auto
-from functools import lru_cache, partial
+from functools import lru_cache
 from http import HTTPStatus
 from typing import Any, Final
 
@@ -34,14 +37,18 @@ from pyraft.host.support import abort
 from .api import HttpApi
 from .api.answers import FAILED_INSIDE, KeyAnswer, ProblemError, answer_problem, as_response
 from .clients import ClientListener
+from .heads import Head, Heads
 from .operation.traffic import Traffic
 
 _USUAL: Final = frozenset({"GET", "PUT"})
 _HEAD_END: Final = b"\r\n\r\n"
 _LENGTH_DIGITS: Final = 18
 """The parser allows any number of zeros before a length, and `int` does not."""
+_NO_HEAD: Final[Head] = ("", "", {}, 0, 0)
 _UNLIMITED_BYTES: Final = 1 << 30
 """More than arrives at once, so that the parser's streams never ask for a pause."""
+_MAX_PIECES: Final = 1024
+"""Of a body that is gathered here. Each takes some memory besides its bytes."""
 _NO_TIMEOUT: Final = 3e9
 """Seconds. ClientListener closes silent connections; aiohttp does not know which requests are answered here."""
 
@@ -51,6 +58,8 @@ class _Turn(Enum):
 
     FREE = auto()
     """No request is being answered. The next one may be answered here."""
+    GATHERING = auto()
+    """The rest of a body is awaited here. Nothing has been done for its request yet."""
     HERE = auto()
     """A request is being answered here. The bytes wait."""
     LENT = auto()
@@ -59,7 +68,7 @@ class _Turn(Enum):
     """aiohttp gets all bytes until the connection ends."""
 
 
-_FREE, _HERE, _LENT, _GIVEN = _Turn  # up to Python 3.11 a member that is looked up in its class takes long
+_FREE, _GATHERING, _HERE, _LENT, _GIVEN = _Turn  # up to Python 3.11 a member that is looked up in its class takes long
 
 
 class AnsweringInJson(web.RequestHandler):
@@ -86,7 +95,19 @@ class AnsweringInJson(web.RequestHandler):
 class Connection(AnsweringInJson):
     """One connection of a client. It belongs to the aiohttp server `manager`."""
 
-    __slots__ = ("_api", "_clients", "_missing", "_reader", "_traffic", "_turn", "_unread")
+    __slots__ = (
+        "_api",
+        "_began",
+        "_clients",
+        "_head",
+        "_heads",
+        "_missing",
+        "_pieces",
+        "_reader",
+        "_traffic",
+        "_turn",
+        "_unread",
+    )
 
     def __init__(
         self, manager: web.Server, api: HttpApi, clients: ClientListener, traffic: Traffic, **options: Any
@@ -98,8 +119,14 @@ class Connection(AnsweringInJson):
         self._traffic = traffic
         self._reader = self._new_reader()
         self._turn = _FREE
+        self._heads = Heads()
+        self._head = _NO_HEAD
+        """That of the request that is gathered or answered here."""
+        self._began = 0.0
+        self._pieces: list[bytes] = []
+        """The bytes of the request that is gathered, as they have arrived."""
         self._missing = 0
-        """The bytes of the lent request that have not arrived yet; negative if bytes of the next one have."""
+        """The bytes of a gathered or lent request that have not arrived yet; negative if bytes of the next one have."""
         self._unread = b""
         """The bytes that arrived while a request was answered here."""
 
@@ -120,8 +147,11 @@ class Connection(AnsweringInJson):
         if data:
             if self._turn is _FREE:
                 self._turn = self._begin(data)
-                if self._turn is _HERE:
+                if self._turn is _HERE or self._turn is _GATHERING:
                     return
+            elif self._turn is _GATHERING:
+                self._gather(data)
+                return
             elif self._turn is _HERE:
                 self._unread += data
                 if self.transport is not None:
@@ -134,6 +164,37 @@ class Connection(AnsweringInJson):
     def _begin(self, data: bytes) -> _Turn:
         """Begin to answer `data` if it is one usual request. Return who gets the next bytes; if that is aiohttp, it
         also gets `data`.
+        """
+        head = self._heads.find(data)
+        if head is None:
+            parsed = self._parse(data)
+            if isinstance(parsed, _Turn):
+                return parsed
+            head = parsed
+        method, path, headers, head_bytes, length = head
+        self._missing = head_bytes + length - len(data)
+        if self._missing < 0:
+            return _GIVEN
+        if (
+            self.transport is None
+            or self.transport.get_write_buffer_size()  # aiohttp waits until the client has read its answers
+            or self._clients.is_leaving
+        ):
+            return _LENT
+        self._began = time.perf_counter()
+        if self._missing:
+            if method != "PUT" or not self._api.admit(self, path, headers, length, self._hand_over):
+                return _LENT
+            self._pieces = [data]
+        elif not self._api.begin(method, path, headers, data[head_bytes:], self._answer):
+            return _LENT
+        self._head = head
+        self._clients.begin(self)
+        return _GATHERING if self._missing else _HERE
+
+    def _parse(self, data: bytes) -> Head | _Turn:
+        """Return the head of `data` if that is one usual request, or its head and a part of its body. Otherwise return
+        how aiohttp gets it.
         """
         try:
             messages, is_upgrade, _ = self._reader.feed_data(data)
@@ -150,8 +211,9 @@ class Connection(AnsweringInJson):
         self._missing = head_bytes + int(length) - len(data)
         if self._missing > 0:
             self._reader = self._new_reader()
-            return _LENT
-        if self._missing < 0 or not payload.is_eof():
+            if not data.startswith(b"PUT ") or payload.total_bytes != len(data) - head_bytes:
+                return _LENT
+        elif self._missing < 0 or not payload.is_eof():
             return _GIVEN
         if (
             method not in _USUAL
@@ -162,20 +224,45 @@ class Connection(AnsweringInJson):
             or message.version != HttpVersion11
             or "Expect" in headers
             or "Content-Encoding" in headers
-            or self.transport is None
-            or self.transport.get_write_buffer_size()  # aiohttp waits until the client has read its answers
-            or self._clients.is_leaving
         ):
             return _LENT
-        answer = partial(self._answer, method, path, time.perf_counter())
-        if not self._api.begin(method, path, headers, data[head_bytes:], answer):
-            return _LENT
-        self._clients.begin(self)
-        return _HERE
+        head = (method, path, headers, head_bytes, int(length))
+        self._heads.keep(data, head)
+        return head
 
-    def _answer(self, method: str, path: str, began: float, response: KeyAnswer | web.Response) -> None:
+    def _gather(self, data: bytes) -> None:
+        """Take more of a body; begin to answer if that is all of it."""
+        pieces = self._pieces
+        pieces.append(data)
+        self._missing -= len(data)
+        if self._missing > 0 and len(pieces) < _MAX_PIECES:
+            return
+        if self._missing == 0:
+            method, path, headers, head_bytes, _ = self._head
+            body = b"".join([memoryview(pieces[0])[head_bytes:], *pieces[1:]])
+            if self._api.begin(method, path, headers, body, self._answer):
+                self._turn, self._pieces = _HERE, []
+                self._api.uploads.release(self)
+                return
+        self._hand_over()
+
+    def _hand_over(self) -> None:
+        """Let aiohttp have the request that is gathered here, if there is one. It remains the same upload."""
+        if self._turn is not _GATHERING:
+            return
+        pieces = self._pieces
+        self._turn, self._head, self._pieces = _LENT, _NO_HEAD, []
+        self._clients.end(self)
+        try:
+            for piece in pieces:  # the parser drops a request if it finds an error behind it in the same piece
+                super().data_received(piece)
+        except Exception as error:
+            self._abort(error)
+
+    def _answer(self, response: KeyAnswer | web.Response) -> None:
         """Send the answer to the request that is answered here. Never raises: the caller is the host."""
-        self._traffic.note(method, path, response.status, time.perf_counter() - began)
+        head, self._head = self._head, _NO_HEAD
+        self._traffic.note(head[0], head[1], response.status, time.perf_counter() - self._began)
         self._clients.end(self)
         if self.transport is None:
             return
@@ -219,6 +306,10 @@ class Connection(AnsweringInJson):
         """See `asyncio.Protocol`. If aiohttp only waits for the rest of a body that was refused, it stops: until then
         this would still count as an open connection.
         """
+        if self._turn is _GATHERING:
+            self._turn, self._pieces = _GIVEN, []
+            self._clients.end(self)
+        self._api.uploads.release(self)
         task = None if self._clients.is_busy(self) else self._task_handler
         super().connection_lost(exc)
         if task is not None:
@@ -230,6 +321,7 @@ class Connection(AnsweringInJson):
         """Send an answer of aiohttp's application. The connection is free again if aiohttp keeps it open and has no
         byte that it has not used.
         """
+        self._api.uploads.release(self)
         if isinstance(resp, web.Response) and isinstance(resp.body, bytes):
             self._clients.note_answer(len(resp.body))
         response, is_lost = await super().finish_response(request, resp, start_time)

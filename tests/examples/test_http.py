@@ -425,7 +425,7 @@ def test_a_body_that_still_arrives_is_answered_when_the_node_stops(tmp_path: Pat
         async with serving(tmp_path) as ask:
             reader, writer = await asyncio.open_connection("127.0.0.1", ask.node.client_port)
             writer.write(b"PUT /slow HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n1")
-            while not ask.node.api._uploads._arriving:
+            while not ask.node.api.uploads.count:
                 await asyncio.sleep(0.01)
             ask.node.api.give_up_uploads()
             assert (await reader.readline()).startswith(b"HTTP/1.1 503")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from http import HTTPStatus
 from pathlib import Path
 from typing import Final
@@ -13,8 +14,9 @@ from http_streams import HOST, Stream, Wire, compare, two_ways
 from store_node import run, serving
 
 from examples.raftexample import connections
-from examples.raftexample.api import MAX_KEY_BYTES, HttpApi
+from examples.raftexample.api import MAX_KEY_BYTES, MAX_VALUE_BYTES, HttpApi, asked
 from examples.raftexample.api.answers import answer_json
+from pyraft.admin import Tokens
 
 
 def request(first: str, body: str = "", headers: str = "") -> bytes:
@@ -69,6 +71,204 @@ def test_both_ways_answer_the_same(tmp_path: Path, monkeypatch: pytest.MonkeyPat
                 taken.clear()
                 await ways.check([stream], [30])
                 assert any(taken) == (name in USUAL), name
+
+    run(scenario())
+
+
+@pytest.fixture
+def steps(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """What the store's connections do: "parsed", "begun" here, "handed over" to aiohttp."""
+    done: list[str] = []
+
+    def watch(owner: type, name: str, step: str) -> None:
+        method = getattr(owner, name)
+
+        def note(*arguments: object) -> object:
+            result = method(*arguments)
+            if result is not False:
+                done.append(step)
+            return result
+
+        monkeypatch.setattr(owner, name, note)
+
+    watch(connections.Connection, "_parse", "parsed")
+    watch(connections.Connection, "_hand_over", "handed over")
+    watch(HttpApi, "begin", "begun")
+    return done
+
+
+async def answer_to(wire: Wire, *pieces: bytes) -> bytes:
+    """Return the next answer, without its date."""
+    wire.sent.clear()
+    for piece in pieces:
+        await wire.give(piece)
+    while not wire.sent:
+        await asyncio.sleep(0.001)
+    return b"\r\n".join(sorted(line for line in bytes(wire.sent).split(b"\r\n") if not line.startswith(b"Date")))
+
+
+def test_a_body_in_several_reads_goes_the_short_way(tmp_path: Path, steps: list[str]) -> None:
+    value = "".join(f"{number:8}" for number in range(MAX_VALUE_BYTES // 8))
+    whole = request("PUT /a", value)
+
+    async def scenario() -> None:
+        async with serving(tmp_path) as ask:
+            wire = Wire(ask.node._clients._make())
+            for size, expected in (
+                (len(whole) - len(value), ["parsed", "handed over"]),  # in too many pieces
+                (70_000, ["begun"]),
+                (len(whole) - 1, ["begun"]),
+            ):
+                steps.clear()
+                assert b" 204 " in await answer_to(wire, *(whole[at : at + size] for at in range(0, len(whole), size)))
+                assert (steps, ask.node.api.uploads.count) == (expected, 0)
+                assert (await ask("GET", "/a"))[1] == value.encode()
+                await ask("DELETE", "/a")
+            wire.close()
+
+    run(scenario())
+
+
+def test_both_ways_answer_the_same_to_split_bodies(tmp_path: Path) -> None:
+    puts = [one for one in (USUAL | FOR_AIOHTTP).values() if one.endswith(b"value")]
+    puts += [request("PUT /new", "value", one) for one in ("Content-Range: x\r\n", 'If-Match: "1", "2"\r\n')]
+    puts += [request("PUT /new", "x" * (MAX_VALUE_BYTES + 1)), b"\r\n" + puts[0], b"\r\n\r\n" + puts[0]]
+    read = request("GET /new")
+
+    async def scenario() -> None:
+        async with two_ways(tmp_path) as ways:
+            for one in puts:
+                await ways.check([one[:-5], one[-5:-2], one[-2:], one[:-1], one[-1:] + read, read], [10] * 6)
+
+    run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("event", "status"), [("refused", 403), ("late", 408), ("closing", 204), ("given up", 503), ("too many", 503)]
+)
+def test_both_ways_end_an_upload_the_same(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, event: str, status: int
+) -> None:
+    monkeypatch.setattr(asked, "_BODY_SECONDS", 0.1 if event == "late" else 60)
+    monkeypatch.setattr(asked, "MAX_UPLOADS", 1)
+    whole = request("PUT /a", "value", "Origin: null\r\n" if event == "refused" else "")
+
+    async def upload(api: HttpApi, connect: Callable[[], asyncio.Protocol]) -> bytes:
+        wire, other = Wire(connect()), Wire(connect())
+        if event == "too many":
+            await other.give(whole[:-1])
+            await asyncio.sleep(0.02)
+        answer = asyncio.create_task(answer_to(wire, whole[:-1]))
+        await asyncio.sleep(0.02)
+        if event in ("closing", "given up"):
+            api.close()
+        if event == "closing":
+            await wire.give(whole[-1:])
+        elif event == "given up":
+            api.give_up_uploads()
+        try:
+            return await answer
+        finally:
+            wire.close()
+            other.close()
+
+    async def scenario() -> None:
+        async with two_ways(tmp_path) as ways:
+            found = await upload(ways.own.node.api, ways.connect)
+            assert found == await upload(ways.plain.node.api, ways._connect_plainly)
+            assert b"HTTP/1.1 %d " % status in found
+            await asyncio.sleep(0.02)
+            assert (ways.own.node.api.uploads.count, ways.own.node._clients._busy) == (0, set())
+
+    run(scenario())
+
+
+def test_a_late_upload_gets_no_more_time_from_aiohttp(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario() -> None:
+        async with serving(tmp_path) as ask:
+            wire = Wire(ask.node._clients._make())
+            monkeypatch.setattr(asked, "_BODY_SECONDS", 0.01)
+            await wire.give(request("PUT /a", "value")[:-1])
+            monkeypatch.setattr(asked, "_BODY_SECONDS", 60)
+            assert b" 408 " in await answer_to(wire)
+            wire.close()
+
+    run(scenario())
+
+
+def test_an_abandoned_upload_leaves_nothing(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with serving(tmp_path) as ask:
+            wire = Wire(ask.node._clients._make())
+            await wire.give(request("PUT /a", "value")[:-1])
+            assert (ask.node.api.uploads.count, len(ask.node._clients._busy)) == (1, 1)
+            wire.close()
+            await wire.closed.wait()
+            assert (ask.node.api.uploads.count, len(ask.node._clients._busy)) == (0, 0)
+            assert (await ask("GET", "/a"))[0] == HTTPStatus.NOT_FOUND
+
+    run(scenario())
+
+
+def test_headers_are_parsed_again_only_if_more_than_the_length_differs(tmp_path: Path, steps: list[str]) -> None:
+    async def scenario() -> None:
+        async with serving(tmp_path) as ask:
+            wire = Wire(ask.node._clients._make())
+            for one, is_parsed, expected in (
+                (request("PUT /a", "1"), True, b" 204 "),
+                (request("GET /a"), True, b" 200 "),
+                (request("PUT /b%20c", "a longer value"), False, b" 204 "),
+                (request("GET /%62%20c"), False, b"a longer value"),
+                (request("PUT /a"), False, b" 204 "),
+                (request("PUT /a", "1", 'If-Match: "1"\r\n'), True, b" 412 "),
+                (request("PUT /a", "1", 'If-Match: "4"\r\n'), True, b" 204 "),
+                (request("PUT /a", "22", 'If-Match: "4"\r\n'), False, b" 412 "),
+                (request("GET /-/keys"), True, b'"keys"'),
+            ):
+                steps.clear()
+                assert expected in await answer_to(wire, one), one
+                assert ("parsed" in steps) == is_parsed, one
+            wire.close()
+
+    run(scenario())
+
+
+def test_both_ways_answer_the_same_after_known_headers(tmp_path: Path) -> None:
+    write, read = request("PUT /a", "value"), request("GET /a")
+    lengths = (b"05", b"0000005", b"00000005", b"5 ", b" 5", b"+5", b"-5", b"5,5", b"0x5", b"", b"4", b"6", b"0")
+    lengths += (b"5\r\nContent-Length: 5", b"5\r\nTransfer-Encoding: chunked", b"5\r\n 5", b"5\n", b"5_0", b"\xb2")
+    paths = (b"/", b"//", b"/-/keys", b"/-", b"/%2D/keys", b"/%", b"/a?max_age=0", b"/a#b", b"/a b", b"/\xe9", b"//a:b")
+    others = [write.replace(b": 5", b": " + length) for length in lengths]
+    others += [one.replace(b"/a", path) for one in (write, read) for path in paths]
+    others += [write + read, read + write, b"\r\n" + write, write.replace(b"1.1", b"1.0"), read + b"x"]
+    others += [write.replace(b"127.0.0.1", b"evil.example"), request("PUT /a", "value", "Origin: null\r\n")]
+
+    async def scenario() -> None:
+        async with two_ways(tmp_path) as ways:
+            for other in others:
+                await ways.check([write, read, other, read], [30] * 4)
+
+    run(scenario())
+
+
+def test_a_token_is_checked_for_each_request(tmp_path: Path, steps: list[str]) -> None:
+    token = "t" * 20
+    whole = request("PUT /a", "value", f"Authorization: Bearer {token}\r\n")
+
+    async def scenario() -> None:
+        async with two_ways(tmp_path) as ways:
+            answers = []
+            steps.clear()
+            for side, connection in ((ways.own, ways.connect()), (ways.plain, ways._connect_plainly())):
+                wire = Wire(connection)
+                for line in (f"a write {token}", f"a read {token}", f"b write {'u' * 20}", f"a write {token}"):
+                    side.node.api._access._tokens = Tokens([line], "tokens")
+                    answers += [await answer_to(wire, whole), await answer_to(wire, whole[:-1], whole[-1:])]
+                wire.close()
+            assert answers[:8] == answers[8:]
+            for answer, status in zip(answers[:8], (204, 204, 403, 403, 401, 401, 204, 204), strict=True):
+                assert b"HTTP/1.1 %d " % status in answer
+            assert (steps.count("parsed"), steps.count("begun")) == (1, 4)
 
     run(scenario())
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import Callable
 from http import HTTPStatus
-from typing import Final
+from typing import Final, NamedTuple
 from urllib.parse import parse_qs
 
 from aiohttp import web
@@ -24,28 +25,71 @@ MAX_UPLOADS: Final = 64
 _BODY_SECONDS: Final = 10.0
 
 
+class _Admitted(NamedTuple):
+    """A body that a connection gathers. `end`: when its time is over, by the event loop's clock."""
+
+    end: float
+    timer: asyncio.Handle
+    hand_over: Callable[[], None]
+
+
 class Uploads:
-    """Counts the bodies that are arriving."""
+    """Counts the bodies that are arriving: those that `read` waits for, and those that a connection gathers itself."""
 
     def __init__(self) -> None:
         self._arriving: dict[asyncio.Timeout, None] = {}
+        self._admitted: dict[object, _Admitted] = {}
+        """By connection."""
         self._is_closed = False
+
+    @property
+    def count(self) -> int:
+        """The number of bodies that are arriving."""
+        return len(self._arriving) + len(self._admitted)
 
     def close(self) -> None:
         """Wait for no body any more: this node stops."""
         self._is_closed = True
         for limit in [limit for limit in self._arriving if not limit.expired()]:
             limit.reschedule(asyncio.get_running_loop().time())
+        for admitted in list(self._admitted.values()):
+            admitted.hand_over()
+
+    def admit(self, connection: object, hand_over: Callable[[], None]) -> bool:
+        """Count a body that `connection` gathers, until `release` or `read`; return False if there are too many.
+
+        `hand_over` is called when its time is over, or this node stops: the request is then to go to `read`.
+        """
+        if self.count >= MAX_UPLOADS:
+            return False
+        loop = asyncio.get_running_loop()
+        end = loop.time() + _BODY_SECONDS
+        self._admitted[connection] = _Admitted(end, loop.call_at(end, hand_over), hand_over)
+        return True
+
+    def is_admitted(self, connection: object) -> bool:
+        """Return whether the present request of `connection` was admitted."""
+        return connection in self._admitted
+
+    def release(self, connection: object) -> float | None:
+        """Stop counting the body that `connection` has gathered, if any; return when its time would be over."""
+        admitted = self._admitted.pop(connection, None)
+        if admitted is None:
+            return None
+        admitted.timer.cancel()
+        return admitted.end
 
     async def read(self, request: web.Request, limit: int) -> bytes:
         """Return all of the body. Raises ProblemError if it is too long, or takes too long."""
+        end = self.release(request.protocol)
         if request.content_length is not None and request.content_length > limit:
             raise too_large()
         if any(encoding != "identity" for encoding in request.headers.getall("Content-Encoding", ())):
             raise ProblemError(HTTPStatus.UNSUPPORTED_MEDIA_TYPE, "a body is taken as it is, not encoded")
-        if len(self._arriving) >= MAX_UPLOADS:
+        if self.count >= MAX_UPLOADS:
             raise NotServedError("too many bodies are arriving here", may_still_happen=False)
-        limit_of_time = asyncio.timeout(_BODY_SECONDS)
+        seconds = 0.0 if self._is_closed else _BODY_SECONDS
+        limit_of_time = asyncio.timeout(seconds) if end is None or self._is_closed else asyncio.timeout_at(end)
         try:
             async with limit_of_time:
                 self._arriving[limit_of_time] = None

@@ -65,9 +65,14 @@ class Conditions(NamedTuple):
 _NONE: Final = Conditions(None, None)
 
 
+def has_conditions(headers: Mapping[str, str]) -> bool:
+    """Return whether a request has any."""
+    return "If-Match" in headers or "If-None-Match" in headers
+
+
 def conditions_in(headers: Mapping[str, str], *, is_write: bool) -> Conditions:
     """Return the conditions of a request. Raises ProblemError if a write has one that cannot be read."""
-    if "If-Match" not in headers and "If-None-Match" not in headers:
+    if not has_conditions(headers):
         return _NONE
     return Conditions(_tags(headers, "If-Match", is_write), _tags(headers, "If-None-Match", is_write))
 

@@ -20,7 +20,7 @@ from ..store import Store
 from . import go_routes
 from .answers import ProblemError, answer_json, answer_problem, bad_request, not_allowed, problem_of
 from .asked import Asked, Uploads
-from .keys import Answer, KeysApi
+from .keys import Answer, KeysApi, key_of_put
 from .members import MembersApi
 from .status import describe
 from .watches import Watches
@@ -60,6 +60,7 @@ class HttpApi:
     ) -> None:
         """Serve below `/-/` also `more` handlers, until the very end."""
         self.watches = Watches(group, store, max_watches)
+        self.uploads = Uploads()
         self._host = host
         self._group = group
         self._store = store
@@ -67,7 +68,6 @@ class HttpApi:
         self._access = access
         self._more = more
         self._is_closing = False
-        self._uploads = Uploads()
         self._members = MembersApi(host, group)
         self._keys = KeysApi(group, store)
         self._handlers: Mapping[str, Mapping[str, Handler]] = {
@@ -96,17 +96,18 @@ class HttpApi:
 
     def give_up_uploads(self) -> None:
         """Answer those whose body still arrives."""
-        self._uploads.close()
+        self.uploads.close()
 
     async def handle(self, request: web.Request) -> web.StreamResponse:
         """Answer a request, whatever happens."""
         target = ""
         try:
-            asked = Asked(request, self._uploads)
+            asked = Asked(request, self.uploads)
             target = asked.target
             is_member = self._go_compat and go_routes.member_in(asked) is not None
             asked.caller = self._access.check(request.headers, needed_role(asked.method, asked.path, is_member)).name
-            if self._is_closing and asked.path.removeprefix(_ADMIN) not in self._more:
+            is_late = self._is_closing and not self.uploads.is_admitted(request.protocol)
+            if is_late and asked.path.removeprefix(_ADMIN) not in self._more:
                 raise NotServedError("this node is shutting down", may_still_happen=False)
             return await self._dispatch(asked)
         except Exception as error:
@@ -128,6 +129,21 @@ class HttpApi:
         except Exception:  # `handle` meets the same error, and answers or reports it
             return False
         return True
+
+    def admit(
+        self, connection: object, path: str, headers: Mapping[str, str], length: int, hand_over: Callable[[], None]
+    ) -> bool:
+        """Let `connection` gather the body of a PUT for `begin`, as `Uploads.admit`. Return False if it is one for
+        `handle`, which refuses a request without waiting for its body, or forwards it.
+        """
+        if self._is_closing or self._group.leader != self._host.node:
+            return False
+        try:
+            self._access.check(headers, needed_role("PUT", path, False))
+            key_of_put(path, headers, length)
+        except Exception:  # as in `begin`
+            return False
+        return self.uploads.admit(connection, hand_over)
 
     async def _dispatch(self, asked: Asked) -> web.StreamResponse:
         if not asked.path.startswith("/"):

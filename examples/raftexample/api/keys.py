@@ -21,7 +21,7 @@ from pyraft.host import ClientNumber, Group, NotServedError
 
 from .. import store as kv
 from ..json_bytes import from_bytes
-from ..store.commands import MAX_ADVANCED, decode_command
+from ..store.commands import MAX_ADVANCED, decode_command, put_command, revision_if_done
 from ..store.formats import ADVANCES_REVISIONS, COUNTS_DELETIONS, FOUNDING
 from .answers import (
     FAILED_INSIDE,
@@ -37,7 +37,7 @@ from .answers import (
     too_large,
 )
 from .asked import MAX_VALUE_BYTES, Asked, read_number
-from .conditions import Conditions, at_revision, conditions_in, never
+from .conditions import Conditions, at_revision, conditions_in, has_conditions, never
 from .transactions import check_key, transaction_in
 
 logger = logging.getLogger(__name__)
@@ -108,7 +108,8 @@ class KeysApi:
         chosen = items.get(self._revision_of(key), never(key))
         data = await self._propose(asked, kv.command(chosen, change))
         commands = (kv.command(item, change) for item in (chosen, never(key), *items.values()))
-        return _revision(data, next((one for one in commands if kv.is_reply_to(data, one)), kv.command(chosen, change)))
+        sent = next((one for one in commands if kv.is_reply_to(data, one)), kv.command(chosen, change))
+        return _revision(data, sent, True)
 
     def _revision_of(self, key: bytes) -> int:
         found = self._store.get(key)
@@ -119,29 +120,38 @@ class KeysApi:
 
         Raises if it is refused, or is one for `one`: then nothing was done, and nothing is answered.
         """
-        key = _key_in(path)
         if method == "GET":
-            reader = self._group.begin_read()
-            reader.add_done_callback(lambda reader: answer(_response(partial(self._read, reader, key, headers))))
-        else:
-            if len(body) > MAX_VALUE_BYTES:
-                raise too_large()
-            _check_whole(headers)
+            answer_read = partial(self._answer_read, _key_in(path), headers, answer)
+            self._group.begin_read().add_done_callback(answer_read)
+            return
+        key = key_of_put(path, headers, len(body))
+        conditions = b""
+        if has_conditions(headers):
             items = conditions_in(headers, is_write=True).items(key)
             if items is None:
                 raise NotServedError("these conditions need a read first", may_still_happen=False)
-            command = kv.command(*items, kv.put(key, body))
-            self._group.begin_request(_Write(command, answer), command, _client_number(headers))
+            conditions = b"".join(items)
+        command, client = put_command(key, body, conditions), _client_number(headers)
+        self._group.begin_request(_Write(command, client is not None, answer), command, client)
 
-    def _read(self, reader: asyncio.Future[None], key: bytes, headers: Mapping[str, str]) -> KeyAnswer | web.Response:
-        reader.result()
-        return self._found(key, headers)
+    def _answer_read(
+        self, key: bytes, headers: Mapping[str, str], answer: Answer, reader: asyncio.Future[None]
+    ) -> None:
+        """Answer a GET whose read is done. Never raises: the caller is the event loop."""
+        try:
+            reader.result()
+            response = self._found(key, headers)
+        except Exception as error:
+            response = _problem(error)
+        answer(response)
 
     def _found(self, key: bytes, asked: Mapping[str, str]) -> KeyAnswer | web.Response:
         """Return the answer to a GET with the headers `asked`."""
         found = self._store.get(key)
         if found is None:
             raise ProblemError(HTTPStatus.NOT_FOUND, "there is no such key")
+        if not has_conditions(asked):
+            return KeyAnswer(found.revision, found.value)
         wanted, known = conditions_in(asked, is_write=False)
         if wanted is not None and not wanted.match(found.revision):
             raise _condition_failed(0, key, found.revision)
@@ -151,7 +161,8 @@ class KeysApi:
 
     async def _write(self, asked: Asked, command: bytes) -> int:
         """Have a command applied; return the revision of the store. Raises ProblemError if it has changed nothing."""
-        return _revision(await self._propose(asked, command), command)
+        data = await self._propose(asked, command)
+        return _revision(data, command, "Idempotency-Key" in asked.request.headers)
 
     async def _propose(self, asked: Asked, command: bytes) -> bytes:
         forward = asked.flag("forward", True)
@@ -220,10 +231,11 @@ class KeysApi:
 class _Write:
     """Takes the outcome of a write, and answers; see `pyraft.host.machine.Waiter`."""
 
-    __slots__ = ("_answer", "_command", "_is_done")
+    __slots__ = ("_answer", "_command", "_is_done", "_is_numbered")
 
-    def __init__(self, command: bytes, answer: Answer) -> None:
+    def __init__(self, command: bytes, is_numbered: bool, answer: Answer) -> None:
         self._command = command
+        self._is_numbered = is_numbered
         self._answer = answer
         self._is_done = False
 
@@ -232,19 +244,16 @@ class _Write:
 
     def set_result(self, result: bytes, /) -> None:
         self._is_done = True
-        self._answer(_response(lambda: KeyAnswer(_revision(result, self._command))))
+        try:
+            revision = _revision(result, self._command, self._is_numbered)
+        except Exception as error:  # the caller is the host
+            self._answer(_problem(error))
+        else:
+            self._answer(KeyAnswer(revision))
 
     def set_exception(self, exception: Exception, /) -> None:
         self._is_done = True
         self._answer(_problem(exception))
-
-
-def _response(make: Callable[[], KeyAnswer | web.Response]) -> KeyAnswer | web.Response:
-    """Return what `make` returns, or the answer that says what it raises. Never raises: the caller is the host."""
-    try:
-        return make()
-    except Exception as error:
-        return _problem(error)
 
 
 def _problem(error: Exception) -> web.Response:
@@ -256,23 +265,35 @@ def _problem(error: Exception) -> web.Response:
         return answer_problem(ProblemError(HTTPStatus.INTERNAL_SERVER_ERROR, FAILED_INSIDE))
 
 
+def key_of_put(path: str, headers: Mapping[str, str], length: int) -> bytes:
+    """Return the key of a PUT with a body of `length` bytes. Raises ProblemError if it is refused whatever they are."""
+    key = _key_in(path)
+    _check_whole(headers)
+    if length > MAX_VALUE_BYTES:
+        raise too_large()
+    return key
+
+
 def _key_in(path: str) -> bytes:
     """Return the key that a path stands for. Raises ProblemError."""
-    key = unquote_to_bytes(path[1:])
+    key = unquote_to_bytes(path[1:]) if "%" in path else path[1:].encode()
     if not key:
         raise bad_request("the key is empty; /-/dashboard shows the cluster")
     check_key(key)
     return key
 
 
-def _revision(data: bytes, command: bytes) -> int:
-    """Return the revision in the store's reply to `command`. Raises ProblemError if it has changed nothing."""
-    if not kv.is_reply_to(data, command):
+def _revision(data: bytes, command: bytes, is_numbered: bool) -> int:
+    """Return the revision in the store's reply to `command`. Raises ProblemError if it has changed nothing.
+
+    Only if the client has numbered the request can the reply be that to another command.
+    """
+    if is_numbered and not kv.is_reply_to(data, command):
         reason = "this Idempotency-Key belongs to another write, and this one has no effect: count further"
         raise ProblemError(HTTPStatus.UNPROCESSABLE_ENTITY, reason, "number_reused")
+    if revision := revision_if_done(data):
+        return revision
     reply = kv.Reply.decode(data)
-    if reply.outcome == kv.Outcome.DONE:
-        return reply.revision
     if reply.outcome == kv.Outcome.CONDITION_FAILED:
         conditions, _ = decode_command(command)
         raise _condition_failed(reply.failed, conditions[reply.failed][1], reply.revision)

@@ -13,6 +13,8 @@ ROLES: Final = {role.name.lower(): role for role in Role if role}
 
 _OPEN: Final = frozenset({"/-/health", "/-/ready", "/-/dashboard"})
 _WRITES: Final = frozenset({"/-/txn", "/-/sessions"})
+_READ: Final = Role.READ  # up to Python 3.11 a member that is looked up in its class takes long
+_WRITE: Final = Role.WRITE
 
 
 def needed_role(method: str, path: str, is_member: bool) -> Role:
@@ -23,6 +25,6 @@ def needed_role(method: str, path: str, is_member: bool) -> Role:
     if path in _OPEN:
         return Role.NOBODY
     if method == "GET":
-        return Role.READ
+        return _READ
     is_write = path in _WRITES if path.startswith("/-/") else not is_member
-    return Role.WRITE if is_write else Role.ADMIN
+    return _WRITE if is_write else Role.ADMIN
