@@ -20,14 +20,14 @@ _LONGEST_SECONDS: Final = 365 * 86400
 _SHORTEST_TICK_SECONDS: Final = 1e-6
 
 
-class _Unset(int):
+class Unset(int):
     """The default of a limit. It reads as a number, and is told from the same number that somebody has set."""
 
     __slots__ = ()
 
 
-_SNAPSHOT_ENTRIES: Final[int] = _Unset(10_000)
-_SNAPSHOT_BYTES: Final[int] = _Unset(16 << 20)
+_SNAPSHOT_ENTRIES: Final[int] = Unset(10_000)
+_SNAPSHOT_BYTES: Final[int] = Unset(16 << 20)
 
 if TYPE_CHECKING:
 
@@ -286,7 +286,7 @@ class GroupOptions:
 def firm_snapshot_limits(options: GroupOptions) -> tuple[int, int]:
     """Return `snapshot_entries` and `snapshot_bytes` as far as somebody has set them; 0 for a default."""
     entries, size = options.snapshot_entries, options.snapshot_bytes
-    return 0 if isinstance(entries, _Unset) else entries, 0 if isinstance(size, _Unset) else size
+    return 0 if isinstance(entries, Unset) else entries, 0 if isinstance(size, Unset) else size
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

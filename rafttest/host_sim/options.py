@@ -11,6 +11,7 @@ from random import Random
 from typing import Final
 
 from pyraft.host import GroupOptions, Limits
+from pyraft.host.options import Unset
 from rafttest.host_sim.calls import Choices, Settings, draw_settings
 
 TICK_SECONDS: Final = 0.1
@@ -122,6 +123,8 @@ class Options:
     """Bytes that may wait in a connection before its writer is paused."""
     group: GroupOptions
     limits: Limits
+    reads_back: bool = False
+    """Logs leave old entries on the disk, as segments do. Snapshots then come in proportion to the state."""
 
 
 def draw(seed: int, *, is_slow: bool = False) -> Options:
@@ -143,7 +146,7 @@ def draw(seed: int, *, is_slow: bool = False) -> Options:
     )  # a long log is long to replay
     is_patient = {"latency", "replay"} & faults.keys() and chance() < 0.8  # or connections end before late answers
     leases = chance() < 0.15
-    return Options(
+    options = Options(
         seed=seed,
         founders=max(random.choice((1, 2, 3, 3, 3, 3, 3, 4, 5)), 3 if {"timings", "notes", "replay"} & {*theme} else 1),
         seconds=random.uniform(4.0, 9.0),
@@ -178,6 +181,10 @@ def draw(seed: int, *, is_slow: bool = False) -> Options:
             snapshot_grace_seconds=2.0,
         ),
     )
+    if is_tiny and Random(f"{seed} tail").random() < 0.2:
+        least = Unset(options.group.snapshot_entries)
+        return replace(options, reads_back=True, group=replace(options.group, snapshot_entries=least))
+    return options
 
 
 def draw_timing(options: Options, node: int, life: int) -> tuple[float, GroupOptions]:

@@ -16,15 +16,15 @@ from real_hosts import TICK, Cluster, cluster, run, until
 
 from examples.raftexample.settings import parse
 from pyraft.host import Group, GroupOptions, Host, HostOptions, Request
-from pyraft.host.options import _Unset, firm_snapshot_limits
+from pyraft.host.options import Unset, firm_snapshot_limits
 from pyraft.host.replica.snapshots import making
 
 ROCKSDB = pytest.param("rocksdb", marks=pytest.mark.skipif(not find_spec("rocksdict"), reason="needs rocksdict"))
 STATE = 100_000
 REQUEST = bytes(10_000)
 """The log has four times the state with the 40th."""
-BY_ENTRIES = GroupOptions(snapshot_entries=_Unset(5), catch_up_entries=0, slow_follower_bytes=0)
-BY_BYTES = GroupOptions(snapshot_bytes=_Unset(45_000))
+BY_ENTRIES = GroupOptions(snapshot_entries=Unset(5), catch_up_entries=0, slow_follower_bytes=0)
+BY_BYTES = GroupOptions(snapshot_bytes=Unset(45_000))
 
 
 class Large:

@@ -15,10 +15,12 @@ from pyraft.host.base.workers import Workers
 from pyraft.host.group import Group
 from pyraft.host.log.interface import Write
 from pyraft.host.net.nodes import NodeTable
+from pyraft.host.options import Unset
 from pyraft.host.replica.driver import Driver
 from pyraft.host.replica.leadership import Leadership
 from pyraft.host.replica.machine.machine_owner import MachineOwner
 from pyraft.host.replica.replica import Replica
+from pyraft.host.replica.snapshots import making
 from pyraft.host.replica.snapshots.making import Snapshots
 from raftpb import Entry, EntryType, HardState, Snapshot, SnapshotMetadata
 from rafttest.host_sim import Application, Call, Ledger, Options, draw, run
@@ -34,6 +36,7 @@ from rafttest.sim.checker.violation import Violation
 CALM = replace(draw(1), founders=3, seconds=2.0, latency=0.002, jitter=0.2, clients=3, remote_clients=0, faults={})
 """Three nodes for two seconds, and nothing goes wrong."""
 LONG_LOG = replace(CALM, seconds=4.0, clients=1, group=replace(CALM.group, snapshot_entries=10_000))
+IN_PROPORTION = replace(CALM, reads_back=True, group=replace(CALM.group, snapshot_entries=Unset(2)))
 
 
 def entry(index: int, term: int, data: bytes = b"") -> Entry:
@@ -315,6 +318,16 @@ def no_snapshot_is_ever_due(patch: pytest.MonkeyPatch) -> tuple[Application, Opt
     return Ledger(), replace(CALM, founders=1, group=replace(CALM.group, snapshot_entries=5))
 
 
+def snapshots_ignore_the_size_of_the_state(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
+    patch.setattr(making, "LOG_PER_SNAPSHOT", 0)
+    return Ledger(), IN_PROPORTION
+
+
+def the_log_outgrows_the_state(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
+    patch.setattr(making, "LOG_PER_SNAPSHOT", 1000)
+    return Ledger(), IN_PROPORTION
+
+
 def a_node_that_replays_is_to_lead(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
     patch.setattr(Replica, "is_behind", lambda *_: False)
     return Ledger(), replace(LONG_LOG, faults={"replay": 1.0, "balance": 1.0, "drain": 0.5}, seconds=8.0)
@@ -345,6 +358,8 @@ WRONG = {
     the_check_ignores_lag: "H23",
     nobody_is_ever_fit: "H24",
     no_snapshot_is_ever_due: "H25",
+    snapshots_ignore_the_size_of_the_state: "H25",
+    the_log_outgrows_the_state: "H25",
     a_node_that_replays_is_to_lead: "H26",
     versions_are_not_checked: "H27",
 }
@@ -364,6 +379,7 @@ def test_a_wrong_host_or_application_breaks_a_law(
 
 def test_nothing_is_wrong_where_nothing_goes_wrong() -> None:
     assert run(1, options=CALM).violation is None
+    assert run(1, options=IN_PROPORTION).violation is None
 
 
 def test_each_law_is_broken_by_something() -> None:

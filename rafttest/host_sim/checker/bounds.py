@@ -6,6 +6,9 @@ from collections.abc import Collection, Sequence
 
 from pyraft import NO_LIMIT, Storage
 from pyraft.host import Group, GroupOptions
+from pyraft.host.log.tail import TailStorage
+from pyraft.host.options import Unset
+from pyraft.host.snapshots.manifest import Reference
 
 _SPARE_SNAPSHOTS = 2
 """Besides `keep_snapshots`: one that has arrived in part, and one that has arrived and was not needed."""
@@ -35,15 +38,36 @@ def find_excess(group: Group, stored: Storage, snapshots: Sequence[str], used: C
     if len(driver.state.clients) > (most := max(one.max_client_sessions for one in used)):
         return f"{len(driver.state.clients)} sessions of clients, and max_client_sessions is {most}"
     for place, log in (("on its disk", stored), ("in memory", driver.storage)):
-        if excess := _find_long_log(log, options, used):
+        if excess := _find_long_log(log, group, used):
             return f"{excess} {place}"
     return ""
 
 
-def _find_long_log(log: Storage, options: GroupOptions, used: Collection[GroupOptions]) -> str:
+def find_early_snapshot(group: Group) -> str:
+    """Return why the snapshot that is due should not be; empty if all is well. `apply` must have taken no time."""
+    driver = group.driver
+    snapshots = driver.applier.snapshots
+    if group.closed or snapshots.wanted or not snapshots.is_due():
+        return ""
+    count, size = _measure(driver.storage, driver.storage.snapshot().metadata.index + 1, driver.state.index)
+    return "" if _needs_snapshot(group, count, size) else f"a snapshot is due after {count} entries of {size} bytes"
+
+
+def _needs_snapshot(group: Group, count: int, size: int) -> bool:
+    """Return True if so many entries of `size` bytes after the last snapshot call for another, however fast."""
+    options, log = group.options, group.driver.storage
+    limits = ((count, options.snapshot_entries), (size, options.snapshot_bytes))
+    reached = [limit for have, limit in limits if have >= limit]
+    may_wait = isinstance(log, TailStorage) and group.driver.state.durable is None and not log.snapshot().is_empty()
+    if may_wait and all(isinstance(limit, Unset) for limit in reached):
+        return bool(reached) and size >= 4 * Reference.decode(log.snapshot().data).size
+    return bool(reached)
+
+
+def _find_long_log(log: Storage, group: Group, used: Collection[GroupOptions]) -> str:
     index = log.snapshot().metadata.index
     count, size = _measure(log, index + 1, log.last_index())
-    if count >= options.snapshot_entries or size >= options.snapshot_bytes:
+    if _needs_snapshot(group, count, size):
         return f"{count} entries of {size} bytes after its snapshot"
     count, size = _measure(log, log.first_index(), index)
     is_allowed = any(

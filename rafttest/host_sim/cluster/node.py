@@ -104,6 +104,7 @@ class Node:
             return MemoryLog(cluster="sim", cluster_id=founded, node=id, random=lambda _: directory)
 
         disk = VirtualDisk(id, self._random, sim.loop.spend, make_store)
+        disk.reads_back = sim.options.reads_back
         disk.wrote = self._note_writes
         disk.reverted = self._note_loss
         return disk

@@ -11,6 +11,7 @@ from pyraft.host import Host, LogError, Members, NewerVersionError, Versions
 from rafttest.host_sim.calls import Settings, Site, SiteEndedError, World
 from rafttest.host_sim.calls.lifecycle import DrawnFailureError
 from rafttest.host_sim.calls.world import OWN_TASK
+from rafttest.host_sim.checker.bounds import find_early_snapshot
 from rafttest.host_sim.checker.history import History
 from rafttest.host_sim.checker.watched_machine import Watched, watch
 from rafttest.host_sim.options import NEWEST_VERSION
@@ -54,6 +55,7 @@ class Program(Site):
         self.newest = newest
         """The newest version of the state machines that it knows."""
         self._apply_seconds = apply_seconds
+        self._was_slow = False
         self._sim = sim
         self._disk = disk
         self._files = files
@@ -137,6 +139,14 @@ class Program(Site):
         if seconds := self._apply_seconds():
             sim.meet("slow apply", name)
             sim.loop.work(requests * seconds)
+            self._was_slow = True
+        if sim.options.reads_back:
+            sim.loop.call_soon(self._check_snapshot, name)  # before the turn in which one would begin
+
+    def _check_snapshot(self, name: str) -> None:
+        group = self.host.groups.get(name)
+        if group is not None and not self._was_slow and (problem := find_early_snapshot(group)):
+            self._report("H25", f"in group {name}, {problem}")
 
     def lacking(self, name: str) -> list[float]:
         """Return when each request was first applied that a group here has yet to apply, also while it is opened."""

@@ -14,11 +14,13 @@ from dataclasses import dataclass
 from random import Random
 from typing import Protocol
 
-from pyraft import WritableStorage
+from pyraft import NO_LIMIT, WritableStorage
 from pyraft.host import LogStore
 from pyraft.host.identity import Identity
 from pyraft.host.log.interface import GroupRecord, Record
+from pyraft.host.log.tail import Memory, TailStorage
 from pyraft.host.log.transaction import needs_sync
+from raftpb import Entry
 from rafttest.host_sim.system.files import VirtualFiles
 
 
@@ -49,6 +51,8 @@ class VirtualDisk:
         """The longest time that a commit takes."""
         self.fails_after: int | None = None
         """The number of commits after which one fails; None: none does."""
+        self.reads_back = False
+        """A process has old entries only here, and not in memory."""
         self.has_failed = False
         """A commit has failed since `open`."""
         self.is_locked = False
@@ -129,7 +133,7 @@ class VirtualDisk:
         copied._commits = self._commits.copy()
         copied.files = self.files.copy()
         copied.states = {group: commits.copy() for group, commits in self.states.items()}
-        copied.opened = self.opened
+        copied.opened, copied.reads_back = self.opened, self.reads_back
         copied.wrote, copied.reverted = self.wrote, self.reverted
         copied._is_new = False
         copied._fill()
@@ -178,6 +182,7 @@ class _Store:
         self._disk = disk
         self._store = store
         self._has_failed = False
+        self._memory = Memory()
 
     @property
     def identity(self) -> Identity:
@@ -197,7 +202,18 @@ class _Store:
 
     def load(self, group: int) -> WritableStorage:
         self._check()
-        return self._store.load(group)
+        log = self._store.load(group)
+        if not self._disk.reads_back:
+            return log
+
+        def read(lo: int, hi: int, max_size: int) -> list[Entry]:
+            return self._store.load(group).entries(lo, hi, max_size)
+
+        base, last = log.first_index() - 1, log.last_index()
+        entries = log.entries(base + 1, last + 1, NO_LIMIT) if last > base else []
+        terms = sorted({entry.term: (entry.index, entry.term) for entry in reversed(entries)}.values())
+        state = log.initial_state()[0]
+        return TailStorage(state, log.snapshot(), (base, log.term(base)), last, terms, read, self._memory)
 
     def commit(self, records: Sequence[Record]) -> None:
         self._check()
