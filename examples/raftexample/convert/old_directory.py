@@ -76,6 +76,10 @@ def damaged(path: Path, problem: str) -> ConversionError:
     )
 
 
+def _later(path: Path) -> ConversionError:
+    return ConversionError(f"{path} has a later format than 1, and needs no conversion. Leave it out")
+
+
 @contextmanager
 def locked(path: Path) -> Iterator[None]:
     """Keep the old version, and another conversion, out of a directory. Raises ConversionError."""
@@ -103,7 +107,7 @@ def read_mark(path: Path) -> int | None:
 def read(path: Path, scratch: Path) -> OldDirectory:
     """Return what `path` holds; `scratch` is an empty directory for the copy. Raises ConversionError, OSError."""
     if not (path / "raft.db").is_file():
-        raise damaged(path, "raft.db is missing")
+        raise _later(path) if (path / "raft.kind").exists() else damaged(path, "raft.db is missing")
     for name in ("raft.db", "raft.db-wal"):
         if (path / name).exists():
             shutil.copyfile(path / name, scratch / name)
@@ -124,7 +128,7 @@ def _read_identity(connection: sqlite3.Connection, path: Path) -> OldDirectory:
     if (problem := connection.execute("PRAGMA integrity_check(1)").fetchone()[0]) != b"ok":
         raise ValueError(f"the integrity check found: {problem.decode(errors='replace')}")
     if connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'group_records'").fetchone():
-        raise ConversionError(f"{path} has a later format than 1, and needs no conversion. Leave it out")
+        raise _later(path)
     rows = list(_rows(connection, "identity", "format, node, sequence, cluster"))
     if len(rows) != 1:
         raise ValueError("it does not say whose it is")
