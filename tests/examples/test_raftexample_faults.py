@@ -17,6 +17,7 @@ from examples.raftexample.client import Client, RefusedError, UnknownOutcomeErro
 from examples.raftexample.cluster_processes import ClusterProcesses
 from examples.raftexample.settings import Settings, parse
 from pyraft.host import GroupError, Host
+from pyraft.host.log.directory import DATA
 
 EXIT_REFUSED = 1
 EXIT_DISK = 74
@@ -39,12 +40,17 @@ def complete(work: Coroutine[None, None, None]) -> None:
     asyncio.run(asyncio.wait_for(work, timeout=60))
 
 
-def start_on(cluster: ClusterProcesses, id: int, disk: FaultyDisk) -> None:
+def start_on(cluster: ClusterProcesses, id: int, disk: FaultyDisk, *more: str) -> None:
     """Start a node whose system calls can be made to fail."""
     node = cluster.nodes[id]
     with node.log.open("ab") as log:
         node.process = subprocess.Popen(
-            cluster.command(id), cwd=HERE.parent, env=disk.environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+            [*cluster.command(id), *more],
+            cwd=HERE.parent,
+            env=disk.environment,
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
         )
 
 
@@ -74,23 +80,24 @@ async def check_all(client: Client, node: int = 1) -> None:
 # -- the disk fails while the node runs
 
 FAILURES = {
-    "fails every sync": ("sync", 0, "SQLITE_IOERR_FSYNC"),
+    "fails every sync": ("sync", 0, "SQLITE_IOERR_FSYNC|segments: .*Input/output error"),
     "fails the next call only": ("once", 0, "I/O error|Input/output error"),
     "fails a later call only": ("once", 20, "I/O error|Input/output error"),
-    "is full": ("full", 0, "SQLITE_FULL"),
+    "is full": ("full", 0, "SQLITE_FULL|No space left"),
 }
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(("mode", "number", "problem"), FAILURES.values(), ids=FAILURES)
+@pytest.mark.parametrize("log", ["segments", "sqlite"])
 def test_a_node_stops_at_the_first_error_and_acknowledges_nothing_after_it(
-    library: Path, cluster: ClusterProcesses, mode: str, number: int, problem: str
+    library: Path, cluster: ClusterProcesses, log: str, mode: str, number: int, problem: str
 ) -> None:
     disk = FaultyDisk(library, cluster.directory, cluster.nodes[1].data)
 
     async def run() -> None:
         async with Client(cluster.urls) as client:
-            start_on(cluster, 1, disk)
+            start_on(cluster, 1, disk, "--log", log)
             await cluster.wait_for_leader(client)
             await put_all(client)
             disk.begin(mode, number)
@@ -102,7 +109,7 @@ def test_a_node_stops_at_the_first_error_and_acknowledges_nothing_after_it(
             assert cluster.wait(1) == EXIT_DISK
             assert acknowledged == 0 or number > 0
             line = cluster.tail(1, 1)
-            assert f"raftexample: {cluster.nodes[1].data / 'raft.db'}: " in line
+            assert f"raftexample: {cluster.nodes[1].data / DATA[log]}: " in line
             assert re.search(problem, line)
 
             disk.heal()
@@ -234,7 +241,7 @@ def left_behind(tmp_path_factory: pytest.TempPathFactory) -> dict[bool, Path]:
     home = tmp_path_factory.mktemp("left")
 
     async def run() -> None:
-        with ClusterProcesses(home, 1, ["--tick-ms", "40"]) as cluster:
+        with ClusterProcesses(home, 1, ["--tick-ms", "40", "--log", "sqlite"]) as cluster:
             async with Client(cluster.urls) as client:
                 cluster.start(1)
                 await cluster.wait_for_leader(client)

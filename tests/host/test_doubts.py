@@ -211,7 +211,7 @@ def test_the_ways_out_when_a_copy_was_taken_for_newer(
             shutil.copytree(real, aside)
             who = describe(real).identity
             for _ in range(3):  # starts of the copy that no other node sees
-                find_kind("sqlite").open(real, cluster=who.cluster, cluster_id=who.cluster_id, node=3).close()
+                find_kind("segments").open(real, cluster=who.cluster, cluster_id=who.cluster_id, node=3).close()
             await nodes.start(3, "main")
             await nodes.group(3).read()
             await nodes.stop(3)

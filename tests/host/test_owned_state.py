@@ -28,7 +28,7 @@ class Node:
         self.home, self.kind = home, kind
         self.founders = dict(enumerate(free_addresses(1), 1))
 
-    def add(self, data: str, state: str, *amounts: int, group: str = "sums", log: str = "sqlite") -> int:
+    def add(self, data: str, state: str, *amounts: int, group: str = "sums", log: str = "") -> int:
         """Start, add the amounts, make a backup and stop; return the sum."""
         options = HostOptions(
             cluster="c", node=1, founders=self.founders, data_dir=self.home / data, log=log, tick_seconds=TICK
@@ -91,7 +91,7 @@ def test_a_state_without_an_owner_opens_and_gets_one(node: Node) -> None:
 
 
 def test_a_state_stays_with_its_log_through_migration_and_recovery(node: Node) -> None:
-    node.add("real", "state", 1, 2)
+    node.add("real", "state", 1, 2, log="sqlite")
     migrate(node.home / "real", "sqlite", "segments")
     recover(node.home / "real")
     assert node.add("real", "state", 3, log="segments") == 6

@@ -85,7 +85,7 @@ def test_groups_keep_their_voters_on_request(sets, tmp_path):
         cluster.plan(LAYOUT)
         cluster.written = 100
         for id, node in cluster.nodes.items():
-            new = {"cluster": "shop", "node": id, "founders": FOUNDERS, "keep_voters": True}
+            new = {"cluster": "shop", "node": id, "founders": FOUNDERS, "keep_voters": True, "log": node.log}
             got = restore_all(sets / "monday", node.directory, **new, progress=lambda *step: steps.append(step))
             assert [backup.group for backup in got] == node.groups
         await cluster.start(1, 2)
@@ -101,7 +101,8 @@ def test_founders_of_different_backups_are_of_different_clusters(sets, tmp_path)
     async def scenario(cluster):
         cluster.plan(dict.fromkeys(LAYOUT, (1, 2)))
         for id, day in ((1, "monday"), (2, "tuesday")):
-            restore_all(sets / day, cluster.nodes[id].directory, cluster="shop", node=id, founders=FOUNDERS)
+            node = cluster.nodes[id]
+            restore_all(sets / day, node.directory, cluster="shop", node=id, founders=FOUNDERS, log=node.log)
         await cluster.start(1, 2)
         assert cluster.nodes[1].host.cluster_id != cluster.nodes[2].host.cluster_id
 
