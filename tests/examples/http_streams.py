@@ -22,6 +22,7 @@ from store_node import Client, serving
 
 from examples.raftexample.api import MAX_KEY_BYTES, MAX_LINE_BYTES
 from examples.raftexample.connections import AnsweringInJson
+from examples.raftexample.node import _MAX_HEADERS
 
 HOST: Final = "Host: 127.0.0.1"
 _METHODS: Final = ("GET", "GET", "PUT", "PUT", "DELETE", "HEAD", "POST", "OPTIONS", "get", "X")
@@ -182,7 +183,7 @@ class TwoWays:
         server = self.plain.node._runner.server
         assert server is not None
         options: dict[str, Any] = {"access_log": None, "max_line_size": MAX_LINE_BYTES, "auto_decompress": False}
-        return AnsweringInJson(server, loop=asyncio.get_running_loop(), **options)
+        return AnsweringInJson(server, loop=asyncio.get_running_loop(), max_headers=_MAX_HEADERS, **options)
 
     async def check(self, stream: Stream, waits: Sequence[int]) -> None:
         """Raise AssertionError if the answers to a stream differ or do not end, or if it ends a node."""
