@@ -2,13 +2,14 @@
 
 `PYRAFT_COMPILE` decides. `auto`, the default: compile, and if that fails for any reason, install the plain source with
 the reason, which `python -m pyraft` prints; editable installs stay plain. `1`: compile, or fail. `0`: do not compile.
+`all`: as `1`, with MORE_MODULES, as released wheels are.
 
 `PYRAFT_PGO=1`, with GCC: compile a second time with the profile of `rafttest.training`, as released wheels are.
 
 Left out of the group are the modules that applications derive from or that must take values of any type to complain
 about them: errors, config, logger, duties, the Storage protocol, and every package's `__init__`; what only state traces
 need: trace_logger and state_trace; and what waits for tasks: aio, and most of host. The modules of the host that handle
-each request are in the group.
+each request are in the group; those that handle each message and each write to the log are in MORE_MODULES.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ import sys
 import sysconfig
 import tempfile
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import chdir, contextmanager
 from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
@@ -68,11 +69,28 @@ MODULES = [
     ),
 ]
 
+MORE_MODULES = [
+    *(
+        f"pyraft/host/{name}.py"
+        for name in (
+            *("base/turns", "base/apply_queue", "replica/driver", "replica/replica", "replica/applier"),
+            *("replica/group_log", "replica/leadership", "replica/fitness", "replica/sending/sender"),
+            *("replica/machine/pace", "replica/requests/requests", "replica/requests/reads"),
+            *("replica/leading/elections", "runtime/routing", "runtime/complaints"),
+            *("net/message_lane", "net/frames", "net/connection", "net/incoming"),
+            *("log/transaction", "log/pending", "log/tail", "log/watch", "log/writer"),
+            *(f"log/segments/{name}" for name in ("store", "chain", "files", "frames", "batch", "locations")),
+        )
+    ),
+    *(f"pyraft/examples/raftexample/{name}.py" for name in ("store/machine", "store/commands", "api/keys", "heads")),
+]
+"""The rest of the way of a write, by the paths at which it is installed. PYRAFT_COMPILE=all compiles it too."""
+
 APPLICATIONS = ("raftexample", "shardkv")
 """The folders of examples/ that are installed, below `pyraft.examples`."""
 
 # An isolated build has no extras, so the modules that import one (rocksdict, uvloop) must not stop mypy.
-MYPY_FLAGS = ["--config-file=", "--follow-imports=silent"]
+MYPY_FLAGS = ["--config-file=", "--follow-imports=silent", "--ignore-missing-imports"]
 
 # Native functions are exported symbols, which keeps GCC from inlining them; these flags are worth 12 to 29 percent.
 FLAGS = ["-fvisibility=hidden", "-fno-semantic-interposition", "-fno-plt"]
@@ -99,6 +117,10 @@ _FREE_LIST_TAKES = re.compile(
     r"(?P<before>static void\s+\w+_dealloc\(\w+ \*self\)\s*\{\s*)"
     r"if \((?P<list>\w+)_free_instance == NULL\) \{\s*(?P=list)_free_instance = self;"
 )
+_NONE_CHECK = re.compile(
+    r'if \(unlikely\(cpy_r_r\d+ != Py_None\)\) \{\s*CPy_TypeError\("None", cpy_r_r\d+\); (?P<result>\w+) = 2;'
+    r"\s*\} else\s*(?P=result) = 1;"
+)
 _LAST_INCLUDE = re.compile(r'#include "__native_internal_\w+\.h"\n')
 _MODULE = re.compile(r'(?P<before>PyModuleDef_HEAD_INIT,\s*"(?P<module>[\w.]+)",\s*)NULL, /\* docstring \*/')
 _ORDINARY_CLASS = re.compile(
@@ -117,31 +139,32 @@ WHY_INTERPRETED: list[str] = []
 def wanted() -> str:
     """What PYRAFT_COMPILE asks for."""
     choice = os.environ.get("PYRAFT_COMPILE", "auto")
-    if choice not in {"auto", "1", "0"}:
-        sys.exit(f"PYRAFT_COMPILE is {choice!r}; expected auto, 1 or 0")
+    if choice not in {"auto", "1", "all", "0"}:
+        sys.exit(f"PYRAFT_COMPILE is {choice!r}; expected auto, 1, all or 0")
     return choice
 
 
 def is_build() -> bool:
     """True if this run of setup.py builds extensions; by default an editable install does not."""
     if "editable_wheel" in sys.argv or "develop" in sys.argv:
-        return wanted() == "1"
+        return wanted() in {"1", "all"}
     return any(command in sys.argv for command in ("bdist_wheel", "build", "build_ext", "install"))
 
 
-def check_compiler() -> None:
-    """Raise RuntimeError unless the C compiler that this Python was built with, or CC, finds Python's headers."""
-    if sys.platform == "win32":
-        return  # only setuptools knows where MSVC is
+def problem_of_compiler(*flags: str) -> str:
+    """Why the C compiler that this Python was built with, or CC, cannot build a file that includes Python's headers
+    with `flags`; empty if it can.
+    """
     compiler = (os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc").split()
     if not shutil.which(compiler[0]):
-        raise RuntimeError(f"there is no C compiler ({compiler[0]})")
+        return f"there is no C compiler ({compiler[0]})"
     with tempfile.TemporaryDirectory() as folder:
         source = Path(folder, "probe.c")
         source.write_text("#include <Python.h>\n")
-        command = [*compiler, "-I", sysconfig.get_path("include"), "-c", str(source), "-o", f"{source}.o"]
+        command = [*compiler, "-I", sysconfig.get_path("include"), *flags, str(source), "-o", f"{source}.o"]
         if subprocess.run(command, capture_output=True, check=False).returncode:
-            raise RuntimeError(f"{compiler[0]} cannot compile a file that includes Python.h (on Debian: python3-dev)")
+            return f"{compiler[0]} cannot compile a file that includes Python.h (on Debian: python3-dev)"
+    return ""
 
 
 @contextmanager
@@ -150,7 +173,7 @@ def or_interpreted(step: str) -> Iterator[None]:
     try:
         yield
     except (Exception, SystemExit) as error:  # mypyc reports errors by exiting
-        if wanted() == "1":
+        if wanted() != "auto":
             raise
         cause = " ".join(str(error).split()) or type(error).__name__
         WHY_INTERPRETED.append(f"{step} failed: {cause}. Install with PYRAFT_COMPILE=1 to see the build's output.")
@@ -163,24 +186,52 @@ def extensions() -> list[Extension]:
         WHY_INTERPRETED.append("it was built with PYRAFT_COMPILE=0.")
     elif is_build():
         with or_interpreted("preparing the compilation"):
-            if wanted() == "auto":
-                check_compiler()
-            return translate()
+            # On Windows only setuptools knows where MSVC is.
+            if wanted() == "auto" and sys.platform != "win32" and (problem := problem_of_compiler("-c")):
+                raise RuntimeError(problem)
+            return translate_all() if wanted() == "all" else translate(MODULES)
     return []
 
 
-def translate() -> list[Extension]:
+def translate_all() -> list[Extension]:
+    """Translate a copy of the source in which the applications lie where they are installed: mypyc names a module by
+    its path.
+    """
+    copy = Path("build", "source")
+    for package in ("raftpb", "pyraft"):
+        shutil.rmtree(copy / package, ignore_errors=True)
+        shutil.copytree(package, copy / package, ignore=shutil.ignore_patterns("__pycache__", "*.so"))
+    copy_applications(copy)
+    with chdir(copy):
+        found = translate([*MODULES, *MORE_MODULES])
+    for extension in found:
+        extension.sources = [str(copy / path) for path in extension.sources]
+        extension.depends = [str(copy / path) for path in extension.depends]
+        extension.include_dirs = [str(copy / path) for path in extension.include_dirs]
+    return found
+
+
+def copy_applications(root: Path) -> None:
+    """Copy the applications into `pyraft.examples` below `root`."""
+    for name in APPLICATIONS:
+        target = root / "pyraft" / "examples" / name
+        shutil.rmtree(target, ignore_errors=True)
+        shutil.copytree(Path("examples", name), target, ignore=shutil.ignore_patterns("__pycache__"))
+
+
+def translate(modules: list[str]) -> list[Extension]:
     """Translate the group to C."""
     from mypyc.build import mypycify
 
-    made = mypycify([*MODULES, *MYPY_FLAGS], opt_level="3", debug_level="0", group_name="pyraft_core")
+    made = mypycify([*modules, *MYPY_FLAGS], opt_level="3", debug_level="0", group_name="pyraft_core")
     found = [extension for extension in made if isinstance(extension, Extension)]
     for extension in found:
         take_out_trashcan(extension)
         lengthen_free_lists(extension)
+        ignore_results(extension)
         if sys.platform != "win32":
             take_out_checks(extension)
-    put_in_docstrings({Path(source) for extension in found for source in extension.sources}, MODULES)
+    put_in_docstrings({Path(source) for extension in found for source in extension.sources}, modules)
     if sys.platform != "win32":
         for extension in found:
             extension.extra_compile_args = [*extension.extra_compile_args, *FLAGS]  # mypyc gives all of them one list
@@ -223,6 +274,18 @@ def lengthen_free_lists(extension: Extension) -> None:
             r"\g<list>_free[\g<list>_free_count++] = self;",
             text,
         )
+        source.write_text(text, encoding="utf-8")
+
+
+def ignore_results(extension: Extension) -> None:
+    """Let a function that is declared to return None return anything, as it may in Python. Such a function may be a
+    user's: a callback, or a method of a log or a connection.
+    """
+    for source in map(Path, extension.sources):
+        text = source.read_text(encoding="utf-8")
+        text = _NONE_CHECK.sub(r"\g<result> = 1;", text)
+        if 'CPy_TypeError("None", cpy_r_r' in text:
+            sys.exit(f"{source}: mypyc checks results otherwise than it did; see ignore_results in setup.py")
         source.write_text(text, encoding="utf-8")
 
 
@@ -323,7 +386,7 @@ def put_in_docstrings(sources: Iterable[Path], modules: list[str]) -> None:
             by_symbol[symbol] = None if symbol in by_symbol else one
     by_line = {(one.module.replace(".", "/") + ".py", one.line): one for one in every}
     by_module = {one.module: one for one in every if not one.path}
-    missing = {one for one in every if one.text and not one.is_attribute}
+    missing = {one for one in every if one.text and not one.is_attribute and ".examples." not in one.module}
 
     def of_callable(match: re.Match[str]) -> str:
         one = by_symbol.get(match["symbol"])
@@ -393,9 +456,7 @@ class BuildWithApplications(build_py):
         for package in ("raftpb", "pyraft", "rafttest"):
             shutil.rmtree(Path(self.build_lib, package), ignore_errors=True)
         super().run()
-        for name in APPLICATIONS:
-            target = Path(self.build_lib, "pyraft", "examples", name)
-            shutil.copytree(Path("examples", name), target, ignore=shutil.ignore_patterns("__pycache__"))
+        copy_applications(Path(self.build_lib))
         write_why_interpreted(self.build_lib)
 
 
@@ -416,6 +477,7 @@ class ProfiledBuild(build_ext):
 
     def build_extensions(self) -> None:
         """Build everything where it belongs."""
+        self._use_all_cores()
         if os.environ.get("PYRAFT_PGO", "0") != "1" or not self.extensions:
             super().build_extensions()
             return
@@ -425,6 +487,16 @@ class ProfiledBuild(build_ext):
         for extension, (compile_args, link_args) in zip(self.extensions, before, strict=True):
             extension.extra_compile_args, extension.extra_link_args = compile_args, link_args
         self._build_with(["-fprofile-use", "-fprofile-correction", "-Wno-missing-profile"], [])
+
+    def _use_all_cores(self) -> None:
+        """The group is one file of C, so that calls between its modules are inlined. GCC can still divide the work, at
+        link time; the other extensions only load the group.
+        """
+        self.parallel = os.cpu_count()
+        if self.extensions and sys.platform == "linux" and not problem_of_compiler("-flto=auto", "-shared", "-fPIC"):
+            group = next(one for one in self.extensions if one.name.endswith("__mypyc"))
+            group.extra_compile_args = [*group.extra_compile_args, "-flto=auto"]
+            group.extra_link_args = [*group.extra_link_args, "-flto=auto", "-O3", *FLAGS]
 
     def _build_with(self, compile_args: list[str], link_args: list[str]) -> None:
         for extension in self.extensions:

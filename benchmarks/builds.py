@@ -28,12 +28,12 @@ GO_PEER: Final = HERE / "peers" / "etcd_raft"
 RUST_PEER: Final = HERE / "peers" / "raft_rs"
 
 _CORE_PACKAGES: Final = ("raftpb", "pyraft")
-_ABOVE: Final = ("pyraft/aio", "pyraft/host", "pyraft/blocks", "pyraft/admin", "pyraft/service")
+_ABOVE: Final = ("pyraft/aio", "pyraft/host", "pyraft/blocks", "pyraft/admin", "pyraft/service", "examples")
 """Packages that are mostly interpreted: a build refers to those files where they are, and stays when they change."""
 _ABOVE_SUFFIXES: Final = (".py", ".html", ".css", ".js")
 """The dashboard's page too: raftexample reads it when it starts."""
 _CORE_FILES: Final = ("setup.py", "pyproject.toml", "README.md", "LICENSE")
-_UVLOOP: Final = "uvloop==0.24.0"
+_FAST: Final = ("uvloop==0.24.0", "zlib-ng==1.1.0")
 _COMPILER: Final = sysconfig.get_config_var("CC")
 """Read once, before there are threads: Python 3.11 returns None to one while another reads it first (CPython gh-92452).
 The builds then had another hash, and began again."""
@@ -49,20 +49,20 @@ class NotBuiltError(Exception):
 
 
 def core() -> Path:
-    """A directory to import the compiled core from: what a user's wheel has."""
+    """A directory to import the library from, compiled as a released wheel is (PYRAFT_COMPILE=all)."""
     sources = [*_core_sources(), Path(__file__)]
     command = [sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"]
     with _CORE:
         return _compiled("core", sources, [], command)
 
 
-def uvloop() -> Path:
-    """A directory to import uvloop from, as the extra `fast` installs it. The tests' environment stays without."""
-    target = CACHE / f"{_UVLOOP}-{sys.implementation.cache_tag}"
+def fast() -> Path:
+    """A directory to import the packages of the extra `fast` from. The tests' environment stays without."""
+    target = CACHE / "-".join((*_FAST, str(sys.implementation.cache_tag)))
     if not target.is_dir():
-        part = CACHE / f"part-{os.getpid()}-uvloop"
+        part = CACHE / f"part-{os.getpid()}-fast"
         install = [sys.executable, "-m", "pip", "install", "--disable-pip-version-check", "--no-deps"]
-        _run("uvloop", [*install, "--target", str(part), _UVLOOP], ROOT)
+        _run("fast", [*install, "--target", str(part), *_FAST], ROOT)
         part.rename(target)
     return target
 
@@ -117,7 +117,7 @@ def raft_rs() -> Path:
 def _core_sources() -> list[Path]:
     """The files that a build depends on: all that is compiled, and what that imports of the core."""
     found = [ROOT / name for name in _CORE_FILES]
-    for package in _CORE_PACKAGES:
+    for package in (*_CORE_PACKAGES, "examples"):
         found += _files(ROOT / package, (".py", ".pyi", ".typed"))
     interpreted = _interpreted()
     return [path for path in found if path not in interpreted]
@@ -125,7 +125,9 @@ def _core_sources() -> list[Path]:
 
 def _interpreted() -> set[Path]:
     """The files of the packages above the core that setup.py does not compile."""
-    compiled = {ROOT / module for module in runpy.run_path(str(ROOT / "setup.py"))["MODULES"]}
+    setup = runpy.run_path(str(ROOT / "setup.py"))
+    modules = (*setup["MODULES"], *setup["MORE_MODULES"])
+    compiled = {ROOT / module.replace("pyraft/examples/", "examples/") for module in modules}
     return {path for package in _ABOVE for path in _files(ROOT / package, _ABOVE_SUFFIXES)} - compiled
 
 
@@ -164,9 +166,10 @@ def _compiled(name: str, sources: Sequence[Path], copied: Sequence[Path], comman
             place = part / source.relative_to(ROOT)
             place.parent.mkdir(parents=True, exist_ok=True)
             place.symlink_to(source)
+        shutil.copytree(part / "examples" / "raftexample", part / "pyraft" / "examples" / "raftexample", symlinks=True)
         path = f"{part}{os.pathsep}{ROOT}"  # the test kit, which a profiled build learns from, is in ROOT
-        _run(name, command, part, PYRAFT_COMPILE="1", PYRAFT_PGO=_profiled(), PYTHONPATH=path)
-        for left in ("build", ".mypy_cache"):
+        _run(name, command, part, PYRAFT_COMPILE="all", PYRAFT_PGO=_profiled(), PYTHONPATH=path)
+        for left in ("build", ".mypy_cache", "examples"):
             shutil.rmtree(part / left, ignore_errors=True)
         if not target.is_dir():  # another run may have been faster
             part.rename(target)

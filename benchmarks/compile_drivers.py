@@ -27,8 +27,7 @@ def main(drivers: list[str]) -> None:
     spec.loader.exec_module(core)
 
     os.environ["PYRAFT_COMPILE"] = "1"
-    core.MODULES.extend(drivers)
-    modules: list[Extension] = core.translate()
+    modules: list[Extension] = core.translate([*core.MODULES, *drivers])
     setuptools.setup(
         name="pyraft-benchmarks",
         ext_modules=modules,

@@ -350,7 +350,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     build = "interpreted" if options.interpreted else "compiled"
     print(f"pyraft is {build}; a first build takes some minutes", file=sys.stderr)
     try:
-        modules = (builds.ROOT,) if options.interpreted else (builds.core(), builds.ROOT, builds.uvloop())
+        modules = (builds.ROOT,) if options.interpreted else (builds.core(), builds.ROOT, builds.fast())
         before = _modules_of(options.before.resolve(), options) if options.before else ()
     except builds.NotBuiltError as error:
         print(f"{error}\n--interpreted needs no build", file=sys.stderr)
@@ -366,7 +366,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _modules_of(checkout: Path, options: argparse.Namespace) -> tuple[Path, ...]:
-    return (checkout,) if options.interpreted else (built_there(checkout, "core"), checkout, builds.uvloop())
+    return (checkout,) if options.interpreted else (built_there(checkout, "core"), checkout, builds.fast())
 
 
 def _watch_rows(modules: Sequence[Path], options: argparse.Namespace) -> list[tuple[str, bool]]:

@@ -2,7 +2,7 @@
 
 Simulated clusters show what may happen to a node. Groups whose leader stays, under a `ReadyLoop`, show what happens all
 the time, and weigh the most: the compiler puts what runs most often together, and makes small what never ran. A host
-that serves a client over a socket of this machine shows how requests go.
+that serves a client over a socket of this machine shows how requests go, and three hosts how messages and writes do.
 """
 
 from __future__ import annotations
@@ -10,11 +10,14 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack
+from pathlib import Path
 from random import Random
+from tempfile import TemporaryDirectory
 from typing import Final
 
 from pyraft import Config, DrivenNode, Duties, MemoryStorage, NullLogger, Peer, RawNode, ReadState, ReadyLoop
-from pyraft.host import Client, Host, HostOptions, Request, serve_clients
+from pyraft.host import Client, GroupOptions, Host, HostOptions, Request, serve_clients
 from raftpb import Entry, Message, decode_message, encode_message
 from rafttest.sim.run import run
 
@@ -26,6 +29,7 @@ _KEPT: Final = 256
 """Entries between two compactions."""
 _REQUESTS: Final = 20_000
 _UNDER_WAY: Final = 500
+_AT_ONCE: Final = 20
 
 
 class Member(Duties):
@@ -106,10 +110,8 @@ class Total:
 
 async def served_client(requests: int) -> int:
     """Let a client propose `requests` times, and read as often; return the sum of their bytes."""
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        address = f"127.0.0.1:{free.getsockname()[1]}"
     total = Total()
-    async with await Host.open(HostOptions(cluster="training", node=1, founders={1: address})) as host:
+    async with await Host.open(HostOptions(cluster="training", node=1, founders={1: _free_address()})) as host:
         group = await host.open_group("total", total)
         server = await serve_clients(group, "127.0.0.1:0", query=lambda _: b"%d" % total.bytes)
         async with server, Client([server.address]) as client:
@@ -120,6 +122,29 @@ async def served_client(requests: int) -> int:
             return int(await client.read())
 
 
+async def durable_group(directory: Path, requests: int) -> int:
+    """Let three hosts with logs in `directory` take `requests`, and read as often; return the sum of their bytes."""
+    founders = {id: _free_address() for id in (1, 2, 3)}
+    async with AsyncExitStack() as stack:
+        total, groups = Total(), []
+        for id in founders:
+            options = HostOptions(cluster="training", node=id, founders=founders, data_dir=directory / str(id))
+            host = await stack.enter_async_context(await Host.open(options))
+            machine = total if id == 1 else Total()
+            groups.append(await host.open_group("total", machine, options=GroupOptions(request_seconds=60)))
+        for turn in range(requests // _AT_ONCE):
+            group = groups[turn % len(groups)]
+            await asyncio.gather(*(group.propose(bytes(128)) for _ in range(_AT_ONCE)))
+            await asyncio.gather(*(group.read() for _ in range(_AT_ONCE)))
+        await groups[0].read()
+        return total.bytes
+
+
+def _free_address() -> str:
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        return f"127.0.0.1:{free.getsockname()[1]}"
+
+
 def main() -> None:
     """Do what there is to learn from."""
     for seed in range(1, _SEEDS + 1):
@@ -128,6 +153,8 @@ def main() -> None:
         for has_wire in (False, True):
             steady_group(size, batch, _ENTRIES, has_wire=has_wire)
     asyncio.run(served_client(_REQUESTS))
+    with TemporaryDirectory() as directory:
+        asyncio.run(durable_group(Path(directory), _REQUESTS))
 
 
 if __name__ == "__main__":

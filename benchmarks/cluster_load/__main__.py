@@ -119,7 +119,7 @@ def chosen_systems(options: argparse.Namespace) -> list[System]:
                 "I0",
                 "I before",
                 compiled=True,
-                find=lambda: (built_there(checkout, "core"), checkout.resolve(), builds.uvloop()),
+                find=lambda: (built_there(checkout, "core"), checkout.resolve(), builds.fast()),
             ),
             Raftexample("P0", "P before", compiled=False, find=lambda: (checkout.resolve(),)),
         )

@@ -37,6 +37,7 @@ from pyraft.host.errors import (
     GroupDestroyedError,
     GroupError,
     HostError,
+    LogError,
     MembersChangedError,
     NewerVersionError,
     NotLeaderError,
@@ -57,7 +58,6 @@ from pyraft.host.log.directory import DataDirectoryError, DirectoryLockedError
 from pyraft.host.log.interface import LogStore
 from pyraft.host.log.memory import MemoryLog
 from pyraft.host.log.sqlite import open_sqlite
-from pyraft.host.log.writer import LogError
 from pyraft.host.machine import (
     Capture,
     DurableStateMachine,

@@ -12,10 +12,10 @@ from argparse import Namespace
 from collections.abc import Callable, Iterable
 
 from pyraft.host.backup import Backup, restore, restore_all, verify, verify_all
+from pyraft.host.errors import LogError
 from pyraft.host.identity import MAX_ID, normalize_address
 from pyraft.host.log.directory import DATA, DataDirectoryError
 from pyraft.host.log.migration import migrate
-from pyraft.host.log.writer import LogError
 from pyraft.host.membership import list_ids
 from pyraft.host.recovery import move, readmit, recover, show
 from pyraft.host.snapshots.archive import ArchiveError

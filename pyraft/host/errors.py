@@ -108,3 +108,28 @@ class GroupBusyError(GroupError):
 
 class GroupDestroyedError(GroupError):
     """The group was destroyed on this node, and cannot be opened again. Who acts: the application."""
+
+
+class LogError(Exception):
+    """Reading or writing failed, or was refused; nothing more will be written. `place` says where.
+
+    Who acts: the process, which must stop without sending or acknowledging anything; then the operator.
+    """
+
+    def __init__(self, place: str, problem: str) -> None:
+        super().__init__(f"{place}: {problem}")
+        self.place = place
+        self.problem = problem
+
+    __reduce__ = reduce_error
+
+
+class ApplyError(Exception):
+    """Carries `error`, which the state machine of `group` has raised, out of a turn. The text says at which entries."""
+
+    def __init__(self, text: str, group: int, error: Exception) -> None:
+        super().__init__(text)
+        self.group = group
+        self.error = error
+
+    __reduce__ = reduce_error

@@ -26,15 +26,15 @@ from pyraft.host.base.figures import Figures
 from pyraft.host.base.lifecycle import Lifecycle, Phase
 from pyraft.host.base.scope import Scope
 from pyraft.host.base.system import System
-from pyraft.host.base.turns import ApplyError, Turns
+from pyraft.host.base.turns import Turns
 from pyraft.host.base.workers import Workers
-from pyraft.host.errors import GroupDestroyedError, GroupError, NewerVersionError
+from pyraft.host.errors import ApplyError, GroupDestroyedError, GroupError, LogError, NewerVersionError
 from pyraft.host.group import Group, NodeAddresses
 from pyraft.host.identity import MAX_ID, cluster_id, founding_number, group_number
 from pyraft.host.log.directory import DataDirectoryError, is_of_disk
 from pyraft.host.log.interface import Admission, GroupRecord, LogStore, NodesRecord
 from pyraft.host.log.memory import MemoryLog
-from pyraft.host.log.writer import LogError, LogWriter
+from pyraft.host.log.writer import LogWriter
 from pyraft.host.machine import Listener
 from pyraft.host.machine_checks import check_machine
 from pyraft.host.net.nodes import MAX_NAME_BYTES, NodeTable, PeerRefusedError, Refusal

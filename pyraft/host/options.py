@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from pyraft.host.base.arguments import check_by_id, check_is_number, check_type
+from pyraft.host.base.arguments import check_by_id, check_is_number, check_type, convert_to_declared_types
 from pyraft.host.identity import MAX_ADDRESS_BYTES, MAX_ID, normalize_address
 from pyraft.host.log.directory import DATA
 from pyraft.host.net.limits import Limits
@@ -149,6 +149,7 @@ class HostOptions:
                 raise ValueError(f"founders {other} and {id} have the same address {address}")
         if not self.own_address():
             raise ValueError("no address for this node: give founders, advertise or listen")
+        convert_to_declared_types(self)
 
     def _check_types(self) -> None:
         for id in (self.node, *(self.founders if isinstance(self.founders, Mapping) else ())):
@@ -272,6 +273,7 @@ class GroupOptions:
             raise ValueError(f"snapshot_seconds is {self.snapshot_seconds}; expected at most a year, or 0 for never")
         if self.max_client_sessions >= 2**32:
             raise ValueError(f"max_client_sessions is {self.max_client_sessions}; expected less than 2^32")
+        convert_to_declared_types(self)
 
     def check_fit(self, limits: Limits) -> None:
         """Raise ValueError if an entry may be longer than a message: it would stay in the leader's log, and all that

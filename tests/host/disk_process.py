@@ -15,12 +15,13 @@ import sys
 from pathlib import Path
 
 from pyraft import WritableStorage
+from pyraft.host.errors import LogError
 from pyraft.host.log import sqlite
 from pyraft.host.log.directory import DataDirectoryError
 from pyraft.host.log.interface import GroupRecord, Write
 from pyraft.host.log.kinds import find_kind
 from pyraft.host.log.segments import files, store
-from pyraft.host.log.writer import LogError, LogWriter
+from pyraft.host.log.writer import LogWriter
 from raftpb.enums import EntryType
 from raftpb.message import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
 

@@ -11,8 +11,7 @@ from virtual_cluster import GROUP, TICK_SECONDS, Cluster, simulate
 from virtual_hosts import address
 
 from pyraft import Role, StepError
-from pyraft.host.errors import ChangeRefusedError, NotServedError
-from pyraft.host.log.writer import LogError
+from pyraft.host.errors import ChangeRefusedError, LogError, NotServedError
 from pyraft.host.options import GroupOptions
 from pyraft.host.snapshots.manifest import Reference
 from raftpb import Entry, EntryType, Message, MessageType, Snapshot, SnapshotMetadata

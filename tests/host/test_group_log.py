@@ -11,8 +11,9 @@ from virtual_time import run
 
 from pyraft import LogWrite
 from pyraft.host.base.turns import Turns
+from pyraft.host.errors import LogError
 from pyraft.host.log.interface import Record, Write
-from pyraft.host.log.writer import Done, LogError
+from pyraft.host.log.writer import Done
 from pyraft.host.replica.group_log import COMMIT_TICKS, GroupLog
 from raftpb import Entry, EntryType, HardState
 

@@ -26,10 +26,10 @@ from disk_setup import (
 from test_disk import Model
 
 from pyraft import CompactedError, MemoryStorage
+from pyraft.host.errors import LogError
 from pyraft.host.log.directory import DataDirectoryError
 from pyraft.host.log.interface import GroupRecord, LogStore, NodesRecord, Write
 from pyraft.host.log.segments import files, frames, store
-from pyraft.host.log.writer import LogError
 from raftpb import Entry, HardState
 
 IDS = (1, 2, 3, 2**63 - 1)

@@ -18,8 +18,8 @@ from pyraft.host.base.lifecycle import Lifecycle
 from pyraft.host.base.requests import Batch, Item, Registration
 from pyraft.host.base.sessions import Refusal, Sessions
 from pyraft.host.base.workers import Workers
+from pyraft.host.errors import LogError
 from pyraft.host.log.interface import Write
-from pyraft.host.log.writer import LogError
 from pyraft.host.membership import Members
 from pyraft.host.options import GroupOptions
 from pyraft.host.replica.machine.access import Mode

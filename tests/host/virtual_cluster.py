@@ -20,7 +20,7 @@ from pyraft.host import GroupOptions, NotServedError
 from pyraft.host.identity import group_number
 from pyraft.host.log.interface import Write
 from pyraft.host.log.thread import LogThread
-from pyraft.host.net.incoming import GroupNotHereError
+from pyraft.host.net.problems import GroupNotHereError
 from raftpb import MessageType
 from rafttest.host_sim.system.loop import VirtualLoop
 from rafttest.host_sim.system.process import PROCESS

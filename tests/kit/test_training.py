@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from rafttest.training import served_client, steady_group
+from rafttest.training import durable_group, served_client, steady_group
 
 
 @pytest.mark.parametrize("has_wire", [False, True], ids=["values", "wire"])
@@ -19,3 +19,7 @@ def test_every_member_of_a_steady_group_applies_everything(size: int, batch: int
 
 def test_a_host_serves_a_client() -> None:
     assert asyncio.run(served_client(600)) == 600 * 128
+
+
+def test_three_durable_hosts_apply_every_request(tmp_path):
+    assert asyncio.run(durable_group(tmp_path, 120)) == 120 * 128

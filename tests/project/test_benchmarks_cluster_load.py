@@ -34,10 +34,9 @@ from benchmarks.cluster_load.targets import Run, verdicts
 from benchmarks.cluster_load.wire import WireError, ask, split_message
 from examples.raftexample import store
 from pyraft import COMPILED
-from pyraft.host import ClientNumber, Group, GroupOptions, MemoryLog, serve_clients
+from pyraft.host import ClientNumber, Group, GroupOptions, MemoryLog, host, serve_clients
 from pyraft.host.base.requests import Item
 from pyraft.host.log.interface import GroupRecord, Write
-from pyraft.host.log.writer import LogWriter
 from pyraft.host.replica.requests.outbox import Pending
 from raftpb import HardState
 
@@ -316,11 +315,11 @@ class TestOurNodes:
         assert 0 < idle.frames_a_second < 100
 
     def test_have_slower_disks_if_asked(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr(LogWriter, "__init__", LogWriter.__init__)  # put back afterwards
+        monkeypatch.setattr(host, "LogWriter", host.LogWriter)  # put back afterwards
         slow_down(0.05)
 
         async def write(sync: bool) -> float:
-            log = LogWriter(MemoryLog(cluster="test", cluster_id="id", node=1))
+            log = host.LogWriter(MemoryLog(cluster="test", cluster_id="id", node=1))
             await log.write(GroupRecord(1, "main", 1))
             began = time.monotonic()
             await log.write(Write(1, hard_state=HardState(1, 1, 0), sync=sync))

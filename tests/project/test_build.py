@@ -41,14 +41,13 @@ NOT_COMPILED = {
 
 
 def compiled_modules() -> list[str]:
-    """MODULES of setup.py."""
+    """The sources of all that setup.py can compile."""
     spec = importlib.util.spec_from_file_location("pyraft_setup", SETUP)
     assert spec is not None
     assert spec.loader is not None
     setup = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(setup)
-    modules: list[str] = setup.MODULES
-    return modules
+    return [module.replace("pyraft/examples/", "examples/") for module in (*setup.MODULES, *setup.MORE_MODULES)]
 
 
 @pytest.mark.skipif(not SETUP.is_file(), reason="needs the source checkout")
@@ -65,7 +64,7 @@ def test_every_module_is_compiled_or_named() -> None:
         if not str(path.relative_to(ROOT)).startswith(above)
     }
     left_out = {name for name in there if Path(name).stem in NOT_COMPILED}
-    assert {module for module in compiled_modules() if not module.startswith(above)} == there - left_out
+    assert {module for module in compiled_modules() if not module.startswith((*above, "examples/"))} == there - left_out
     assert {Path(name).stem for name in left_out} == NOT_COMPILED.keys()
 
 
@@ -80,6 +79,28 @@ def test_constants_of_compiled_modules_are_final() -> None:
         for target in node.targets
         if isinstance(target, ast.Name) and target.id.isupper() and len(target.id) > 1  # T is a type variable
     }
+    assert not found
+
+
+@pytest.mark.skipif(not SETUP.is_file(), reason="needs the source checkout")
+def test_compiled_coroutines_name_each_kind_of_exception_differently() -> None:
+    """In a coroutine or a generator, mypyc 2.4.1 gives a name the type of its first `except`, and another one raises
+    TypeError.
+    """
+    found = []
+    for module in compiled_modules():
+        for function in ast.walk(ast.parse((ROOT / module).read_text(encoding="utf-8"))):
+            if not isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef):
+                continue
+            nodes = list(ast.walk(function))
+            if isinstance(function, ast.AsyncFunctionDef) or any(isinstance(one, ast.Yield) for one in nodes):
+                caught = {
+                    (one.name, ast.unparse(one.type))
+                    for one in nodes
+                    if isinstance(one, ast.ExceptHandler) and one.name
+                }
+                if len(caught) > len(dict(caught)):
+                    found.append(f"{module}: {function.name}")
     assert not found
 
 

@@ -18,6 +18,8 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Sequence
+from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 from types import FrameType
 from typing import Any, Final
@@ -97,14 +99,9 @@ class SlowStore:
 
 def slow_down(seconds: float) -> None:
     """Have every log writer of this process use a SlowStore."""
-    from pyraft.host.log.writer import LogWriter
-
-    begin = LogWriter.__init__
-
-    def begin_slowly(self: LogWriter, store: Any, *arguments: Any, **more: Any) -> None:
-        begin(self, SlowStore(store, seconds), *arguments, **more)
-
-    LogWriter.__init__ = begin_slowly  # type: ignore[method-assign]
+    host: Any = import_module("pyraft.host.host")
+    writer = host.LogWriter
+    host.LogWriter = lambda store, *arguments, **more: writer(SlowStore(store, seconds), *arguments, **more)
 
 
 def main() -> None:
@@ -118,7 +115,8 @@ def main() -> None:
         Sampler(own.profile).install()
     if own.slow_sync_ms:
         slow_down(own.slow_sync_ms / 1000)
-    runpy.run_module("examples.raftexample", run_name="__main__", alter_sys=True)
+    installed = "pyraft.examples.raftexample"  # a build has its compiled modules there
+    runpy.run_module(installed if find_spec(installed) else "examples.raftexample", run_name="__main__", alter_sys=True)
 
 
 if __name__ == "__main__":

@@ -13,13 +13,13 @@ from benchmarks.cluster_load.systems.raftexample import Raftexample, Stream
 
 def _as_installed() -> tuple[Path, ...]:
     """Return the directories with the modules of a user who has installed the extra `fast`."""
-    return builds.core(), builds.ROOT, builds.uvloop()
+    return builds.core(), builds.ROOT, builds.fast()
 
 
 SYSTEMS: Final[dict[str, System]] = {
     system.name: system
     for system in (
-        Raftexample("I", "raftexample, the core compiled, on uvloop", compiled=True, find=_as_installed),
+        Raftexample("I", "raftexample, all compiled, with the extra fast", compiled=True, find=_as_installed),
         Raftexample("P", "raftexample, all interpreted", compiled=False, find=lambda: (builds.ROOT,)),
         Stream("S", "raftexample as I, by its stream", compiled=True, find=_as_installed),
         PySyncObj(),

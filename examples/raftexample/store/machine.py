@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
+from mypy_extensions import mypyc_attr
+
 from pyraft.blocks.history import Event
 from pyraft.host import Request
 
@@ -46,6 +48,7 @@ class Page(NamedTuple):
     is_last: bool
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class Store:
     """The state machine (`pyraft.host.StateMachine`). A store that would become too large changes nothing."""
 

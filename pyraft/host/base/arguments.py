@@ -6,8 +6,13 @@ or pass for another value: the id "1" is no member of any group.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Mapping
+from dataclasses import fields
 from numbers import Integral, Real
+from typing import Any, Final
+
+_NO_LIMIT: Final = 2**62
 
 
 def check_type(name: str, value: object, kind: type, expected: str = "") -> None:
@@ -38,3 +43,21 @@ def check_by_id(name: str, values: object) -> None:
     """Raise TypeError unless `values` maps ints to something."""
     if not (isinstance(values, Mapping) and all(isinstance(id, Integral) for id in values)):
         raise TypeError(f"{name} is {values!r:.60}; expected a dict by the ids of nodes, as ints")
+
+
+def convert_to_declared_types(options: Any) -> None:
+    """Store the numbers and flags of a frozen dataclass as the types that it declares; compiled code takes no others.
+
+    `4e6` and `math.inf` are usual ways to write a limit, and 1 to write True.
+    """
+    for field in fields(options):
+        value = getattr(options, field.name)
+        if field.type == "bool":
+            value = bool(value)
+        elif field.type == "float" and not isinstance(value, int | float):
+            value = float(value)
+        elif field.type == "int" and not isinstance(value, int):
+            if math.isnan(value):
+                raise ValueError(f"{field.name} is {value}; expected a number")
+            value = math.ceil(max(-_NO_LIMIT, min(value, _NO_LIMIT)))
+        object.__setattr__(options, field.name, value)

@@ -36,6 +36,15 @@ class _Held(NamedTuple):
     names: tuple[str, ...]
 
 
+class Handle:
+    """Stands for `thing` in `hold` and `own`, which need weak references: compiled classes have none. Whoever would
+    have been named there keeps the handle.
+    """
+
+    def __init__(self, thing: object = None) -> None:
+        self.thing = thing
+
+
 _held: Final[WeakKeyDictionary[object, _Held]] = WeakKeyDictionary()
 _owned: Final[WeakValueDictionary[int, object]] = WeakValueDictionary()
 _inherited: Final[dict[int, object]] = {}
@@ -59,7 +68,7 @@ def release(holder: object) -> None:
 
 def own(thing: object) -> None:
     """Take note that `thing`, and all that it refers to, belongs to this process."""
-    _owned[id(thing)] = thing
+    _owned[id(thing.thing if isinstance(thing, Handle) else thing)] = thing
 
 
 def is_inherited(thing: object) -> bool:

@@ -19,7 +19,7 @@ from typing import Final, Protocol
 
 from pyraft import DrivenNode, Duties, NodeProxy, RawNode, ReadyLoop, WritableStorage
 from pyraft.host.base.apply_queue import ApplyQueue
-from raftpb.errors import reduce_error
+from pyraft.host.errors import ApplyError
 
 _READYS: Final = 256
 """Readys that a turn takes at most; then those who were answered, and the network, come first."""
@@ -29,17 +29,6 @@ _LONG_SECONDS: Final = 0.04
 _PAUSE_STEPS: Final = 8
 """After a turn that took so long, the loop takes so many steps before the next. A tick, or a message, needs several to
 get through, and would wait for a slow state machine at each."""
-
-
-class ApplyError(Exception):
-    """Carries `error`, which the state machine of `group` has raised, out of a turn. The text says at which entries."""
-
-    def __init__(self, text: str, group: int, error: Exception) -> None:
-        super().__init__(text)
-        self.group = group
-        self.error = error
-
-    __reduce__ = reduce_error
 
 
 class Group(Protocol):

@@ -407,15 +407,11 @@ def _lock(path: Path) -> int:
     return fd
 
 
-class _Holder:
-    """Stands for a lock in `pyraft.host.base.forks`."""
-
-
 @contextlib.contextmanager
 def locked(data: Path) -> Iterator[None]:
     """Lock a directory with a log, should somebody delete `raft.lock`. Raises DataDirectoryError."""
     fd = os.open(data, os.O_RDONLY | os.O_CLOEXEC)
-    holder = _Holder()
+    holder = forks.Handle()
     forks.hold(holder, fd)
     try:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)

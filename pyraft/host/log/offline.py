@@ -12,12 +12,12 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from pyraft.host.errors import LogError
 from pyraft.host.identity import Identity
 from pyraft.host.log.directory import DATA, DataDirectory
 from pyraft.host.log.interface import GroupRecord
 from pyraft.host.log.kinds import choose_kind, find_kind, kind_in
 from pyraft.host.log.transaction import CheckedStore, View
-from pyraft.host.log.writer import LogError
 from raftpb import ConfState
 
 

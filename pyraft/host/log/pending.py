@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from dataclasses import dataclass, field
 
+from mypy_extensions import mypyc_attr
+
+from pyraft.host.identity import MAX_ID
 from raftpb import Entry
 
 
-@dataclass(slots=True)
 class _Changes:
     """A log as a transaction leaves it: entries in the store below `end`, and then `added`."""
 
-    end: int
-    added: list[Entry] = field(default_factory=list)
+    def __init__(self, end: int) -> None:
+        self.end = end
+        self.added: list[Entry] = []
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class PendingRows(ABC):
     """Answers what `Transaction` asks of the rows that it writes to, from what it has written so far."""
 
@@ -56,4 +59,4 @@ class PendingRows(ABC):
         changes.added += entries
 
     def _of(self, group: int) -> _Changes:
-        return self._changes.setdefault(group, _Changes(1 << 63))
+        return self._changes.setdefault(group, _Changes(MAX_ID))

@@ -15,11 +15,11 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from pyraft import CompactedError, MemoryStorage, SnapshotOutOfDateError, UnavailableError
+from pyraft.host.errors import LogError
 from pyraft.host.log.directory import DataDirectoryError
-from pyraft.host.log.writer import LogError
 from raftpb import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
 
-MEMORY_BYTES: Final = 16 << 20
+MEMORY_BYTES: int = 16 << 20
 """Bytes of entries that the tails of all groups of a store may have."""
 
 _STEP: Final = 4096

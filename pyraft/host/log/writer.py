@@ -22,10 +22,10 @@ from typing import Protocol, TypeVar
 from pyraft import WritableStorage
 from pyraft.host.base.figures import Figures
 from pyraft.host.base.workers import in_thread
+from pyraft.host.errors import LogError
 from pyraft.host.log.interface import LogStore, Record
 from pyraft.host.log.thread import LogThread
 from pyraft.host.log.transaction import needs_sync
-from raftpb.errors import reduce_error
 
 T = TypeVar("T")
 Work = asyncio.Future[None]
@@ -37,20 +37,6 @@ class Done(Protocol):
     def __call__(self, failure: LogError | None, /) -> None:
         """Take the end of a write."""
         ...
-
-
-class LogError(Exception):
-    """Reading or writing failed, or was refused; nothing more will be written. `place` says where.
-
-    Who acts: the process, which must stop without sending or acknowledging anything; then the operator.
-    """
-
-    def __init__(self, place: str, problem: str) -> None:
-        super().__init__(f"{place}: {problem}")
-        self.place = place
-        self.problem = problem
-
-    __reduce__ = reduce_error
 
 
 def answer(written: Work, failure: LogError | None) -> None:
@@ -161,7 +147,8 @@ class LogWriter:
         """Inform those whose records were committed, and go on after what they do next."""
         error = asyncio.CancelledError() if work.cancelled() else work.exception()
         loop = asyncio.get_running_loop()
-        self._began = failure = None
+        self._began = None
+        failure: LogError | None = None
         if error is None:
             self._count(records, loop.time() - began)
         else:

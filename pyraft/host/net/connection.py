@@ -22,7 +22,7 @@ from pyraft.host.net.tcp import abort, cancel_later
 WRITE_BUFFER_BYTES: Final = 256 * 1024
 """With more than this unsent, writing pauses."""
 
-_UNSENT_OPTION: Final[int | None] = getattr(socket, "TCP_NOTSENT_LOWAT", None)
+_UNSENT_OPTION: Final[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 0)
 """Keeps the system from taking megabytes more, which nothing could overtake any more."""
 
 _GOODBYE_SECONDS: Final = 1.0
@@ -48,6 +48,7 @@ class Connection(asyncio.Protocol):
         self._open_ones = open_ones  # in their order; this one is among them from its beginning to its end
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
+        self._handle = forks.Handle()
         self._buffer = bytearray()
         self._take: Callable[[int, bytes], int] | None = None
         self._is_continuing = False
@@ -289,9 +290,9 @@ class Connection(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)
         if (end := transport.get_extra_info("socket")) is not None:
             with suppress(OSError):  # the peer may have hung up
-                forks.hold(self, end.fileno())
+                forks.hold(self._handle, end.fileno())
                 end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                if _UNSENT_OPTION is not None:
+                if _UNSENT_OPTION:
                     end.setsockopt(socket.IPPROTO_TCP, _UNSENT_OPTION, WRITE_BUFFER_BYTES)
         self._transport.set_write_buffer_limits(high=WRITE_BUFFER_BYTES)
         self.is_writable = True
@@ -306,7 +307,7 @@ class Connection(asyncio.Protocol):
             place = transport.get_extra_info("peername")
             call(str(place[0] if isinstance(place, tuple) else place or "somewhere"))
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes | bytearray | memoryview) -> None:
         """See asyncio.Protocol."""
         self.heard = self._loop.time()
         if self._is_finished:
@@ -340,7 +341,7 @@ class Connection(asyncio.Protocol):
         """See asyncio.Protocol."""
         if self._ended.done():
             return
-        forks.release(self)
+        forks.release(self._handle)
         self.is_writable = False
         for timer in (self._stall, self._watch, self._goodbye):
             if timer is not None:

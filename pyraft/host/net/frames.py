@@ -12,7 +12,9 @@ import struct
 from collections.abc import Iterable, Iterator
 from enum import IntEnum
 from struct import Struct
-from typing import Final
+from typing import Any, Final
+
+from mypy_extensions import mypyc_attr
 
 from pyraft.host.base.checksum import crc32
 from pyraft.host.identity import MAX_ADDRESS_BYTES, MAX_ID
@@ -50,10 +52,12 @@ MESSAGE_OVERHEAD: Final = 1 + _MESSAGE.size
 """A frame with one message is so much longer than the message, as `length` counts."""
 
 
+@mypyc_attr(native_class=False)
 class FrameError(Exception):
     """The bytes are no frame, or none that was expected."""
 
 
+@mypyc_attr(native_class=False)
 class ProtocolMismatchError(FrameError):
     """A hello of another version of the protocol."""
 
@@ -267,7 +271,7 @@ class _Reader:
         self._body = body
         self._at = 0
 
-    def take(self, form: Struct) -> tuple[int, ...]:
+    def take(self, form: Struct) -> tuple[Any, ...]:
         try:
             values = form.unpack_from(self._body, self._at)
         except struct.error:

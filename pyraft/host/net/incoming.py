@@ -22,7 +22,7 @@ from pyraft.host.net.frames import (
 )
 from pyraft.host.net.limits import Limits
 from pyraft.host.net.nodes import NodeTable
-from pyraft.host.net.problems import describe
+from pyraft.host.net.problems import GroupNotHereError, describe
 from pyraft.host.net.quiet_log import QuietLog
 from pyraft.host.net.snapshot_frames import Ask, Offer, decode_ask, decode_offer, encode_not_taken
 from pyraft.host.net.transfer import Transfers
@@ -30,7 +30,6 @@ from pyraft.host.snapshots.manifest import Manifest
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotReader
 from raftpb import DecodeError, Message, StepError, decode_message, encode_message
 from raftpb.enums import MSG_PROP, MSG_READ_INDEX, MSG_SNAP, MSG_TRANSFER_LEADER
-from raftpb.errors import reduce_error
 
 _KEEP_THEIR_SENDER: Final = (MSG_PROP, MSG_READ_INDEX, MSG_TRANSFER_LEADER)
 """Types that are passed on: their `from_` is not the node that sends them."""
@@ -41,16 +40,6 @@ _MOST_GROUP_REFUSALS: Final = 4096
 
 Offered = tuple[Message, SnapshotReader]
 """A MsgSnap, and the files that belong to it."""
-
-
-class GroupNotHereError(Exception):
-    """Raised by the host for a message of a group that this node does not serve; `text` says why."""
-
-    def __init__(self, text: str) -> None:
-        super().__init__(text)
-        self.text = text
-
-    __reduce__ = reduce_error
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,13 +144,13 @@ class Incoming:
             group, founding = offer.group, offer.founding
             taken = await self._receive(connection, sender, offer)
             answer = encode_frame(Kind.TAKEN) if taken else encode_not_taken("the group did not take it")
-        except GroupNotHereError as error:
-            answer = encode_group_refusal(group, founding, error.text)
-        except (StepError, SnapshotDamagedError) as error:
-            answer = encode_not_taken(str(error))
-        except (FrameError, DecodeError) as error:
-            self.refuse(sender, str(error))
-            answer = encode_not_taken(str(error))
+        except GroupNotHereError as absence:
+            answer = encode_group_refusal(group, founding, absence.text)
+        except (StepError, SnapshotDamagedError) as refusal:
+            answer = encode_not_taken(str(refusal))
+        except (FrameError, DecodeError) as nonsense:
+            self.refuse(sender, str(nonsense))
+            answer = encode_not_taken(str(nonsense))
         except OSError as error:
             if connection.has_ended:
                 raise

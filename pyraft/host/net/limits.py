@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, fields
 from typing import Final
 
+from pyraft.host.base.arguments import convert_to_declared_types
+
 _MAY_BE_ZERO: Final = (
     *("snapshot_bytes_per_second_out", "snapshot_bytes_per_second_in", "snapshot_bytes_per_second_made", "lookups"),
     *("snapshot_grace_seconds", "first_retry_seconds", "refused_retry_seconds"),
@@ -74,6 +76,7 @@ class Limits:
                     f"{name} is {getattr(self, name)}; expected 0 for no limit, or at least the {least} of "
                     "least_snapshot_bytes_per_second"
                 )
+        convert_to_declared_types(self)
 
     @property
     def request_bytes(self) -> int:

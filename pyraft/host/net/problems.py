@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from pyraft.host.net.nodes import PeerRefusedError
+from raftpb.errors import reduce_error
 
 
 def describe(error: Exception) -> str:
@@ -24,3 +25,13 @@ def report_crash(task: asyncio.Task[None]) -> None:
         task.get_loop().call_exception_handler(
             {"message": "a task of the transport has crashed", "exception": error, "task": task}
         )
+
+
+class GroupNotHereError(Exception):
+    """Raised by the host for a message of a group that this node does not serve; `text` says why."""
+
+    def __init__(self, text: str) -> None:
+        super().__init__(text)
+        self.text = text
+
+    __reduce__ = reduce_error

@@ -15,9 +15,9 @@ from typing import Final
 from pyraft import DrivenNode, LogWrite, ReadState, StepError
 from pyraft.host.base.apply_queue import CALL_SECONDS
 from pyraft.host.base.lifecycle import Phase
-from pyraft.host.base.turns import ApplyError, Turns
+from pyraft.host.base.turns import Turns
 from pyraft.host.base.workers import as_error
-from pyraft.host.errors import NotServedError
+from pyraft.host.errors import ApplyError, NotServedError
 from pyraft.host.membership import Members
 from pyraft.host.replica.group_log import Log
 from pyraft.host.replica.machine.access import Mode

@@ -15,8 +15,9 @@ from typing import Final, Protocol
 
 from pyraft import LogWrite
 from pyraft.host.base.turns import Turns
+from pyraft.host.errors import LogError
 from pyraft.host.log.interface import Record, Write
-from pyraft.host.log.writer import Done, LogError, Work, answer
+from pyraft.host.log.writer import Done, Work, answer
 from pyraft.host.replica.snapshots import making
 from raftpb import HardState
 

@@ -14,9 +14,11 @@ from typing import Final
 from pyraft import StepError
 from pyraft.host.base.announcements import ANNOUNCE, Announcements
 from pyraft.host.base.lifecycle import Lifecycle
+from pyraft.host.errors import LogError
 from pyraft.host.log.interface import GroupRecord
-from pyraft.host.log.writer import LogError, LogWriter
-from pyraft.host.net.incoming import GroupNotHereError, Offered
+from pyraft.host.log.writer import LogWriter
+from pyraft.host.net.incoming import Offered
+from pyraft.host.net.problems import GroupNotHereError
 from pyraft.host.net.snapshot_frames import Ask
 from pyraft.host.replica.driver import Driver
 from pyraft.host.runtime.complaints import Complaints

@@ -32,9 +32,9 @@ from transport_hosts import (
 from pyraft.host.identity import Identity
 from pyraft.host.net.connection import Connection
 from pyraft.host.net.frames import PROTOCOL, Kind, Lane, encode_hello, encode_refusal
-from pyraft.host.net.incoming import GroupNotHereError
 from pyraft.host.net.limits import Limits
 from pyraft.host.net.nodes import Node, Refusal
+from pyraft.host.net.problems import GroupNotHereError
 
 
 @dataclass(frozen=True, kw_only=True)

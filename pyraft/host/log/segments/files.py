@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-ZEROED_BYTES: Final = 256 << 10
+ZEROED_BYTES: int = 256 << 10
 """Zeros that a file gets at a time, at least; a quarter of its length if that is more."""
 
 _ZEROS: Final = bytes(1 << 18)

@@ -26,7 +26,7 @@ from pyraft.host.log.directory import damaged
 from raftpb import Entry, EntryType
 
 FORMAT: Final = 1
-ITEM_BYTES: Final = 256 << 10
+ITEM_BYTES: int = 256 << 10
 
 IDENTITY: Final = 1
 NODES: Final = 2

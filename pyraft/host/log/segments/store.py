@@ -41,13 +41,13 @@ from pyraft.user_input import StrPath, as_path
 
 SEGMENT_BYTES: Final = 64 << 20
 """The length of a full segment. It is shorter if less is needed, or was in the last cycle: an eighth of that."""
-LEAST_SEGMENT_BYTES: Final = 1 << 20
+LEAST_SEGMENT_BYTES: int = 1 << 20
 COPY_AT: Final = 2
 """Times the bytes that are needed which segments hold before some of them is copied."""
 KEPT_AT: Final = 2.5
 """Times the bytes that are needed, or were in the last cycle, which all segments have before a free one is deleted."""
 
-_LEAST_COPIED: Final = 64 << 10
+_LEAST_COPIED: int = 64 << 10
 """Bytes of the oldest segment that are looked at with each commit, at least, when it has to go."""
 
 
@@ -115,7 +115,8 @@ class SegmentLog(CheckedStore):
         `resources`: what `close` closes.
         """
         super().__init__(found.contents)
-        forks.own(self)
+        self._handle = forks.Handle(self)
+        forks.own(self._handle)
         self.path = directory.database
         self._directory = directory
         self._resources = resources

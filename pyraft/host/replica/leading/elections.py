@@ -88,7 +88,7 @@ class Elections:
             is_following = one.id == id or (one.recent_active and one.state is ProgressState.StateReplicate)
             if one.id not in absent and (one.match != status.last_index or not is_following):
                 return None
-        return status.progress.keys() - {id} - absent
+        return set(status.progress) - {id} - absent
 
     # -- time and messages
 

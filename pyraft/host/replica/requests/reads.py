@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 from pyraft import NodeLike, ReadDroppedError
 from pyraft.host.errors import NotServedError
 
-_CONTEXT = struct.Struct(">QQQ")
+_CONTEXT: Final = struct.Struct(">QQQ")
 
 Waiters = list[asyncio.Future[None]]
 

@@ -25,7 +25,7 @@ from typing import Final
 
 from pyraft import SnapshotStatus, StepError
 from pyraft.host.base.announcements import BEHIND, PRIORITIES, Levels, with_level
-from pyraft.host.log.writer import LogError
+from pyraft.host.errors import LogError
 from pyraft.host.replica.replica import Replica
 from pyraft.host.replica.snapshots.state_files import StateFiles
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotReader

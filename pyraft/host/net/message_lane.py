@@ -1,0 +1,144 @@
+"""MessageLane: the messages that wait for one peer, and the frames in which they leave."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+
+from pyraft.host.base.figures import Figures
+from pyraft.host.net.collaborators import Reporter
+from pyraft.host.net.connection import Connection
+from pyraft.host.net.frames import BATCH_BYTES, BATCH_MESSAGES, encode_messages
+from pyraft.host.net.limits import Limits
+
+
+class MessageLane:
+    """Messages to one peer. What is offered in one turn of the loop leaves in one write. They keep their order, except
+    that urgent ones overtake the others while the connection is full.
+    """
+
+    def __init__(self, peer: int, limits: Limits, reports: Reporter, figures: Figures) -> None:
+        self.is_open = True
+        """Tells whether messages may wait: while connected, and during the first attempt. Later they only grow old."""
+        self.queued_bytes = 0
+        self.dropped = 0
+        self._loop = asyncio.get_running_loop()
+        self._peer = peer
+        self._reports = reports
+        self._limits = limits
+        self._figures = figures
+        self._queue: deque[tuple[int, bytes]] = deque()
+        self._urgent = 0
+        """So many at the head of the queue have overtaken the others."""
+        self._groups: set[int] = set()  # those whose messages this connection has carried
+        self._connection: Connection | None = None
+        self._is_scheduled = False
+        self._timer: asyncio.TimerHandle | None = None
+        """Runs while all that waits has patience."""
+
+    @property
+    def queued(self) -> int:
+        """Messages that wait."""
+        return len(self._queue)
+
+    @property
+    def connection(self) -> Connection | None:
+        """The connection, while there is one."""
+        return self._connection
+
+    def offer(self, group: int, packed: bytes, patience: float = 0.0, is_urgent: bool = False) -> None:
+        """Queue a message as `pack_message` returned it, or drop and report it. For up to `patience` seconds it waits
+        for others to leave with; it is the same for all that have any.
+        """
+        limits = self._limits
+        if is_urgent and self._connection is not None and not self._connection.is_writable:
+            self._overtake(group, packed)
+            return
+        if (
+            not self.is_open
+            or len(self._queue) >= limits.queued_messages
+            or (self._queue and self.queued_bytes + len(packed) > limits.queued_bytes)
+        ):
+            self.drop(group)
+            return
+        self._queue.append((group, packed))
+        self.queued_bytes += len(packed)
+        if self._connection is None or self._is_scheduled:
+            return
+        if not patience:
+            self._is_scheduled = True
+            self._loop.call_soon(self._flush)
+        elif self._timer is None:
+            self._timer = self._loop.call_later(patience, self._flush)
+
+    def _overtake(self, group: int, packed: bytes) -> None:
+        """Queue a message ahead of all that are not urgent. Those do not take its room."""
+        if self._urgent >= self._limits.queued_messages:
+            self.drop(group)
+            return
+        self._queue.insert(self._urgent, (group, packed))
+        self._urgent += 1
+        self.queued_bytes += len(packed)
+
+    def drop(self, group: int) -> None:
+        """Report a message that is not sent."""
+        self.dropped += 1
+        self._reports.unreachable(group, self._peer)
+
+    def connect(self, connection: Connection) -> None:
+        """Send over `connection` from now on."""
+        self.is_open = True
+        self._connection = connection
+        connection.when_writable(self._flush)
+        self._flush()
+
+    def disconnect(self) -> None:
+        """Give up the connection, or the attempt: what waits is lost, and what was sent last may be."""
+        self.is_open = False
+        self._connection = None
+        self._stop_timer()
+        self.dropped += len(self._queue)
+        self._groups.update(group for group, _ in self._queue)
+        self._queue.clear()
+        self.queued_bytes = self._urgent = 0
+        for group in self._groups:
+            self._reports.unreachable(group, self._peer)
+        self._groups.clear()
+
+    def _stop_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _flush(self) -> None:
+        self._is_scheduled = False
+        self._stop_timer()
+        while self._queue and self._connection is not None and self._connection.is_writable:
+            pieces: list[bytes] = []
+            written = 0
+            while self._queue and written < BATCH_BYTES:
+                batch = self._next_batch()
+                written += sum(map(len, batch))
+                pieces += encode_messages(batch)
+                self._figures.sent_frames += 1
+                self._figures.sent_messages += len(batch)
+            data = b"".join(pieces)
+            self._figures.sent_bytes += len(data)
+            self._connection.write(data)
+
+    def _next_batch(self) -> list[bytes]:
+        """Take as many messages out of the queue as go into one frame."""
+        batch: list[bytes] = []
+        size = 0
+        while self._queue and len(batch) < BATCH_MESSAGES:
+            group, packed = self._queue[0]
+            if batch and size + len(packed) > BATCH_BYTES:
+                break
+            self._queue.popleft()
+            self._groups.add(group)
+            batch.append(packed)
+            size += len(packed)
+        self.queued_bytes -= size
+        if self._urgent:
+            self._urgent = max(0, self._urgent - len(batch))
+        return batch
