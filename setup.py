@@ -76,7 +76,7 @@ MORE_MODULES = [
             *("base/turns", "base/apply_queue", "replica/driver", "replica/replica", "replica/applier"),
             *("replica/group_log", "replica/leadership", "replica/fitness", "replica/sending/sender"),
             *("replica/machine/pace", "replica/requests/requests", "replica/requests/reads"),
-            *("replica/leading/elections", "runtime/routing", "runtime/complaints"),
+            *("replica/leading/elections", "runtime/routing"),
             *("net/message_lane", "net/frames", "net/connection", "net/incoming"),
             *("log/transaction", "log/pending", "log/tail", "log/watch", "log/writer"),
             *(f"log/segments/{name}" for name in ("store", "chain", "files", "frames", "batch", "locations")),

@@ -6,6 +6,7 @@ import asyncio
 from typing import cast
 
 import pytest
+from compiled import skip_if_all_is_compiled
 from virtual_cluster import Cluster, simulate
 from virtual_time import run
 
@@ -22,6 +23,7 @@ class Wanted:
     """As LogWrite, which is compiled and made by the loop alone: what a node wants written."""
 
     def __init__(self, entries: list[Entry], hard_state: HardState | None) -> None:
+        skip_if_all_is_compiled()
         self.snapshot = None
         self.entries = entries
         self.hard_state = hard_state

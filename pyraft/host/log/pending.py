@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 
 from mypy_extensions import mypyc_attr
 
@@ -19,7 +19,7 @@ class _Changes:
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class PendingRows(ABC):
+class PendingRows:
     """Answers what `Transaction` asks of the rows that it writes to, from what it has written so far."""
 
     def __init__(self) -> None:

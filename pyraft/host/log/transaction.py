@@ -9,7 +9,7 @@ this node has promised, raises ValueError. A store adds how rows are kept (`Rows
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
@@ -243,7 +243,7 @@ class Transaction:
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class CheckedStore(ABC):
+class CheckedStore:  # compiled, a class with a base such as ABC does not survive a weak reference
     """A LogStore that keeps the rules of `Transaction`. After an error it neither writes nor reads any more."""
 
     def __init__(self, contents: Contents) -> None:
