@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import struct
 from dataclasses import dataclass, field
 
@@ -280,3 +281,11 @@ def test_clients_of_the_stream_may_send_what_http_makes(data: bytes, is_allowed:
     else:
         with pytest.raises(ValueError, match=r"expected|twice"):
             check_command(data)
+
+
+def test_a_store_can_be_copied():
+    store = Store()
+    store.apply([Request(1, 1, command(put(b"a", b"1")))])
+    copied = copy.deepcopy(store)
+    store.apply([Request(2, 1, command(put(b"a", b"2")))])
+    assert (copied.get(b"a").value, store.get(b"a").value) == (b"1", b"2")

@@ -54,9 +54,9 @@ class Store:
 
     def __init__(self, max_bytes: int | None = None) -> None:
         """Have a limit of `max_bytes`, whatever the format, in a test."""
-        self.on_change: Callable[[], None] = lambda: None
+        self.on_change: Callable[[], None] = _ignore
         """Called after the revision has grown."""
-        self.on_forget: Callable[[Sequence[Event]], None] = lambda _: None
+        self.on_forget: Callable[[Sequence[Event]], None] = _ignore
         """Called with the changes of whole revisions when the history drops them, also in the middle of `apply`."""
         self._max_bytes = max_bytes
         self._contents = Contents()
@@ -220,6 +220,10 @@ class Store:
     def install(self, data: bytes) -> None:
         """Replace everything. Raises ValueError if `data` is no snapshot."""
         self._contents = snapshot.decode(data)
+
+
+def _ignore(*_: object) -> None:
+    """Do nothing. A compiled lambda could not be copied with its store."""
 
 
 def _holds(contents: Contents, condition: Item) -> bool:
