@@ -238,7 +238,7 @@ class DrivenNode(Waker):
         """Tell whether the next Ready cannot be taken without changing the state: writes are not asynchronous, or the
         leader has sent a snapshot.
         """
-        return not self._is_async or self._raw._raft.log.unstable.snapshot is not None
+        return not self._is_async or self.has_snapshot_to_restore
 
     def _apply_rest(self) -> None:
         """Do the work of the apply thread, unless the application has paused it."""
@@ -486,6 +486,11 @@ class DrivenNode(Waker):
         """Let the next `ReadyLoop.run` apply what has come since `pause_applying`, and answer reads."""
         self.is_paused = False
         self.wake()
+
+    @property
+    def has_snapshot_to_restore(self) -> bool:
+        """True from the arrival of the leader's snapshot until it is restored. A pause holds up the whole node then."""
+        return self._raw._raft.log.unstable.snapshot is not None
 
     def stop_applying_at(self, index: int) -> None:
         """Say, within `Duties.apply`, that it has applied its entries only up to `index`, because they take long. It

@@ -133,3 +133,14 @@ class ApplyError(Exception):
         self.error = error
 
     __reduce__ = reduce_error
+
+
+class FailedRequestError(Exception):
+    """Raised by a `CanSkip`: a request has raised `error`, after the ones before it have given `replies`."""
+
+    def __init__(self, replies: list[bytes], error: Exception) -> None:
+        super().__init__(f"a request has raised {type(error).__name__}: {error}")
+        self.replies = replies
+        self.error = error
+
+    __reduce__ = reduce_error

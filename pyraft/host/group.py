@@ -160,7 +160,7 @@ class Group:
             if not self._hears(id) or (driver.replica.network.announced(HOST, id) and not driver.replica.announced(id)):
                 return "it has not opened the group"
             return "it has not applied what the leader has committed" if driver.replica.is_behind(id) else ""
-        if reason := driver.fitness.why_unfit():
+        if reason := driver.applier.why_waiting or driver.fitness.why_unfit():
             return reason
         return "" if 2 * len(self.members.voters & reachable) > len(self.members.voters) else "no quorum can be reached"
 

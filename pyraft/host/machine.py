@@ -124,6 +124,25 @@ class DurableStateMachine(FileStateMachine, Protocol):
 
 
 @runtime_checkable
+class CanSkip(StateMachine, Protocol):
+    """The state machine of a service: if `apply` raises FailedRequestError on every member, the request is skipped. It
+    may do so only once all members run a release that knows verdicts (`pyraft.host.replica.skipping`).
+    """
+
+    def make_new(self) -> CanSkip:
+        """Return another one, which has applied nothing."""
+        ...
+
+    def undo(self, twin: CanSkip) -> None:
+        """Take what the failed request may have changed from `twin`, which has applied all before it."""
+        ...
+
+    def skip(self, request: Request) -> bytes:
+        """Return the reply to a request that is skipped."""
+        ...
+
+
+@runtime_checkable
 class HasDigest(Protocol):
     """A state machine with a fast digest of its state."""
 

@@ -27,6 +27,7 @@ from typing import Final
 
 from pyraft import ConfChangeError, Config, NullLogger, RawNode, Storage
 from pyraft.host.base.requests import Batch, Item, Kind, Registration
+from pyraft.host.base.verdicts import Verdict
 from pyraft.host.identity import MAX_ID, Identity, normalize_address
 from pyraft.host.log.interface import GroupRecord, Write
 from pyraft.host.log.offline import changing, place_of, reading
@@ -282,7 +283,7 @@ def _plan(directory: Path, view: View, names: Collection[str] | None, new_id: in
             by_voters.setdefault(members.voters, []).append(record.name)
             if members.ids | replay.committed.ids != {node} or members.goal is not None:
                 replay.check_snapshot()
-                plans.append(_take_alone(replay, node))
+                plans.append(_take_alone(replay, node, snapshots_in(directory).marks.of(record.group)))
         except SnapshotDamagedError as error:
             raise SnapshotDamagedError(
                 f"group {record.name}: {error}. Start this node beside another survivor, from which it fetches the "
@@ -324,8 +325,10 @@ def _check_member(replay: Replay, node: int, is_renamed: bool) -> None:
         )
 
 
-def _take_alone(replay: Replay, node: int) -> _Plan:
-    """Return the entries that end the goal and remove everybody but `node`, all of them committed."""
+def _take_alone(replay: Replay, node: int, marks: Sequence[int]) -> _Plan:
+    """Return the entries that end the goal and remove everybody but `node`, all of them committed. `marks`: the
+    requests that have failed on it.
+    """
     members, record, state = replay.members, replay.record, replay.state
     term = max(replay.hard_state.term, replay.last_term) + 1
     entries: list[Entry] = []
@@ -334,6 +337,8 @@ def _take_alone(replay: Replay, node: int) -> _Plan:
         entries.append(Entry(type, term, replay.last + 1 + len(entries), data))
         replay.apply(entries[-1])
 
+    for key in marks:  # a lost member may have run it, and no verdict could be logged before the members have changed
+        append(EntryType.EntryNormal, Verdict(key, skips=False).encode())
     if members.goal is not None:  # the node would go on with it, and perhaps hand the group to those who are lost
         append(EntryType.EntryNormal, Registration(node, secrets.randbits(63), MAX_PROCESSES).encode())
         end = Item(1, members.goal_number.to_bytes(8) + b"the group was recovered", Kind.END_GOAL)

@@ -4,6 +4,7 @@ outlive, report_crash, abort, QuietLog                tasks, transports, and log
 sync_directory, has_log, kind_of, refuse_traces       files in or beside a data directory
 errno_of, is_of_disk                                  what is behind an error of the system, SQLite or RocksDB
 crc32                                                 zlib's checksum, faster with the extra `fast`
+FailedRequestError                                    how `pyraft.service` has a command skipped; for it alone
 LATE_MILLISECONDS                                     the buckets of late ticks in `Host.figures`
 HELLO_BYTES, decode_hello, split_frame, Kind, Lane    what nodes send each other (docs/wire.md)
 """
@@ -11,6 +12,7 @@ HELLO_BYTES, decode_hello, split_frame, Kind, Lane    what nodes send each other
 from pyraft.host.base.checksum import crc32
 from pyraft.host.base.figures import LATE_MILLISECONDS
 from pyraft.host.base.workers import outlive
+from pyraft.host.errors import FailedRequestError
 from pyraft.host.log.directory import errno_of, has_log, is_of_disk, kind_of, refuse_traces, sync_directory
 from pyraft.host.net.client_frames import MAX_ANSWER_BYTES
 from pyraft.host.net.frames import HELLO_BYTES, Kind, Lane, decode_hello, split_frame
@@ -22,6 +24,7 @@ __all__ = [
     "HELLO_BYTES",
     "LATE_MILLISECONDS",
     "MAX_ANSWER_BYTES",
+    "FailedRequestError",
     "Kind",
     "Lane",
     "QuietLog",

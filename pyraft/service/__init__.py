@@ -38,7 +38,7 @@ except ModuleNotFoundError as error:
     raise ModuleNotFoundError(f"pyraft.service {what_is_missing(error)}", name=error.name) from None
 
 from pyraft.service.clients import AsyncClient, BlockingClient, connect
-from pyraft.service.errors import ArgumentError, ResultError, SettingsError
+from pyraft.service.errors import ArgumentError, CommandError, ResultError, SettingsError
 from pyraft.service.node import Node
 from pyraft.service.parts.errors import ConflictError, KeysFullError, LocksFullError, LockTimeoutError
 from pyraft.service.parts.jobs import Turn
@@ -55,6 +55,7 @@ __all__ = [
     "BlockingClient",
     "Change",
     "ChangeRefusedError",
+    "CommandError",
     "ConflictError",
     "Held",
     "HistoryLostError",

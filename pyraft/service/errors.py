@@ -15,5 +15,11 @@ class ResultError(HostError):
     """
 
 
+class CommandError(HostError):
+    """The command has raised an exception that it does not declare, on every member, and was skipped: it has no effect.
+    The nodes have logged the traceback. Who acts: the author of the state.
+    """
+
+
 class SettingsError(ValueError):
     """A setting is missing or invalid; the text names its variable. Who acts: the operator."""

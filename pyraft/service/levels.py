@@ -2,7 +2,8 @@
 
     1    what every release reads
     2    members log their programs; the digest is a fingerprint; a snapshot that changes the state is refused;
-         the parts have further commands and limits (`pyraft.service.parts.state`)
+         a command that fails on every member is skipped; the parts have further commands and limits
+         (`pyraft.service.parts.state`)
 
 Whatever changes an entry, a logged result, a snapshot or the digest waits for a level. `Group.upgrade` raises it. A new
 cluster does so itself, as soon as every founder has announced the newest.

@@ -23,11 +23,12 @@ from msgspec import Raw
 from msgspec.msgpack import decode, encode
 
 from pyraft.host import NewerVersionError, Request
+from pyraft.host.support import FailedRequestError
 from pyraft.service.fingerprint import Digester, differences, fingerprint
 from pyraft.service.first_level import CopyDigester
 from pyraft.service.levels import LEVELS
 from pyraft.service.lost_fields import LostFields
-from pyraft.service.method import FORMAT, Method, failure
+from pyraft.service.method import FORMAT, SKIPPED, Method, failure
 from pyraft.service.programs import PROGRAM, Program, Programs
 from pyraft.service.schema import Schema, has_hook, has_own_snapshot
 from pyraft.service.snapshots import Encoded, FieldSnapshots, OwnSnapshots, UnfitError
@@ -137,24 +138,50 @@ class Machine:
     # -- requests
 
     def apply(self, requests: Sequence[Request]) -> list[bytes]:
-        """See `StateMachine`. Raises what a command raises and does not declare; NewerVersionError."""
-        replies = []
+        """See `StateMachine`. Raises NewerVersionError, and what a command raises and does not declare; from level 2 on
+        that comes within a FailedRequestError.
+        """
+        replies: list[bytes] = []
         contents = self._contents
-        for request in requests:
-            data = request.data
-            try:  # `Schema.method_of`, without the cost of its call
-                method = self._methods[data[: 2 + data[1]]]
-            except LookupError:
-                method = None
-            if method is None:
-                replies.append(self._isolated(self._apply_other, data))
-            elif method.part:
-                replies.append(method.run(contents.states[method.part], data, contents.level))
-            else:
-                replies.append(self._new_context().run(method.run, contents.states[""], data, contents.level))
-            contents.index = request.index
+        try:
+            for request in requests:
+                data = request.data
+                try:  # `Schema.method_of`, without the cost of its call
+                    method = self._methods[data[: 2 + data[1]]]
+                except LookupError:
+                    method = None
+                if method is None:
+                    replies.append(self._isolated(self._apply_other, data))
+                elif method.part:
+                    replies.append(method.run(contents.states[method.part], data, contents.level))
+                else:
+                    replies.append(self._new_context().run(method.run, contents.states[""], data, contents.level))
+                contents.index = request.index
+        except NewerVersionError:
+            raise
+        except Exception as error:
+            if contents.level > 1 and self._is_users_command(requests[len(replies)].data):
+                raise FailedRequestError(replies, error) from error
+            raise
         self.on_apply()
         return replies
+
+    def _is_users_command(self, data: bytes) -> bool:
+        return any(data.startswith(head) and not method.part for head, method in self.schema.by_head.items())
+
+    def make_new(self) -> Machine:
+        """See `pyraft.host.machine.CanSkip`."""
+        return self._isolated(Machine, self.schema)
+
+    def undo(self, twin: Machine) -> None:
+        """See `pyraft.host.machine.CanSkip`. A command of the user's changes only the user's state."""
+        self._contents.states[""] = twin.states[""]
+
+    def skip(self, request: Request) -> bytes:
+        """See `pyraft.host.machine.CanSkip`."""
+        self._contents.index = request.index
+        self.on_apply()
+        return SKIPPED
 
     def _apply_other(self, data: bytes) -> bytes:
         contents = self._contents

@@ -2,6 +2,7 @@
 
     request    FORMAT | length of the name | name | the arguments, an array of MessagePack
     reply      0 | the result          1 | a declared exception          2 | why there is no result, as text
+               3 | text: the command was skipped
 
 Arguments are stored by position, up to the last one that was given. Both directions go through bytes on the caller's
 own node too, so neither an argument nor a result shares an object with the state.
@@ -23,7 +24,7 @@ from msgspec.msgpack import Decoder, Encoder
 
 from pyraft.host import NewerVersionError
 from pyraft.service.argument_types import ArgumentTypes
-from pyraft.service.errors import ArgumentError, ResultError
+from pyraft.service.errors import ArgumentError, CommandError, ResultError
 from pyraft.service.fingerprint import PLAIN, Digester, differences, fingerprint, is_surely_same, not_encoded
 from pyraft.service.lost_fields import Loss, LostFields
 from pyraft.service.raised import decode_raised, encode_raised
@@ -46,6 +47,8 @@ FORMAT: Final = 1
 _RESULT: Final = b"\0"
 _RAISED: Final = b"\1"
 _FAILED: Final = b"\2"
+SKIPPED: Final = b"\3has raised an exception that it does not declare, and has no effect; see the log of a node"
+"""The reply to a command that has failed on every member. Release 0.3 shows its text in a ResultError."""
 _ARRAY: Final = 0x90
 """MessagePack's first byte of an empty array; up to 15 items are added to it."""
 _MOST_ARGUMENTS: Final = 15
@@ -174,11 +177,13 @@ class Method:
         return text
 
     def result(self, reply: bytes) -> Any:
-        """Return the result in a reply. Raises the exception in it, or ResultError."""
+        """Return the result in a reply. Raises the exception in it, CommandError or ResultError."""
         if reply[0]:
             if reply.startswith(_RAISED):
                 raise decode_raised(reply[1:], self._raises, self.title)
-            raise ResultError(f"{self.title} {reply[1:].decode(errors='replace')}")
+            raise (CommandError if reply[0] == SKIPPED[0] else ResultError)(
+                f"{self.title} {reply[1:].decode(errors='replace')}"
+            )
         try:
             return self._decode_result(reply[1:])
         except NOT_ENCODED as error:

@@ -49,8 +49,9 @@ def command(method: Any = None, /, *, raises: Raises = (), since: int = 1, inter
     """Mark a method that changes the state. It runs on every node, so it may use only the state and its arguments.
 
     `raises`: exceptions that are raised again at the caller; what the method has changed before stays changed. Any
-    other exception stops the node. `since`: the version from which it may be called. `internal`: clients may not call
-    it, only code that runs on a node.
+    other exception undoes the call, and the caller gets CommandError; a node on which alone it is raised stops.
+    `since`: the version from which it may be called. `internal`: clients may not call it, only code that runs on a
+    node.
     """
     return _decorate(method, Mark("command", since, _classes(raises), internal))
 

@@ -8,6 +8,7 @@ from contextlib import suppress
 from functools import partial
 
 from pyraft.host import NewerVersionError, Request
+from pyraft.host.support import FailedRequestError
 from pyraft.service import State
 from pyraft.service.levels import LEVELS
 from pyraft.service.machine import BEGIN, Machine
@@ -40,16 +41,31 @@ class History:
 
 
 class _Recording(Machine):
+    """Adds the requests that it has applied to a history; not one that has failed."""
+
     def __init__(self, schema: Schema, history: History) -> None:
         super().__init__(schema)
         self._history = history
+        self._last: list[Request] = []
+        """Those of the last entry. After a failure, the rest of an entry comes in further calls."""
 
     def apply(self, requests: Sequence[Request]) -> list[bytes]:
-        entries: dict[int, list[Request]] = {}
+        try:
+            replies = super().apply(requests)
+        except FailedRequestError as failure:
+            self._record(requests[: len(failure.replies)])
+            raise
+        self._record(requests)
+        return replies
+
+    def _record(self, requests: Sequence[Request]) -> None:
+        entries = self._history.entries
         for request in requests:
-            entries.setdefault(request.index, []).append(request)
-        self._history.entries.update(entries)
-        return super().apply(requests)
+            if not self._last or self._last[0].index != request.index:
+                self._last = []
+            self._last.append(request)
+            if len(self._last) > len(entries.get(request.index, ())):
+                entries[request.index] = self._last
 
 
 class _Strict(Machine):

@@ -29,6 +29,8 @@ ENTRY_REQUESTS: Final = "pyraft.entry_requests"
 """The requests that an entry should have at most; only of a node that applies slowly (`replica.machine.pace`)."""
 BEHIND: Final = "pyraft.behind"
 """The node does not keep up (`pyraft.host.replica.fitness`), or does not serve the group."""
+FAILED: Final = "pyraft.failed"
+"""The key of a request that has failed on the node, which waits for a verdict (`replica.skipping.rules`)."""
 
 HOST: Final = 0
 """No group has this number. The levels below are announced for it, and hold for the whole process."""

@@ -102,6 +102,10 @@ class Turns:
             self._has_ended = True
             self._fail(error)
 
+    def fail_applying(self, failure: ApplyError) -> None:
+        """Do what follows an exception of a state machine, outside a turn."""
+        self._apply_failed(failure)
+
     def _turn(self) -> None:
         if self._pause_steps:
             self._pause_steps -= 1

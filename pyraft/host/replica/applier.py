@@ -24,9 +24,10 @@ from pyraft.host.replica.machine.access import Mode
 from pyraft.host.replica.machine.digests import EVERY, Digests
 from pyraft.host.replica.machine.machine_owner import MachineOwner
 from pyraft.host.replica.machine.pace import Pace
-from pyraft.host.replica.machine.state import Registered
+from pyraft.host.replica.machine.state import Decided, Registered, Unfinished
 from pyraft.host.replica.replica import Replica
 from pyraft.host.replica.requests.requests import Requests
+from pyraft.host.replica.skipping.skipper import OvertakenError, Skipper
 from pyraft.host.replica.snapshots.making import Snapshots
 from pyraft.host.replica.steps import needed_from
 from pyraft.host.snapshots.store import SnapshotStore
@@ -50,6 +51,7 @@ class Applier:
         store: SnapshotStore,
         requests: Requests,
         members_changed: Callable[[Members], None],
+        skipper: Skipper | None,
     ) -> None:
         options, life = replica.options, replica.life
         self.digests = Digests()
@@ -58,6 +60,7 @@ class Applier:
         self.snapshots = Snapshots(
             replica.group, self.owner, replica.storage, log, store, life, options, self._needed_from, replica.wake
         )
+        self._skipper = skipper
         self._replica = replica
         self._state = replica.state
         self._driven = driven
@@ -84,6 +87,11 @@ class Applier:
         """True if no work on the state or its snapshots is running or due."""
         return self.owner.is_settled and self.snapshots.is_idle
 
+    @property
+    def why_waiting(self) -> str:
+        """Why nothing is applied after a request has failed, for people; empty if none has."""
+        return "" if self._skipper is None else self._skipper.why_waiting
+
     async def wait_readable(self) -> None:
         """Return once `is_readable`. Raises NotServedError."""
         replica, reason = self._replica, "the state is being saved or replaced"
@@ -94,6 +102,8 @@ class Applier:
         """Time passed: save, compare digests and make a snapshot, as far as that is due."""
         self.snapshots.on_ticks(ticks)
         self.owner.on_ticks(ticks)
+        if self._skipper is not None:
+            self._skipper.propose()
         if self.is_readable and self.digests.is_quiet_after(ticks, self._state.index):
             self.send_digest()
         if self._driven.wants_snapshot:
@@ -109,6 +119,8 @@ class Applier:
         turn once that has taken long.
         """
         applying, state = self._turns.applying, self._state
+        if state.unfinished is not None:  # the leader's snapshot is about to replace the state
+            return
         while entries:
             is_spent = applying.seconds >= CALL_SECONDS
             if state.index and (is_spent or ((applying.is_busy or self.pace.is_slow) and self._waits())):
@@ -116,10 +128,13 @@ class Applier:
                 break
             first = entries[0].index
             applying.spend(self._apply_requests(entries[: EVERY - (first - 1) % EVERY]))
-            if state.index % EVERY == 0:
-                state.forget_old_replies()
-                self.send_digest()
+            if state.unfinished is not None:
+                self._driven.stop_applying_at(state.index)
+                return
             entries = entries[state.index - first + 1 :]
+        self._go_on()
+
+    def _go_on(self) -> None:
         self.note_replayed()
         if self.snapshots.is_due() or self._requests.outbox.has_unsent:
             self._replica.wake()
@@ -141,7 +156,7 @@ class Applier:
 
     def _apply_requests(self, entries: Sequence[Entry]) -> float:
         """Apply the first of `entries`, as many as go into one call; return the seconds that it took."""
-        state, outbox, first = self._state, self._requests.outbox, entries[0].index
+        state, first = self._state, entries[0].index
         before, count, began = state.members, state.requests_applied, self._clock()
         try:
             decisions = state.apply_requests(entries, self.pace.requests)
@@ -155,6 +170,32 @@ class Applier:
         for entry in entries:
             self.snapshots.note_applied(entry)
         self.snapshots.note_apply_seconds(seconds)
+        if state.unfinished is None:
+            self._answer(decisions, entries[-1].term, before)
+        else:
+            self.owner.hold(partial(self._finish, state.unfinished, entries, before))
+        return seconds
+
+    async def _finish(self, call: Unfinished, entries: Sequence[Entry], before: Members) -> bool:
+        """Have a request that has failed skipped, or run; return False if the state is incomplete afterwards."""
+        assert self._skipper is not None
+        try:
+            await self._skipper.finish(call)
+        except OvertakenError:
+            return False
+        except Exception as error:
+            self._turns.fail_applying(self._apply_error(entries, error))
+            return False
+        self._answer(self._state.finish(call), entries[-1].term, before)
+        self._skipper.note_progress()
+        if self._state.skipped_index >= entries[0].index:
+            self.snapshots.request()
+        self._go_on()
+        return True
+
+    def _answer(self, decisions: list[Decided | Registered], term: int, before: Members) -> None:
+        """Pass on what a call has decided. `term`: that of its last entry; `before`: the members before it."""
+        state, outbox = self._state, self._requests.outbox
         for decided in decisions:
             if isinstance(decided, Registered):
                 outbox.take_registration(decided.nonce, decided.session)
@@ -162,12 +203,14 @@ class Applier:
                 outbox.take_outcomes(decided.outcomes())
             elif decided.number == outbox.session:
                 outbox.lose_session()
-        self._replica.leadership.applied(entries[-1].term)
+        self._replica.leadership.applied(term)
         if state.members is not before:
             if state.members.has_priorities and not before.has_priorities:
                 self.snapshots.request()  # release 0.2 refuses a snapshot with priorities, but would replay a log
             self._members_changed(before)
-        return seconds
+        if state.index % EVERY == 0:
+            state.forget_old_replies()
+            self.send_digest()
 
     def _apply_error(self, entries: Sequence[Entry], error: Exception) -> ApplyError:
         """Add the group and the indexes to an exception of the state machine, and wrap it for `Turns`."""
@@ -253,6 +296,8 @@ class Applier:
         replica, outbox, before = self._replica, self._requests.outbox, self._state.members
         self.owner.finish_install()
         self.snapshots.note_installed()
+        if self._skipper is not None:
+            self._skipper.note_progress()
         held, self._held_reads = self._held_reads, []
         self.answer_reads(held)
         replica.life.scope.spawn(self.snapshots.sweep())
@@ -268,6 +313,8 @@ class Applier:
     def send_digest(self) -> None:
         """Send the digest of the state as it is to the other members."""
         replica, state = self._replica, self._state
+        if state.unfinished is not None:
+            return
         digest = self.digests.own(state.index) or state.digest()
         for member in self.digests.add(state.index, digest, state.has_partial_digest):
             self._note_differing(member)

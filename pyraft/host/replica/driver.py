@@ -40,10 +40,10 @@ from pyraft import (
     SoftState,
     StepError,
 )
-from pyraft.host.base.announcements import ENTRY_REQUESTS, PROMISE
+from pyraft.host.base.announcements import ENTRY_REQUESTS, FAILED, PROMISE
 from pyraft.host.base.lifecycle import Lifecycle, Phase
 from pyraft.host.base.turns import Turns
-from pyraft.host.machine import Listener
+from pyraft.host.machine import CanSkip, Listener
 from pyraft.host.membership import Members, founding_contexts
 from pyraft.host.options import GroupOptions
 from pyraft.host.replica.applier import Applier
@@ -58,6 +58,7 @@ from pyraft.host.replica.network import Network
 from pyraft.host.replica.replica import Replica
 from pyraft.host.replica.requests.requests import Requests
 from pyraft.host.replica.sending.sender import Sender
+from pyraft.host.replica.skipping.skipper import Skipper
 from pyraft.host.replica.snapshots.loading import Loaded
 from pyraft.host.replica.status import GroupStatus
 from pyraft.host.snapshots.store import SnapshotStore
@@ -125,7 +126,10 @@ class Driver(Duties):
             wake=self.wake,
         )
         self.requests = Requests(replica, nonce)
-        self.applier = Applier(replica, self._driven, turns, log, snapshots, self.requests, self._note_members)
+        skipper = None
+        if isinstance(self.state.machine, CanSkip):
+            skipper = Skipper(replica, self._driven, snapshots, loaded.marks, self._announce_failure)
+        self.applier = Applier(replica, self._driven, turns, log, snapshots, self.requests, self._note_members, skipper)
         self.elections = Elections(replica)
         self.sender = Sender(replica, self.applier.snapshots.files, {PROMISE: self.elections.promise})
         self.transfers = Transfers(replica)
@@ -182,7 +186,7 @@ class Driver(Duties):
             waiting_reads=max(0, len(requests.reads) - self.fitness.is_asking),
             dropped_proposals=self._dropped_proposals,
             foreign_entries=self.state.foreign_entries,
-            why_waiting=self.life.suspended or requests.why_waiting,
+            why_waiting=self.life.suspended or self.applier.why_waiting or requests.why_waiting,
             core=core,
             events=self.leadership.events.copy(),
             snapshot_problem=self.applier.snapshots.problem,
@@ -233,7 +237,8 @@ class Driver(Duties):
         self.transfers.on_ticks(count)
         self.sender.announce_own(ENTRY_REQUESTS, self.applier.pace.level())
         self.fitness.on_ticks(count)
-        self.membership.on_ticks(count)
+        if self.state.unfinished is None:
+            self.membership.on_ticks(count)
         self.applier.on_ticks(count)
         self._schedule_turn()
 
@@ -313,6 +318,9 @@ class Driver(Duties):
         self.elections.note_announcements()
         self.requests.note_announcements()
 
+    def _announce_failure(self, key: int) -> None:
+        self.sender.announce_own(FAILED, key)
+
     # -- the duties of a Ready
 
     def persist(self, write: LogWrite) -> None:
@@ -361,6 +369,8 @@ class Driver(Duties):
 
     def allows_change(self, entry: Entry) -> bool:
         """Refuse a membership change that was overtaken."""
+        if self.state.unfinished is not None:  # the leader's snapshot is about to replace the members
+            return False
         self.applier.snapshots.note_applied(entry)
         is_allowed = self.membership.allows(entry)
         self.applier.note_replayed()  # also if it is refused: it may be the last one

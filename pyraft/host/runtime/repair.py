@@ -171,14 +171,14 @@ class Opening:
             await self._log.write(Write(self._group, hard_state=hard_state, snapshot=snapshot))
             storage = await self._log.load(self._group)
 
-        def install() -> ReplicaState:
+        def install() -> Loaded:
             state = ReplicaState(self._machine)
             with self._snapshots.open(self._group, snapshot) as reader:
                 state.install_snapshot(state.restore(reader))
-            return state
+            return Loaded(storage, state, self._snapshots.marks.of(self._group))
 
         try:
-            loaded = Loaded(storage, await self._scope.run(_LOADING, install))
+            loaded = await self._scope.run(_LOADING, install)
         finally:
             self._snapshots.end_copy(self._group)
         logger.warning("group %s: has its state again, as of index %d", self._name, index)

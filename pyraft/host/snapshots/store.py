@@ -3,6 +3,7 @@
     GROUP/tmp-N                        being made, or being deleted
     GROUP/incoming-INDEX-TERM-DIGEST   arriving; only blocks that are as the manifest says
     GROUP/INDEX-TERM-DIGEST            whole and synced: manifest.json, host, machine/...
+    GROUP/failed-KEY                   no snapshot: see `pyraft.host.snapshots.marks`
 
 A snapshot gets its last name by one renaming, when all of it is durable; nothing in it changes after that. The log
 names it next. So a crash leaves nothing, a snapshot, or what `sweep` removes. What arrives may go on after a crash:
@@ -42,6 +43,7 @@ from pyraft.host.snapshots.manifest import (
     Reference,
     check_name,
 )
+from pyraft.host.snapshots.marks import Marks
 from pyraft.host.snapshots.partial import Partial
 from pyraft.user_input import StrPath, as_path
 from raftpb import Snapshot, SnapshotMetadata
@@ -71,6 +73,7 @@ class SnapshotStore:
         `bytes_per_second`: how fast snapshots are made; 0: as fast as the disk is.
         """
         self._files: Files = MemoryFiles() if files is None else files
+        self.marks = Marks(self._files)
         self._free_bytes = free_bytes
         self._bytes_per_second = bytes_per_second
         self._free_at = 0.0

@@ -4,6 +4,7 @@
     APPLYING      the event loop               yes                      yes
     SAVING        a thread                     no                       no
     CAPTURING     a thread                     no                       no
+    SKIPPING      a request that has failed    no                       no
     INSTALLING    a thread                     the core holds them      no
     BROKEN        nobody: a job has failed     no                       no
     CLOSED        nobody, after the last job   no                       no
@@ -23,11 +24,12 @@ J = TypeVar("J")
 
 
 class Mode(Enum):
-    """What happens to the state machine. SAVING, CAPTURING and INSTALLING are also the kinds of jobs."""
+    """What happens to the state machine. Those from SAVING to INSTALLING are also the kinds of jobs."""
 
     APPLYING = auto()
     SAVING = auto()
     CAPTURING = auto()
+    SKIPPING = auto()
     INSTALLING = auto()
     BROKEN = auto()
     CLOSED = auto()
@@ -69,6 +71,11 @@ class Access(Generic[J]):
     def is_installing(self) -> bool:
         """True if a snapshot of the leader is queued or being installed."""
         return bool(self._jobs) and self._jobs[-1][0] is Mode.INSTALLING
+
+    @property
+    def has_waiting_job(self) -> bool:
+        """True if a job waits behind the one that runs."""
+        return len(self._jobs) > 1
 
     def request(self, kind: Mode, job: J) -> Step[J]:
         """Event: somebody needs the state machine for a job of this kind."""

@@ -144,6 +144,26 @@ class MachineOwner:
                 f"a commit has failed, and the state machine's state could not be saved: {error}"
             ) from error
 
+    # -- a request that has failed
+
+    def hold(self, work: Callable[[], Awaitable[bool]]) -> None:
+        """Apply nothing and let no reader in until `work` has ended. It returns False if it has left the state
+        incomplete, because a snapshot of the leader has arrived: then readers wait until that is installed.
+        """
+
+        async def run() -> None:
+            if not await work():
+                self._follow(self.access.request(Mode.INSTALLING, Job(wait_for_install, lambda: None)))
+            self._follow(self.access.finish())
+
+        async def wait_for_install() -> None:
+            while not self.access.has_waiting_job:
+                self.changed.clear()
+                await self.changed.wait()
+            self._follow(self.access.finish())
+
+        self._follow(self.access.request(Mode.SKIPPING, Job(run, lambda: None)))
+
     # -- installing
 
     def install(self, written: asyncio.Future[None], work: Callable[[], SavedState], then: Callable[[], None]) -> None:

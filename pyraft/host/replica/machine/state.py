@@ -15,7 +15,8 @@ from typing import Any, Final, cast
 from pyraft.host.base.checksum import crc32
 from pyraft.host.base.requests import Batch, Item, Kind, Registration, decode_entry
 from pyraft.host.base.sessions import MAX_REPLIES, MAX_REPLY_BYTES, Outcome, Refusal, Session, Sessions
-from pyraft.host.errors import ChangeRefusedError
+from pyraft.host.base.verdicts import decode_verdict
+from pyraft.host.errors import ChangeRefusedError, FailedRequestError
 from pyraft.host.machine import DurableStateMachine, FileStateMachine, HasDigest, Request, StateMachine
 from pyraft.host.membership import Context, Goal, Members
 from pyraft.host.replica.machine.capture import Captured, OnePiece
@@ -92,6 +93,20 @@ class _Commands:
         return replies
 
 
+class Unfinished:
+    """A call of the state machine, for the entries from `first` on, that lacks replies: the next request has raised
+    `error`, or one of them has a mark (`pyraft.host.replica.skipping`).
+    """
+
+    def __init__(self, first: int, commands: _Commands, decided: list[Decided | Registered]) -> None:
+        self.first = first
+        self.commands = commands
+        self.decided = decided
+        self.requests = commands.requests
+        self.replies: list[bytes] = []
+        self.error: Exception | None = None
+
+
 def _as_bytes(reply: Any) -> bytes:
     try:
         return bytes(memoryview(reply))
@@ -127,12 +142,18 @@ class ReplicaState:
         """Requests that this process has given to the state machine."""
         self.replies_crc = 0
         """A checksum of all replies of the state machine, which shows most differences even if it has no `digest`."""
+        self.unfinished: Unfinished | None = None
+        """While there is one, the state is that of no index, and nothing else may be applied or read."""
+        self.skipped_index = 0
+        """That of the last entry with a request that was skipped. No member may be sent it."""
+        self._held_index = 0
 
     # -- requests
 
     def apply_requests(self, entries: Sequence[Entry], most: int = 0) -> list[Decided | Registered]:
         """Apply the normal entries `entries`; the state machine gets all new commands in them in one call. `most`: stop
-        after the entry with which there are so many; `index` says which that was.
+        after the entry with which there are so many; `index` says which that was. Nothing is returned if the call
+        is left `unfinished`.
         """
         before = self._problem  # a commit that has failed stays so
         self._problem = before or "the state machine has failed while it applied requests"
@@ -146,14 +167,22 @@ class ReplicaState:
                 elif isinstance(read, Registration):
                     self.processes.register(self._new_session(), read.keep)
                     decided.append(Registered(read.nonce, self.sessions_made))
-                else:
+                elif decode_verdict(entry.data) is None:
                     self.foreign_entries += 1
             self.index = entry.index
             if 0 < most <= len(commands.requests):
                 break
         if commands.requests:
             self.requests_applied += len(commands.requests)
-            replies: Sequence[Any] = self.machine.apply(commands.requests)
+            if 0 < self._held_index <= self.index:
+                self.unfinished = Unfinished(entries[0].index, commands, decided)
+                return []
+            try:
+                replies: Sequence[Any] = self.machine.apply(commands.requests)
+            except FailedRequestError as failure:
+                self.unfinished = call = Unfinished(entries[0].index, commands, decided)
+                call.replies, call.error = failure.replies, failure.error
+                return []
             if not hasattr(replies, "__len__"):
                 raise TypeError(f"expected apply to return a list of replies, got {type(replies).__name__}")
             if len(replies) != len(commands.requests):
@@ -163,6 +192,20 @@ class ReplicaState:
             self.replies_crc = crc32(b"".join(commands.take(replies)), self.replies_crc)
         self._problem = before
         return decided
+
+    def hold_at(self, index: int) -> None:
+        """Leave the call with the entry at `index` `unfinished`, before any of its requests; 0: none."""
+        self._held_index = index
+
+    def note_skip(self, index: int) -> None:
+        """Take note that a request of the entry at `index` was skipped."""
+        self.skipped_index = max(self.skipped_index, index)
+
+    def finish(self, call: Unfinished) -> list[Decided | Registered]:
+        """End the `unfinished` call, which has all its replies now; return what `apply_requests` would have."""
+        self.replies_crc = crc32(b"".join(call.commands.take(call.replies)), self.replies_crc)
+        self.unfinished, self._problem = None, ""
+        return call.decided
 
     def _apply_batch(self, entry: Entry, batch: Batch, commands: _Commands) -> Decided:
         session = self.processes.use(batch.session)
@@ -333,6 +376,8 @@ class ReplicaState:
 
     def install_snapshot(self, restored: SavedState) -> None:
         """Take the rest of the state."""
+        if self.unfinished is not None:
+            self.unfinished, self._problem = None, ""
         self.members = restored.members
         self.sessions_made = restored.sessions_made
         self.replies_crc = restored.replies_crc

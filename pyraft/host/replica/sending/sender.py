@@ -92,6 +92,8 @@ class Sender:
 
     def _transmit_append(self, append: Message) -> None:
         replica = self._replica
+        if append.index < replica.state.skipped_index:  # a node that joins has to begin with a snapshot
+            return
         if not (replica.state.members.has_priorities and self.is_too_old(append.to)):
             replica.network.send(replica.group, append)
 

@@ -10,8 +10,9 @@ member.
 from __future__ import annotations
 
 import sys
+from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from pyraft import WritableStorage
 from pyraft.host.replica.machine.owned_state import OwnedState
@@ -30,6 +31,8 @@ class Loaded:
 
     storage: WritableStorage
     state: ReplicaState
+    marks: Sequence[int] = ()
+    """The keys of requests that have failed here (`pyraft.host.snapshots.marks`)."""
 
 
 def load(group: int, storage: WritableStorage, machine: Machine, store: SnapshotStore) -> Loaded:
@@ -42,7 +45,7 @@ def load(group: int, storage: WritableStorage, machine: Machine, store: Snapshot
     store.sweep(group, snapshot, sys.maxsize)  # only what is incomplete: a start that is refused keeps all snapshots
     loaded = _load(group, storage, snapshot, machine, store)
     store.sweep(group, snapshot, 2, is_start=True)
-    return loaded
+    return replace(loaded, marks=store.marks.of(group))
 
 
 def _load(group: int, storage: WritableStorage, snapshot: Snapshot, machine: Machine, store: SnapshotStore) -> Loaded:

@@ -310,6 +310,8 @@ class Snapshots:
             raise
         self._failure, self._back_off_ticks = "", 0
         compact_to = await self._compact_to(index)
+        if storage.first_index() <= (skipped := min(self._state.skipped_index, index)):
+            compact_to = max(compact_to, skipped)
         if self._is_overtaken(index):
             return 0
         self._last_size = self._size_of(snapshot)

@@ -1,0 +1,216 @@
+"""Skipper: finishes a call of the state machine in which a request has failed, or has a mark, by the `rules`.
+
+    undo ─> mark ─> announce ─> wait for a verdict in the log ─> skip the request, or run it
+
+Meanwhile nothing else is applied and nothing is read, but the member votes and stores entries.
+
+A node that joins later has no mark, and would run a skipped request if its program did not fail at it. So nobody is
+sent that entry any more (`ReplicaState.skipped_index`), and a snapshot takes its place.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Final, cast
+
+from pyraft import DrivenNode, ProposalDroppedError
+from pyraft.host.base.announcements import FAILED
+from pyraft.host.base.lifecycle import Phase
+from pyraft.host.base.verdicts import Verdict, decode_verdict, index_of, key_of
+from pyraft.host.errors import FailedRequestError
+from pyraft.host.machine import CanSkip, Request
+from pyraft.host.replica.machine.state import Unfinished
+from pyraft.host.replica.replica import Replica
+from pyraft.host.replica.skipping.rules import Rules
+from pyraft.host.replica.skipping.twin import keys_of, make_twin
+from pyraft.host.snapshots.store import SnapshotStore
+from raftpb import Entry, EntryType
+
+logger = logging.getLogger("pyraft.host.skipping")
+
+_PAGE_BYTES: Final = 256 << 10
+_LOOKS_A_TICK: Final = 4
+
+
+class OvertakenError(Exception):
+    """The leader has sent a snapshot, which has the outcome of the request that this member waits for."""
+
+
+class Skipper:
+    """The failed requests of one group on this node. `announce` takes the key of one, or 0."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        driven: DrivenNode,
+        store: SnapshotStore,
+        marks: Iterable[int],
+        announce: Callable[[int], None],
+    ) -> None:
+        state, storage = replica.state, replica.storage
+        marks = [key for key in marks if index_of(key) >= storage.first_index()]
+        self._replica = replica
+        self._machine = cast(CanSkip, state.machine)
+        self._driven = driven
+        self._store = store
+        self._announce = announce
+        self._rules = Rules((key for key in marks if index_of(key) > state.index), storage.last_index())
+        self._skipped: set[int] = set()
+        self._proposed: dict[Verdict, float] = {}
+        """When each was proposed last."""
+        self._clock = asyncio.get_running_loop().time
+        state.note_skip(max((index_of(key) for key in marks if index_of(key) <= state.index), default=0))
+        self.note_progress()
+
+    @property
+    def why_waiting(self) -> str:
+        """What this member waits for, for people; empty if no request has failed."""
+        rules = self._rules
+        if self._replica.state.unfinished is None:
+            return ""
+        if not rules.waits_for:
+            return "a request has failed, and is being undone"
+        what = f"the request at index {index_of(rules.waits_for)} has failed here"
+        if rules.announcement and (lacking := rules.lacking(self._others())):
+            return (
+                f"{what}, and is skipped once it has failed on the members {lacking} too: start them, or start any "
+                "member with a corrected program"
+            )
+        return f"{what}; a quorum has to log whether it is skipped"
+
+    def note_progress(self) -> None:
+        """Let the state stop at the next mark."""
+        state = self._replica.state
+        state.hold_at(min((index_of(key) for key in self._rules.marks if index_of(key) > state.index), default=0))
+
+    def _others(self) -> dict[int, int]:
+        replica = self._replica
+        return {id: replica.announced(id).get(FAILED, 0) for id in sorted(replica.state.members.ids - {replica.id})}
+
+    def propose(self) -> None:
+        """Propose the verdicts that are due; each again after an election timeout, since proposals get lost."""
+        replica, now = self._replica, self._clock()
+        call = replica.state.unfinished
+        next_key = key_of(replica.state.index + 1) if call is None else self._rules.waits_for or key_of(call.first)
+        due = self._rules.proposals(next_key, self._others())
+        since = now - replica.options.election_ticks * replica.tick_seconds
+        self._proposed = {verdict: at for verdict, at in self._proposed.items() if at > since}
+        for verdict in due:
+            if verdict not in self._proposed:
+                with suppress(ProposalDroppedError):
+                    replica.node.propose(verdict.encode())
+                    self._proposed[verdict] = now
+                    replica.wake()
+
+    async def finish(self, call: Unfinished) -> None:
+        """Give `call` the replies that it lacks. Raises what the state machine has raised, if the member has to stop;
+        OvertakenError.
+        """
+        keys, error = keys_of(call.requests), call.error
+        while len(call.replies) < len(keys):
+            key, request = keys[len(call.replies)], call.requests[len(call.replies)]
+            if error is None and key not in self._rules.marks:
+                error = _run(self._machine, request, call.replies)
+                continue
+            if await self._is_skipped(call, key, error):
+                self._skipped.add(key)
+                self._replica.state.note_skip(request.index)
+                call.replies.append(self._machine.skip(request))
+                logger.warning("group %s: the request at index %d was skipped", self._replica.name, request.index)
+            elif (error := _run(self._machine, request, call.replies)) is not None:
+                error.add_note("it cannot be skipped: another member has run it, or may have")
+                raise error
+            error = None
+
+    async def _is_skipped(self, call: Unfinished, key: int, error: Exception | None) -> bool:
+        """Return the verdict on a request that has just raised `error`, or has a mark."""
+        replica, index = self._replica, index_of(key)
+        verdicts = self._verdicts(key)
+        if error is not None:
+            await self._undo(call, key, error)
+        elif (known := next(verdicts)) is not None:
+            self._rules.end(key)
+            return known.skips
+        fails = error is not None or await self._fails_again(call)
+        # Also a mark that was found: its process may have ended before it was synced.
+        mark = partial(self._store.marks.add, replica.group, key, key_of(replica.storage.first_index()))
+        await replica.life.scope.run("marking a request that has failed", mark)
+        self._rules.wait(key, fails=fails)
+        self._announce(self._rules.announcement)
+        replica.life.advance(Phase.SERVING)  # whoever opens the group must not wait for another member
+        complains_at = self._clock() + replica.options.request_seconds
+        try:
+            while (verdict := next(verdicts)) is None:
+                self.propose()
+                await self._pause()
+                if self._clock() >= complains_at:
+                    logger.error("group %s serves nothing: %s", replica.name, self.why_waiting)
+                    complains_at = float("inf")
+        finally:
+            self._rules.end(key)
+            if not replica.life.reason:
+                self._announce(0)
+        logger.info("group %s: the verdict on the request at index %d has come", replica.name, index)
+        return verdict.skips
+
+    async def _undo(self, call: Unfinished, key: int, error: Exception) -> None:
+        """Take back what the request has changed. Raises `error` if it must not be marked."""
+        replica, index = self._replica, index_of(key)
+        if not self._rules.may_mark(key):
+            error.add_note("it cannot be skipped: it was in the log when this node started, and may have run before")
+            raise error
+        last = replica.node.basic_status().last_index
+        while replica.storage.last_index() < min(last, replica.node.basic_status().last_index):
+            await self._pause()
+        # A member does not campaign before it has applied a committed change, so a verdict might never be logged.
+        if any(one.type is not EntryType.EntryNormal for one in self._entries(index + 1, replica.storage.last_index())):
+            error.add_note("it cannot be skipped: a change of the members follows it in the log")
+            raise error
+        try:
+            self._machine.undo(await make_twin(replica, self._store, self._machine, call, self._skipped))
+        except Exception as problem:
+            error.add_note(f"it cannot be skipped, because the state cannot be made again: {problem}")
+            raise error from error.__cause__
+        text = "group %s: the request at index %d has failed, and is skipped if it fails on every member"
+        logger.error(text, replica.name, index, exc_info=error)
+
+    async def _fails_again(self, call: Unfinished) -> bool:
+        """Try a request that an earlier process has marked: the program may have been corrected."""
+        twin = await make_twin(self._replica, self._store, self._machine, call, self._skipped)
+        return _run(twin, call.requests[len(call.replies)], []) is not None
+
+    def _verdicts(self, key: int) -> Iterator[Verdict | None]:
+        """Yield None each time that the committed entries are read to their end, and at last the first verdict."""
+        begin = index_of(key) + 1
+        while True:
+            commit = self._replica.storage.initial_state()[0].commit  # the core's may cover entries that are not stored
+            for entry in self._entries(begin, commit):
+                if entry.type is EntryType.EntryNormal and (found := decode_verdict(entry.data)) and found.key == key:
+                    yield found
+            begin = max(begin, commit + 1)
+            yield None
+
+    def _entries(self, first: int, last: int) -> Iterator[Entry]:
+        while first <= last:
+            page = self._replica.storage.entries(first, last + 1, _PAGE_BYTES)
+            yield from page
+            first += len(page)
+
+    async def _pause(self) -> None:
+        """Let a little time pass. Raises OvertakenError."""
+        await asyncio.sleep(self._replica.tick_seconds / _LOOKS_A_TICK)
+        if self._driven.has_snapshot_to_restore:
+            raise OvertakenError
+
+
+def _run(machine: CanSkip, request: Request, replies: list[bytes]) -> Exception | None:
+    """Apply one request, and add its reply to `replies`; return the exception if it fails."""
+    try:
+        replies += machine.apply([request])
+    except FailedRequestError as failure:
+        return failure.error
+    return None

@@ -1,0 +1,90 @@
+"""Twin: a second state machine, made from the snapshot and the log. It has the state from before a failed request."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Sequence
+from functools import partial
+from itertools import groupby
+from typing import Final
+
+from pyraft import CompactedError
+from pyraft.host.base.verdicts import key_of
+from pyraft.host.machine import CanSkip, Request
+from pyraft.host.replica.machine.digests import EVERY
+from pyraft.host.replica.machine.state import ReplicaState, Unfinished
+from pyraft.host.replica.replica import Replica
+from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotStore
+from raftpb import Entry, EntryType, Snapshot
+
+_PAGE_BYTES: Final = 256 << 10
+_UNDOING: Final = "undoing a request that has failed"
+
+
+def keys_of(requests: Sequence[Request]) -> list[int]:
+    """Return the keys of requests that begin with the first one of an entry."""
+    entries = groupby(request.index for request in requests)
+    return [key_of(index, position) for index, same in entries for position, _ in enumerate(same)]
+
+
+class _Twin:
+    """A `StateMachine` that leaves out what was skipped."""
+
+    def __init__(self, machine: CanSkip, skipped: Container[int]) -> None:
+        self.machine = machine
+        self._skipped = skipped
+
+    def apply(self, requests: Sequence[Request]) -> list[bytes]:
+        return [
+            self.machine.skip(request) if key in self._skipped else self.machine.apply([request])[0]
+            for key, request in zip(keys_of(requests), requests, strict=True)
+        ]
+
+    def capture(self) -> Callable[[], bytes]:
+        return self.machine.capture()
+
+    def install(self, data: bytes) -> None:
+        self.machine.install(data)
+
+
+async def make_twin(
+    replica: Replica, store: SnapshotStore, machine: CanSkip, call: Unfinished, skipped: Container[int]
+) -> CanSkip:
+    """Return a new state machine that has applied what `machine` has, up to the last reply of `call`. The work is done
+    in threads. Raises what the state machine raises; RuntimeError if it gives other replies this time.
+    """
+    storage, run = replica.storage, partial(replica.life.scope.run, _UNDOING)
+    while True:
+        snapshot, twin = storage.snapshot(), _Twin(machine.make_new(), skipped)
+        state = ReplicaState(twin)
+        try:
+            if not snapshot.is_empty():
+                await run(partial(_load, state, store, replica.group, snapshot))
+            begin = state.index + 1
+            while begin < call.first:
+                entries = storage.entries(begin, call.first, _PAGE_BYTES)
+                await run(partial(_replay, state, entries))
+                begin += len(entries)
+        except (CompactedError, SnapshotDamagedError):
+            if storage.snapshot().metadata.index == snapshot.metadata.index:
+                raise
+            continue  # a snapshot that was begun before the failure has been finished
+        replies = await run(partial(twin.apply, call.requests[: len(call.replies)]))
+        if state.replies_crc != replica.state.replies_crc or replies != call.replies:
+            raise RuntimeError("it gives other results when the log is applied again, so it depends on more than that")
+        return twin.machine
+
+
+def _load(state: ReplicaState, store: SnapshotStore, group: int, snapshot: Snapshot) -> None:
+    with store.open(group, snapshot) as reader:
+        state.install_snapshot(state.restore(reader))
+
+
+def _replay(state: ReplicaState, entries: list[Entry]) -> None:
+    """Apply the requests. Membership changes have no effect on them."""
+    for entry in entries:
+        if entry.type is EntryType.EntryNormal:
+            state.apply_requests([entry])
+            if state.unfinished is not None:
+                raise RuntimeError(f"the request at index {entry.index} fails now") from state.unfinished.error
+            if entry.index % EVERY == 0:
+                state.forget_old_replies()

@@ -1,0 +1,34 @@
+"""Marks: the requests that have failed on this node (`pyraft.host.replica.skipping.rules`).
+
+Each is a directory `GROUP/failed-KEY` beside the group's snapshots. Everything here waits for the disk.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from pyraft.host.snapshots.files import Files
+
+_NAME: Final = re.compile(r"failed-([0-9]+)", re.ASCII)
+
+
+class Marks:
+    """Those of all groups of a node."""
+
+    def __init__(self, files: Files) -> None:
+        self._files = files
+
+    def of(self, group: int) -> list[int]:
+        """Return the keys of a group's marks, in order."""
+        return sorted(int(found[1]) for found in map(_NAME.fullmatch, self._files.names(str(group))) if found)
+
+    def add(self, group: int, key: int, first_needed: int) -> None:
+        """Make a mark durable, and remove those below `first_needed`, whose entries the log has no more."""
+        for old in self.of(group):
+            if old < first_needed:
+                self._files.remove(f"{group}/failed-{old}")
+        directory = f"{group}/failed-{key}"
+        self._files.create(f"{directory}/mark")
+        for path in (f"{directory}/mark", directory, str(group), ""):
+            self._files.sync(path)

@@ -1,0 +1,239 @@
+"""A command that raises what it does not declare: skipped if it fails on every member, and otherwise never."""
+
+import asyncio
+import logging
+from contextlib import suppress
+
+import pytest
+
+from pyraft.host import GroupOptions
+from pyraft.service import CommandError, NotServedError, Service, State, command, query
+from pyraft.service.machine import Machine
+from rafttest.service import run, start_cluster
+
+BAD = 13
+
+
+def program(*, fails):
+    class Bank(State):
+        total: int = 0
+
+        @command
+        def pay(self, amount: int) -> int:
+            self.total += 1000  # a change that has to be undone
+            if fails and amount == BAD:
+                raise KeyError("zone")
+            self.total += amount - 1000
+            return self.total
+
+        @query
+        def get(self) -> int:
+            return self.total
+
+    return Service(Bank)
+
+
+BUGGY, CORRECT = program(fails=True), program(fails=False)
+
+
+def pay(node, amount):
+    return node.call(node.service.schema.classes[""].pay, amount)
+
+
+async def totals(nodes):
+    return [await node.call(node.service.schema.classes[""].get) for node in nodes]
+
+
+def start(service=BUGGY, size=3, **options):
+    return start_cluster(service, size, options=GroupOptions(**options), replay=False)
+
+
+async def fail_beside_a_member_that_is_down(nodes):
+    """Return that member, and the two that wait for it."""
+    away, other = await nodes.followers()
+    leader = await nodes.leader()
+    await pay(leader, 1)
+    away.kill()
+    with pytest.raises(NotServedError) as caught:
+        await pay(leader, BAD)
+    assert caught.value.may_still_happen
+    return away, [leader, other]
+
+
+@pytest.mark.parametrize("size", [1, 3])
+@pytest.mark.parametrize("snapshot_entries", [3, 10_000])
+def test_it_has_no_effect_and_the_calls_around_it_have_theirs(size, snapshot_entries, caplog):
+    async def test():
+        nodes = await start(size=size, snapshot_entries=snapshot_entries)
+        for _ in range(10):
+            await pay(nodes[1], 1)
+        calls = [pay(nodes[size], 2), nodes[size].kv.set("a", 1), *(pay(nodes[size], one) for one in (BAD, 3, BAD, 4))]
+        began = asyncio.get_running_loop().time()
+        results = await asyncio.gather(*calls, return_exceptions=True)
+        assert asyncio.get_running_loop().time() - began < 1
+        assert [type(one) for one in results] == [int, int, CommandError, int, CommandError, int]
+        assert "Bank.pay has raised" in str(results[2])
+        with pytest.raises(CommandError):
+            await nodes.client().call(BUGGY.schema.classes[""].pay, BAD)
+        assert await totals(nodes) == [19] * size
+        assert [node.node.group.status().foreign_entries for node in nodes] == [0] * size
+        for node in nodes:
+            node.kill(loses_power=True)
+        for node in nodes:
+            await node.restart(CORRECT if node.id == 1 else BUGGY)
+        assert (await totals(nodes), await nodes[1].kv.get("a")) == ([19] * size, 1)
+
+    run(test())
+    tracebacks = [one for one in caplog.records if one.exc_info and one.levelno == logging.ERROR]
+    assert [type(one.exc_info[1]) for one in tracebacks] == [KeyError] * 3 * size
+
+
+@pytest.mark.parametrize("failing", [1, 2])
+@pytest.mark.parametrize("leader_fails", [False, True])
+def test_members_on_which_alone_it_fails_stop(failing, leader_fails):
+    async def test():
+        nodes = await start(CORRECT)
+        bad = [nodes[1], nodes[2]][:failing]
+        for node in bad:
+            await node.restart(BUGGY)
+            await pay(node, 1)
+        await nodes[3].run(nodes[3].node.group.transfer(1 if leader_fails else 3))
+        assert await pay(nodes[3], BAD) == failing + BAD
+        await nodes.until(lambda: all(isinstance(node.failure, KeyError) for node in bad))
+        assert "another member has run it" in "".join(bad[0].failure.__notes__)
+        for node in bad:
+            await node.restart(CORRECT)
+        assert await totals(nodes) == [failing + BAD] * 3
+
+    run(test())
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_it_waits_for_a_member_that_is_down_and_says_so(restarts, caplog):
+    async def test():
+        nodes = await start()
+        away, waiting = await fail_beside_a_member_that_is_down(nodes)
+        await asyncio.sleep(2)
+        for node in waiting if restarts else ():
+            await node.restart()
+        await asyncio.sleep(20)
+        for node in waiting:
+            assert node.failure is None
+            assert f"once it has failed on the members [{away.id}]" in node.node.group.status().why_waiting
+            assert f"[{away.id}]" in node.node.group.why_unfit()
+            with pytest.raises(NotServedError):
+                await totals([node])
+        await away.restart()
+        assert await totals(nodes) == [1, 1, 1]
+
+    run(test())
+    assert sum("serves nothing" in one for one in caplog.messages) == (4 if restarts else 2)
+
+
+def test_a_corrected_program_on_one_member_has_it_run():
+    async def test():
+        nodes = await start()
+        away, (one, other) = await fail_beside_a_member_that_is_down(nodes)
+        await one.restart(CORRECT)
+        await nodes.until(lambda: other.failure is not None)
+        await other.restart(CORRECT)
+        await away.restart(CORRECT)
+        assert await totals(nodes) == [1 + BAD] * 3
+
+    run(test())
+
+
+def test_a_member_that_was_down_and_has_a_corrected_program_runs_it():
+    async def test():
+        nodes = await start()
+        away, waiting = await fail_beside_a_member_that_is_down(nodes)
+        await away.restart(CORRECT)
+        await nodes.until(lambda: any(node.failure is not None for node in waiting))
+        for node in waiting:
+            await node.restart(CORRECT)
+        assert await totals(nodes) == [1 + BAD] * 3
+
+    run(test())
+
+
+def test_a_bad_deploy_does_not_skip_what_was_acknowledged():
+    async def test():
+        nodes = await start(CORRECT)
+        assert await pay(nodes[1], BAD) == BAD
+        await asyncio.sleep(5)
+        for node in nodes:
+            node.kill()
+        for node in nodes:
+            with pytest.raises(KeyError) as caught:
+                await node.restart(BUGGY)
+            assert "may have run before" in "".join(caught.value.__notes__)
+        for node in nodes:
+            await node.restart(CORRECT)
+        assert await totals(nodes) == [BAD] * 3
+
+    run(test())
+
+
+@pytest.mark.parametrize("service", [BUGGY, CORRECT], ids=["buggy", "corrected"])
+@pytest.mark.parametrize("writes", [0, 40])
+def test_a_member_that_has_marked_it_and_missed_the_verdict_learns_it(service, writes, caplog):
+    """After many writes it learns it by a snapshot."""
+    caplog.set_level(logging.INFO, "pyraft")
+
+    async def test():
+        nodes = await start(snapshot_entries=10, catch_up_entries=1, slow_follower_bytes=0)
+        away, (leader, marked) = await fail_beside_a_member_that_is_down(nodes)
+        marked.kill()
+        await away.restart()
+        assert await totals([leader]) == [1]
+        for _ in range(writes):
+            await pay(leader, 1)
+        await marked.restart(service)
+        assert await totals(nodes) == [1 + writes] * 3
+        assert await pay(marked, 1) == 2 + writes
+
+    run(test())
+    assert not writes or any("installed a snapshot" in one for one in caplog.messages)
+
+
+@pytest.mark.parametrize("makes_snapshots", [True, False])
+def test_a_node_that_joins_with_a_corrected_program_does_not_run_it(makes_snapshots, monkeypatch):
+    def refuse():
+        raise OSError("no space")
+
+    async def test():
+        nodes = await start()
+        if not makes_snapshots:
+            monkeypatch.setattr(Machine, "capture", lambda _: refuse)
+        with pytest.raises(CommandError):
+            await pay(nodes[1], BAD)
+        joining = asyncio.create_task(nodes.add(CORRECT))
+        await asyncio.sleep(10)
+        monkeypatch.undo()
+        await joining
+        assert await totals(nodes) == [0] * 4
+
+    run(test())
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("milliseconds", [0, 2, 3, 4, 5, 6, 10, 28, 32, 55, 60, 100])
+def test_a_power_failure_at_any_step_leaves_all_members_equal(milliseconds, seed):
+    async def test():
+        nodes = await start()
+        await pay(nodes[1], 1)
+        call = asyncio.create_task(pay(nodes[1], BAD))
+        await asyncio.sleep(milliseconds / 1000)
+        nodes[seed + 1].kill(loses_power=True)
+        with suppress(KeyError):
+            await nodes[seed + 1].restart()
+        (outcome,) = await asyncio.gather(call, return_exceptions=True)
+        for node in nodes:
+            node.kill()
+        for node in nodes:
+            await node.restart(CORRECT)
+        await nodes.leader()
+        found = await totals(nodes)
+        assert found == [1] * 3 or (found == [1 + BAD] * 3 and not isinstance(outcome, CommandError))
+
+    run(test(), seed=seed)
