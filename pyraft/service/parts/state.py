@@ -6,7 +6,7 @@ they came, tokens rise, and the holder changes only when its token is released o
 Times are in milliseconds. What these commands do is a stored format: logs are applied again by later releases.
 
 From level 2 on, steps make up for the time that their commits take; leases end in slices, those of keys apart from the
-others; names of locks and jobs have a limit; and idle jobs are forgotten.
+others; names of locks and jobs have a limit; idle jobs are forgotten; and there are notes for operators.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ import msgspec
 from pyraft.blocks import Event, History, Keyspace, Leases, now
 from pyraft.service.parts.errors import ConflictError, KeysFullError, LocksFullError
 from pyraft.service.parts.key_queries import KeyQueries, Revision
+from pyraft.service.parts.notes import Ending, ErrorText, JobNote, Notes, TimeOfDay, Who
 from pyraft.service.state import at_level, command, query
 
 MAX_BYTES: Final = 256 << 20
@@ -111,6 +112,8 @@ class _Level2(msgspec.Struct):
     batch: _Batch
     holds: list[tuple[_Lease, int, bool]]
     holds_batch: _Batch
+    who: dict[int, str] = {}
+    jobs: dict[str, JobNote] = {}
 
 
 class _Snapshot(msgspec.Struct, omit_defaults=True):
@@ -143,6 +146,7 @@ class PartsState(KeyQueries):
         self.queues: dict[str, list[int]] = {}
         self.turns: dict[str, int] = {}
         """The number of the last turn of each job."""
+        self.notes = Notes()
         self.token = 0
         self.epoch = 0
         self.clock = StepClock()
@@ -200,6 +204,7 @@ class PartsState(KeyQueries):
                 self.on_change(name)
             else:
                 self._job_names.count(name, self.turns.pop(name), -1)
+                self.notes.forget_job(name)
 
     def next_step(self) -> int | None:
         """Return how long after the last step another one changes something; None if there is no lease."""
@@ -270,6 +275,15 @@ class PartsState(KeyQueries):
         self.holds.grant((_LOCK, name, self.token), ttl)
         return self.token, self._place(name, self.token)
 
+    @at_level(2)
+    @command(raises=LocksFullError)
+    def enqueue_as(self, name: str, ttl: Length, waits: bool, who: Who) -> tuple[int, Place]:
+        """As `enqueue`, and note who asks."""
+        token, place = self.enqueue(name, ttl, waits)
+        if token:
+            self.notes.add_token(token, who)
+        return token, place
+
     @command
     def renew(self, name: str, token: int, ttl: Length) -> bool:
         """Begin the lease of a token anew; return False if it has ended."""
@@ -300,6 +314,7 @@ class PartsState(KeyQueries):
         if not self.queues[name]:
             del self.queues[name]
         self._token_names.count(name, token, -1)
+        self.notes.forget_token(token)
         self._note_if_idle(name)
         self.on_change(name)
 
@@ -330,6 +345,21 @@ class PartsState(KeyQueries):
         self._job_names.count(name, last + 1, 1)
         return last + 1
 
+    @at_level(2)
+    @command(raises=LocksFullError)
+    def claim_at(self, name: str, token: int, every: Length, at: TimeOfDay) -> int:
+        """As `claim`, and note when the turn begins."""
+        if number := self.claim(name, token, every):
+            self.notes.begin_turn(name, number, token, at)
+        return number
+
+    @at_level(2)
+    @command
+    def end_turn(self, name: str, token: int, at: TimeOfDay, ending: Ending, error: ErrorText) -> None:
+        """As `release`, and note how the turn of that token has ended."""
+        self.notes.end_turn(name, token, at, ending, error)
+        self.release(name, token)
+
     def _note_if_idle(self, name: str) -> None:
         if self.level > 1 and name in self.turns and name not in self.queues:
             self.holds.grant((_IDLE, name, 0), self.holds.left((_JOB, name, 0)) + IDLE_JOB)
@@ -342,6 +372,7 @@ class PartsState(KeyQueries):
         names: tuple[object, ...] = (self.queues, self.turns)
         if self.level > 1:
             names = (len(self.holds), self._token_names.hash.to_bytes(16), self._job_names.hash.to_bytes(16))
+            names += (self.notes.hash.to_bytes(16),)
         rest = (self.epoch, self.token, leases.steps, len(leases), self.next_step(), *names)
         return blake2b(self.keys.digest() + msgspec.msgpack.encode(rest), digest_size=16).digest()
 
@@ -362,6 +393,8 @@ class PartsState(KeyQueries):
             turns=self.turns.copy(),
             level2=_Level2(self.leases.batch(), self.holds.rows(), self.holds.batch()) if self.level > 1 else None,
         )
+        if kept.level2 is not None:
+            kept.level2.who, kept.level2.jobs = self.notes.who.copy(), self.notes.jobs.copy()
 
         def encode() -> bytes:
             kept.pairs = [(key, value, revision) for key, (value, revision, _) in pairs.items()]
@@ -381,7 +414,7 @@ class PartsState(KeyQueries):
         else:
             state.leases = Leases(kept.steps, kept.leases, at_once=AT_ONCE, batch=more.batch)
             state.holds = Leases(0, more.holds, at_once=AT_ONCE, batch=more.holds_batch)
-            state.level = 2
+            state.notes, state.level = Notes(more.who, more.jobs), 2
         state.queues, state.turns, state.token, state.epoch = kept.queues, kept.turns, kept.token, kept.epoch
         for name, queue in kept.queues.items():
             for token in queue:
