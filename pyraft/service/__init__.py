@@ -40,9 +40,20 @@ except ModuleNotFoundError as error:
 from pyraft.service.clients import AsyncClient, BlockingClient, connect
 from pyraft.service.errors import ArgumentError, CommandError, ResultError, SettingsError
 from pyraft.service.node import Node
-from pyraft.service.parts.errors import ConflictError, KeysFullError, LocksFullError, LockTimeoutError
+from pyraft.service.parts.errors import (
+    ConflictError,
+    ContentionError,
+    KeysFullError,
+    LocksFullError,
+    LockTimeoutError,
+    StoredValueError,
+    TransactionTooLargeError,
+)
 from pyraft.service.parts.jobs import Turn
 from pyraft.service.parts.keys import Change, Item, Items, Keys, TooManyItemsError, Watch
+from pyraft.service.parts.table import Table
+from pyraft.service.parts.table_keys import TableKeys
+from pyraft.service.parts.transactions import BlockingTransaction, Transaction
 from pyraft.service.service import Service
 from pyraft.service.settings import Settings
 from pyraft.service.state import State, command, migration, query
@@ -53,10 +64,12 @@ __all__ = [
     "ArgumentError",
     "AsyncClient",
     "BlockingClient",
+    "BlockingTransaction",
     "Change",
     "ChangeRefusedError",
     "CommandError",
     "ConflictError",
+    "ContentionError",
     "Held",
     "HistoryLostError",
     "HostError",
@@ -77,8 +90,13 @@ __all__ = [
     "Settings",
     "SettingsError",
     "State",
+    "StoredValueError",
+    "Table",
+    "TableKeys",
     "TermChangedError",
     "TooManyItemsError",
+    "Transaction",
+    "TransactionTooLargeError",
     "Turn",
     "VersionError",
     "Watch",

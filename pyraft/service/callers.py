@@ -71,6 +71,11 @@ class Caller(ABC):
         return None
 
     @property
+    def call_seconds(self) -> float:
+        """The time for which a call is tried."""
+        return 30.0 if (node := self.local) is None else node.group.options.request_seconds
+
+    @property
     def local(self) -> LocalNode | None:
         """The node that serves the calls, if it runs in this process."""
         return None

@@ -11,7 +11,7 @@ import atexit
 import os
 import weakref
 from collections.abc import Callable, Coroutine, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from functools import partial
 from random import random
 from typing import Any, Concatenate, Final
@@ -19,7 +19,9 @@ from typing import Any, Concatenate, Final
 from pyraft.host import Client, NotServedError, TlsFiles
 from pyraft.service.callers import P, R, S
 from pyraft.service.parts import STATES, AsyncParts, BlockingParts
-from pyraft.service.parts.state import PartsState
+from pyraft.service.parts.blocking_turn import BlockingTurn
+from pyraft.service.parts.contention import Queues
+from pyraft.service.parts.jobs import Turn
 from pyraft.service.port import error_of
 from pyraft.service.schema import GROUP, Schema
 from pyraft.service.settings import addresses_from_env, tls_from_env
@@ -28,6 +30,7 @@ from pyraft.service.threads import Signal, new_selector, real_ident, real_lock, 
 
 _ASK_AGAIN_SECONDS: Final = 0.05
 _CLOSED: Final = "the client is closed"
+_RELEASES: Final = ("parts.release", "parts.end_turn")
 
 
 class AsyncClient(AsyncParts):
@@ -63,7 +66,7 @@ class AsyncClient(AsyncParts):
         """
         found = self._find(method)
         request = found.encode(args, kwargs)
-        is_release = method is PartsState.release  # type: ignore[comparison-overlap, unused-ignore]
+        is_release = found.name in _RELEASES
         try:
             reply = await (self._read(request) if found.is_query else self._client(is_release).propose(request))
         except ValueError as refusal:
@@ -79,12 +82,17 @@ class AsyncClient(AsyncParts):
         reply = await self._client().wait(found.encode(args, kwargs))
         return (found.result(reply),) if reply else None
 
+    @property
+    def call_seconds(self) -> float:
+        """See `Caller`."""
+        return self._seconds
+
     async def _read(self, request: bytes) -> bytes:
         loop = asyncio.get_running_loop()
         end = loop.time() + self._seconds
         while not (reply := await self._client().read(request)):
             if loop.time() > end:
-                raise NotServedError("the cluster is new, and has not logged its first entry", may_still_happen=False)
+                raise NotServedError("the cluster is new, and its founding is not complete", may_still_happen=False)
             await asyncio.sleep(_ASK_AGAIN_SECONDS)
         return reply
 
@@ -271,6 +279,16 @@ class BlockingClient(BlockingParts):
         if self._is_closed:
             raise NotServedError(_CLOSED, may_still_happen=False)
         return thread.run(work)
+
+    def turn(
+        self, name: str, *, every: float | None = None, ttl: float = 5.0, interrupt: bool = True
+    ) -> AbstractContextManager[Turn]:
+        """As `AsyncParts.turn`, for a `with` block. `interrupt`: as in `lock`."""
+        return BlockingTurn(self, name, every, ttl, interrupt)
+
+    @property
+    def _queues(self) -> Queues:
+        return self._client._queues
 
     def close(self) -> None:
         """As `AsyncClient.close`, for this process. It also ends the thread."""

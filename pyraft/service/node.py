@@ -35,7 +35,7 @@ from pyraft.service.method import Method
 from pyraft.service.parts import AsyncParts
 from pyraft.service.parts.state import PartsState
 from pyraft.service.parts.waiters import Waiters
-from pyraft.service.port import Port
+from pyraft.service.port import OF_TABLES, Port
 from pyraft.service.schema import GROUP
 from pyraft.service.settings import Settings
 
@@ -56,6 +56,7 @@ FORKED: Final = f"the service was started before this process was forked. {ONE_P
 _RESTART_SECONDS: Final = 1.0
 _CANCEL_SECONDS: Final = 10.0
 _DRAIN_SECONDS: Final = 2.0
+_FOUNDING_SECONDS: Final = 30.0
 _LISTINGS: Final = ("parts.scan", "parts.page")
 _LARGE_BYTES: Final = 64 << 10
 _REST_SECONDS: Final = 0.002
@@ -175,7 +176,18 @@ class Node(AsyncParts):
             self._gate.check(method, request)
         except VersionError:
             await self._look_up_version()  # this node may only be behind
+            if method.name in OF_TABLES:
+                await self._wait_for_founders(method.level)
             self._gate.check(method, request)
+
+    async def _wait_for_founders(self, level: int) -> None:
+        """A new cluster raises its level when the last founder connects. Raises NotServedError."""
+        end = self._loop.time() + _FOUNDING_SECONDS
+        while self._is_founding and self.level < level:
+            if self._loop.time() > end:
+                raise NotServedError("the cluster is new, and waits for its last founder", may_still_happen=False)
+            await asyncio.sleep(self.settings.tick_seconds)
+            await self._look_up_version()
 
     async def _look_up_version(self) -> None:
         self._check_loop()
@@ -271,6 +283,7 @@ class Node(AsyncParts):
                 self._gate,
                 lambda: bool(self._term) and self._has_begun(),
                 self.waiters,
+                lambda: self._is_founding,
             )
             clients = ClientServer(ClientLimits(connections=settings.max_clients), self.host.system)
             clients.add(self.group, port.query, port.check, hold=port.hold)
@@ -306,10 +319,20 @@ class Node(AsyncParts):
 
     async def _serve_admin(self) -> None:
         from pyraft.admin import serve_admin  # aiohttp is slow to import
+        from pyraft.service.shown.metrics import PartsMetrics
+        from pyraft.service.shown.rows import Rows
 
         settings = self.settings
         token, tokens = settings.admin_token or None, settings.admin_tokens or None
-        admin = await serve_admin(self.host, settings.admin_listen, token=token, tokens=tokens, tls=settings.tls)
+        admin = await serve_admin(
+            self.host,
+            settings.admin_listen,
+            token=token,
+            tokens=tokens,
+            tls=settings.tls,
+            collectors=[PartsMetrics(lambda: self.state(PartsState))],
+            data=Rows(self.group, lambda: self.state(PartsState)),
+        )
         self._ports.push_async_callback(admin.close)
         self.admin_address = admin.address
 

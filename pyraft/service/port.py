@@ -15,11 +15,16 @@ from pyraft.service.errors import ArgumentError, ResultError
 from pyraft.service.gate import Gate
 from pyraft.service.machine import Machine
 from pyraft.service.method import Method
+from pyraft.service.parts.commits import check_limits
+from pyraft.service.parts.errors import TransactionTooLargeError
 from pyraft.service.parts.keys import TooManyItemsError
 from pyraft.service.parts.state import PartsState
 from pyraft.service.parts.waiters import Waiters
 
 _SCAN: Final = "parts.scan"
+_COMMIT: Final = "parts.commit"
+OF_TABLES: Final = (_COMMIT, "parts.read")
+"""They have no substitute at level 1, so they wait while a new cluster is about to raise it."""
 _TOO_MANY: Final = f"more than {MAX_ANSWER_BYTES >> 20} MiB; read the keys in pages, by items(prefix, after=, limit=)"
 _HOLD_SECONDS: Final = 5.0
 
@@ -37,11 +42,18 @@ def error_of(refusal: ValueError, method: Method) -> HostError | ValueError:
 
 class Port:
     """The `check`, the `query` and the `hold` of a port for clients. `is_ready`: this node leads, and the state has
-    begun here.
+    begun here. `is_founding`: the cluster is new, and waits for a founder to raise its level.
     """
 
     def __init__(
-        self, node: int, group: Group, machine: Machine, gate: Gate, is_ready: Callable[[], bool], waiters: Waiters
+        self,
+        node: int,
+        group: Group,
+        machine: Machine,
+        gate: Gate,
+        is_ready: Callable[[], bool],
+        waiters: Waiters,
+        is_founding: Callable[[], bool],
     ) -> None:
         self._node = node
         self._group = group
@@ -49,6 +61,7 @@ class Port:
         self._gate = gate
         self._is_ready = is_ready
         self._waiters = waiters
+        self._is_founding = is_founding
         self._held: dict[Callable[[], None], None] = {}
 
     def check(self, request: bytes) -> None:
@@ -57,13 +70,26 @@ class Port:
             return
         if not (self._is_ready() and self._gate.is_logged):
             raise NotServedError("this node has only just begun to lead", may_still_happen=False)
+        if self._is_early(request):
+            raise NotServedError("the cluster is new, and waits for its last founder", may_still_happen=False)
         method = self._method_of(request)
         if method.is_query or method.is_internal:
             raise RequestRefusedError("argument", f"{method.title} is no command for clients")
+        if method.name == _COMMIT:
+            try:
+                check_limits(*method.arguments(request))
+            except TransactionTooLargeError as error:
+                raise RequestRefusedError("argument", str(error)) from None
+
+    def _is_early(self, request: bytes) -> bool:
+        if self._machine.format_level > 1 or not self._is_founding():
+            return False
+        methods = self._machine.schema.by_head.items()
+        return any(method.name in OF_TABLES and request.startswith(head) for head, method in methods)
 
     def query(self, request: bytes) -> bytes:
         """Return the reply to a query; nothing if the client is to ask again. Raises ValueError."""
-        if not self._machine.cluster:
+        if not self._machine.cluster or self._is_early(request):
             return b""
         method = self._method_of(request)
         if method.name == _SCAN:

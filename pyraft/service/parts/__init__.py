@@ -5,6 +5,8 @@
     keys        compare-and-set, expiry, watches
     locks       acquiring, renewing, interrupting
     jobs        turns, claimed under a lock
+    table       a prefix and a type; `values` and `unknown_fields` encode, `table_keys` has the single calls
+    transactions  the loop; `attempt` is one run, `commits` what replicas check, `contention` the hot keys
     blocking    all of it for threads
 
 The classes here give them to `Service` and to the clients.
@@ -12,19 +14,24 @@ The classes here give them to `Service` and to the clients.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from abc import abstractmethod
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from functools import cached_property
-from typing import Final, TypeVar, overload
+from typing import Concatenate, Final, TypeVar, overload
 
 from pyraft.blocks import Held
-from pyraft.service.callers import BlockingCaller, Caller, LocalNode, Tasks
+from pyraft.service.callers import BlockingCaller, Caller, LocalNode, P, R, Tasks
 from pyraft.service.parts.blocking import BlockingHold, BlockingKeys
+from pyraft.service.parts.contention import Queues
 from pyraft.service.parts.jobs import Job, Turn, name_job, run_job, take_turn
 from pyraft.service.parts.keys import Keys
 from pyraft.service.parts.locks import LEAST_TTL, Locks, UsedOnce
 from pyraft.service.parts.state import PartsState
+from pyraft.service.parts.table import Table, V
+from pyraft.service.parts.table_keys import BlockingTableKeys, TableKeys
 from pyraft.service.parts.timing import keep_time, milliseconds, share_time
+from pyraft.service.parts.transactions import BlockingTransaction, Transaction, transact, transact_blocking
 from pyraft.service.state import State
 
 J = TypeVar("J", bound=Job)
@@ -40,6 +47,20 @@ class AsyncParts(Caller):
     def kv(self) -> Keys:
         """The keys of the service."""
         return Keys(self)
+
+    def table(self, table: Table[V]) -> TableKeys[V]:
+        """Return the single reads, writes and watches of a table."""
+        return TableKeys(self, lambda: self._queues, table)
+
+    async def transact(
+        self, function: Callable[Concatenate[Transaction, P], Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R:
+        """Run `await function(tx, ...)` here, apply all its writes at once, and return its result. If what it has read
+        was changed meanwhile it runs again, so it should have no other effects. If it raises, nothing is written.
+
+        Raises ContentionError, LockLostError, TransactionTooLargeError, KeysFullError, and as `call`.
+        """
+        return await transact(self._queues, function, args, kwargs)
 
     def lock(self, name: str, *, ttl: float = 10.0, timeout: float | None = None) -> AbstractAsyncContextManager[Held]:
         """Wait for the lock `name`, and hold it for an `async with` block. It is renewed meanwhile.
@@ -62,6 +83,10 @@ class AsyncParts(Caller):
     def _locks(self) -> Locks:
         return Locks(self)
 
+    @cached_property
+    def _queues(self) -> Queues:
+        return Queues(self._locks)
+
 
 class BlockingParts(BlockingCaller):
     """Keys, locks and turns, for threads."""
@@ -70,6 +95,21 @@ class BlockingParts(BlockingCaller):
     def kv(self) -> BlockingKeys:
         """The keys of the service."""
         return BlockingKeys(self)
+
+    def table(self, table: Table[V]) -> BlockingTableKeys[V]:
+        """As `AsyncParts.table`."""
+        return BlockingTableKeys(self, self._queues, table)
+
+    def transact(
+        self, function: Callable[Concatenate[BlockingTransaction, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R:
+        """As `AsyncParts.transact`, for a plain function. It runs in the caller's thread."""
+        return transact_blocking(self, self._queues, function, args, kwargs)
+
+    @property
+    @abstractmethod
+    def _queues(self) -> Queues:
+        """Those of the asyncio client."""
 
     def lock(
         self, name: str, *, ttl: float = 10.0, timeout: float | None = None, interrupt: bool = True
@@ -134,3 +174,7 @@ class ServiceParts(AsyncParts, Tasks):
     def _locks(self) -> Locks:
         """Those of the node that runs here: in a test, one definition has several."""
         return self.local._locks if isinstance(self.local, AsyncParts) else Locks(self)
+
+    @property
+    def _queues(self) -> Queues:
+        return node._queues if isinstance(node := self.local, AsyncParts) else Queues(self._locks)

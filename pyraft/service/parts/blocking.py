@@ -51,27 +51,41 @@ class BlockingKeys:
         """As `Keys.delete`."""
         return self._run(lambda client: Keys(client).delete(key, if_revision=if_revision))
 
-    def watch(self, prefix: str = "", *, after: int | None = None, timeout: float | None = None) -> Iterator[Change]:
+    def watch(self, prefix: str = "", *, after: int | None = None, timeout: float | None = None) -> BlockingWatch[Any]:
         """As `Keys.watch`, for `for`. `timeout`: raise TimeoutError after so many seconds without a change, but no
         sooner than 0.1, so that there is time to ask; the iterator can be used further.
         """
+        return BlockingWatch(self._run, Position(prefix, after), timeout)
+
+
+class BlockingWatch(Generic[T]):
+    """`Watch` for `for`."""
+
+    def __init__(self, run: Callable[..., Any], position: Position, timeout: float | None) -> None:
+        """Use `watch`."""
         if timeout is not None:
             milliseconds("timeout", timeout, 0)
             timeout = max(timeout, _LEAST_WATCH_SECONDS)
-        return _BlockingWatch(self._run, prefix, after, timeout)
-
-
-class _BlockingWatch:
-    def __init__(self, run: Callable[..., Change], prefix: str, after: int | None, timeout: float | None) -> None:
         self._run = run
-        self._position = Position(prefix, after)
+        self._position = position
         self._timeout = timeout
 
-    def __iter__(self) -> _BlockingWatch:
+    def __iter__(self) -> BlockingWatch[T]:
         return self
 
-    def __next__(self) -> Change:
-        return self._run(lambda client: asyncio.wait_for(self._position.next(client), self._timeout))
+    def __next__(self) -> Change[T]:
+        change: Change[T] = self._run(lambda client: asyncio.wait_for(self._position.next(client), self._timeout))
+        return change
+
+    def batches(self) -> Iterator[list[Change[T]]]:
+        """As `Watch.batches`."""
+        return iter(self._next_batch, None)
+
+    def _next_batch(self) -> list[Change[T]]:
+        batch: list[Change[T]] = self._run(
+            lambda client: asyncio.wait_for(self._position.next_batch(client), self._timeout)
+        )
+        return batch
 
 
 class BlockingHold(Generic[T]):

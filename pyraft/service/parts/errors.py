@@ -30,3 +30,34 @@ class LocksFullError(Exception):
 
 class LockTimeoutError(TimeoutError):
     """The lock was not acquired within its `timeout`."""
+
+
+class ContentionError(Exception):
+    """Others changed what a transaction had read, until its time was over. Nothing was changed; it may be tried again.
+
+    `key`: the key, or the prefix, of the last conflict.
+    """
+
+    def __init__(self, key: str, seconds: float) -> None:
+        super().__init__(key, seconds)
+        self.key = key
+        self.seconds = seconds
+
+    def __str__(self) -> str:
+        return f"the transaction has not had its turn at {self.key!r} within {self.seconds:g} s, and has no effect"
+
+
+class TransactionTooLargeError(ValueError):
+    """A transaction reads or writes more than one may. Nothing was changed; divide it."""
+
+
+class StoredValueError(Exception):
+    """A stored value does not fit the type of its table. `key`: the whole key, with the table's prefix."""
+
+    def __init__(self, key: str, problem: str) -> None:
+        super().__init__(key, problem)
+        self.key = key
+        self.problem = problem
+
+    def __str__(self) -> str:
+        return f"the value of the key {self.key!r} does not fit its table: {self.problem}"

@@ -23,6 +23,13 @@ _CHANGES_AT_ONCE: Final = 1000
 Revision = Annotated[int, msgspec.Meta(ge=0)]
 
 
+def is_cut(events: list[Event]) -> bool:
+    """Return True if an answer of `changes` has reached its limit, and so may not reach up to the present."""
+    return (
+        len(events) >= _CHANGES_AT_ONCE or sum(len(key) + len(value or b"") for _, key, value in events) >= PAGE_BYTES
+    )
+
+
 class KeyQueries(State, dict=True):
     """The base of `PartsState`."""
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final, Generic
 
 import msgspec
 
@@ -14,10 +15,23 @@ from pyraft.blocks import Event, HistoryLostError
 from pyraft.host import VersionError
 from pyraft.service.callers import Caller
 from pyraft.service.errors import ResultError
+from pyraft.service.parts.key_queries import is_cut
 from pyraft.service.parts.state import PartsState
 from pyraft.service.parts.timing import milliseconds
 from pyraft.service.parts.waiting import wait_for
 from pyraft.service.value_types import check_depth
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
+    V = TypeVar("V", default=Any)
+else:
+    from typing import TypeVar
+
+    V = TypeVar("V")
+
+Decode = Callable[[str, bytes], Any]
+"""Takes a whole key and its stored value."""
 
 _DECODED_AT_ONCE: Final = 2000
 
@@ -27,14 +41,14 @@ class TooManyItemsError(ResultError):
 
 
 @dataclass(frozen=True, slots=True)
-class Item:
+class Item(Generic[V]):
     """A value, and the revision at which it was written."""
 
-    value: Any
+    value: V
     revision: int
 
 
-class Items(dict[str, Any]):
+class Items(dict[str, V]):
     """Values by key, in the order of the keys, all as of one `revision`."""
 
     revision: int
@@ -45,11 +59,11 @@ class Items(dict[str, Any]):
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class Change(Generic[V]):
     """A key was written, or it was deleted or has expired; then `value` is None. Each has a revision of its own."""
 
     key: str
-    value: Any
+    value: V
     revision: int
     is_deleted: bool = False
 
@@ -79,31 +93,7 @@ class Keys:
         With `after` or `limit`, return a page: at most `limit` keys that follow the key `after`, and about 1 MiB at
         most. Its `more` tells whether others follow.
         """
-        if after is None and limit is None:
-            (revision, pairs), more = await self._caller.call(PartsState.scan, prefix), False
-        else:
-            revision, pairs, more = await self._page(prefix, after, limit)
-        items = Items()
-        for begin in range(0, len(pairs), _DECODED_AT_ONCE):
-            if begin:
-                await asyncio.sleep(0)
-            some = pairs[begin : begin + _DECODED_AT_ONCE]
-            items.update((key.decode(), msgspec.msgpack.decode(value)) for key, value in some)
-        items.revision, items.more, items.last = revision, more, next(reversed(items), after)
-        return items
-
-    async def _page(
-        self, prefix: str, after: str | None, limit: int | None
-    ) -> tuple[int, list[tuple[bytes, bytes]], bool]:
-        if isinstance(limit, int) and limit < 1:
-            raise ValueError(f"expected a limit of at least 1, got {limit}")
-        try:
-            return await self._caller.call(PartsState.page, prefix, after, limit)
-        except VersionError:  # the leader's release has no pages
-            revision, pairs = await self._caller.call(PartsState.scan, prefix)
-        if after is not None:
-            pairs = [pair for pair in pairs if pair[0] > after.encode()]
-        return revision, pairs[:limit], limit is not None and len(pairs) > limit
+        return await read_items(self._caller, prefix, after, limit, 0, _decode)
 
     async def set(self, key: str, value: Any, *, ttl: float | None = None, if_revision: int | None = None) -> int:
         """Write a value; return its revision.
@@ -127,7 +117,44 @@ class Keys:
         return Watch(self._caller, Position(prefix, after))
 
 
-class Watch:
+async def read_items(
+    caller: Caller, prefix: str, after: str | None, limit: int | None, cut: int, decode: Decode
+) -> Items:
+    """See `Keys.items`. `cut`: how many characters of each key are left out."""
+    if after is None and limit is None:
+        (revision, pairs), more = await caller.call(PartsState.scan, prefix), False
+    else:
+        revision, pairs, more = await _page(caller, prefix, after, limit)
+    items = Items()
+    for begin in range(0, len(pairs), _DECODED_AT_ONCE):
+        if begin:
+            await asyncio.sleep(0)
+        for name, value in pairs[begin : begin + _DECODED_AT_ONCE]:
+            key = name.decode()
+            items[key[cut:]] = decode(key, value)
+    items.revision, items.more, items.last = revision, more, next(reversed(items), after and after[cut:])
+    return items
+
+
+async def _page(
+    caller: Caller, prefix: str, after: str | None, limit: int | None
+) -> tuple[int, list[tuple[bytes, bytes]], bool]:
+    if isinstance(limit, int) and limit < 1:
+        raise ValueError(f"expected a limit of at least 1, got {limit}")
+    try:
+        return await caller.call(PartsState.page, prefix, after, limit)
+    except VersionError:  # the leader's release has no pages
+        revision, pairs = await caller.call(PartsState.scan, prefix)
+    if after is not None:
+        pairs = [pair for pair in pairs if pair[0] > after.encode()]
+    return revision, pairs[:limit], limit is not None and len(pairs) > limit
+
+
+def _decode(key: str, data: bytes) -> Any:
+    return msgspec.msgpack.decode(data)
+
+
+class Watch(Generic[V]):
     """An endless iterator of changes. It needs no closing, and can be used further after a NotServedError.
 
     Raises HistoryLostError if the next change is not kept any more, or the service was restored from a backup.
@@ -138,46 +165,93 @@ class Watch:
         self._caller = caller
         self._position = position
 
-    def __aiter__(self) -> Watch:
+    def __aiter__(self) -> Watch[V]:
         return self
 
-    async def __anext__(self) -> Change:
+    async def __anext__(self) -> Change[V]:
         return await self._position.next(self._caller)
+
+    def batches(self) -> AsyncIterator[list[Change[V]]]:
+        """Return the same changes in lists that never end within a transaction; one may have several transactions."""
+        return _Batches(self._caller, self._position)
+
+
+class _Batches:
+    """No generator, so that it can be used further after an error."""
+
+    def __init__(self, caller: Caller, position: Position) -> None:
+        self._caller = caller
+        self._position = position
+
+    def __aiter__(self) -> _Batches:
+        return self
+
+    async def __anext__(self) -> list[Change]:
+        return await self._position.next_batch(self._caller)
 
 
 class Position:
     """How far a watch has come. It belongs to no node or connection."""
 
-    def __init__(self, prefix: str, after: int | None) -> None:
+    def __init__(
+        self,
+        prefix: str,
+        after: int | None,
+        cut: int = 0,
+        decode: Decode = _decode,
+        check: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
+        """`cut`, `decode`: as in `read_items`. `check` is awaited before it begins."""
+        self._cut = cut
+        self._decode = decode
+        self._check = check
         self._prefix = prefix
         self._after = 1 if after == 0 else after  # the first change has revision 2
         """The revision up to which changes were fetched."""
         self._has_begun = False
+        self._is_cut = False
+        """True if the last answer may have ended within a transaction."""
+        self._events: deque[Event] = deque()
         self._changes: deque[Change] = deque()
+        """Those of a batch that is not complete. They come before the events."""
 
     async def next(self, caller: Caller) -> Change:
         """Return the next change. If the call fails or is cancelled, none is lost."""
-        while not self._changes:
+        while not (self._changes or self._events):
             await self._fetch(caller)
-        return self._changes.popleft()
+        return self._changes.popleft() if self._changes else self._take()
 
-    async def _fetch(self, caller: Caller) -> None:
+    async def next_batch(self, caller: Caller) -> list[Change]:
+        """As `next`, for all changes up to a moment between two commands."""
+        while True:
+            while self._events:
+                self._changes.append(self._take())
+            if self._changes and not self._is_cut:
+                batch, self._changes = list(self._changes), deque()
+                return batch
+            await self._fetch(caller, waits=not self._is_cut)
+
+    def _take(self) -> Change:
+        revision, name, data = self._events.popleft()
+        key = name.decode()
+        return Change(key[self._cut :], None if data is None else self._decode(key, data), revision, data is None)
+
+    async def _fetch(self, caller: Caller, *, waits: bool = True) -> None:
         prefix = self._prefix
+        if self._check is not None and not self._has_begun:
+            await self._check()
         if self._after is None:
             self._after = await caller.call(PartsState.revision)
         after = self._after
         found: tuple[int, list[Event]] | None = None
-        if self._has_begun:
+        if self._has_begun and waits:
             with suppress(HistoryLostError):  # this node may only be behind: a linearizable read decides
                 found = await _wait_for_changes(caller, prefix, after)
         if found is None:
             found = await caller.call(PartsState.changes, prefix, after)
         reached, events = found
-        self._changes += [
-            Change(key.decode(), None if value is None else msgspec.msgpack.decode(value), revision, value is None)
-            for revision, key, value in events
-        ]
-        self._after, self._has_begun = reached, True
+        self._events += events
+        self._after, self._has_begun, self._is_cut = reached, True, is_cut(events)
 
 
 async def _wait_for_changes(caller: Caller, prefix: str, after: int) -> tuple[int, list[Event]]:

@@ -6,7 +6,8 @@ they came, tokens rise, and the holder changes only when its token is released o
 Times are in milliseconds. What these commands do is a stored format: logs are applied again by later releases.
 
 From level 2 on, steps make up for the time that their commits take; leases end in slices, those of keys apart from the
-others; names of locks and jobs have a limit; idle jobs are forgotten; and there are notes for operators.
+others; names of locks and jobs have a limit; idle jobs are forgotten; and there are notes for operators, and
+transactions (`pyraft.service.parts.commits`).
 """
 
 from __future__ import annotations
@@ -19,7 +20,29 @@ from typing import Annotated, Final, Self
 import msgspec
 
 from pyraft.blocks import Event, History, Keyspace, Leases, now
-from pyraft.service.parts.errors import ConflictError, KeysFullError, LocksFullError
+from pyraft.service.parts.commits import (
+    DONE,
+    HOT,
+    MAX_READS,
+    MAX_WRITES,
+    Answer,
+    Count,
+    Fences,
+    Outcome,
+    Reads,
+    Verdict,
+    Write,
+    changed_since,
+    check_count,
+    check_limits,
+    growth,
+    hot_name,
+    judge,
+    page_of,
+    scopes,
+    values_of,
+)
+from pyraft.service.parts.errors import ConflictError, KeysFullError, LocksFullError, TransactionTooLargeError
 from pyraft.service.parts.key_queries import KeyQueries, Revision
 from pyraft.service.parts.notes import Ending, ErrorText, JobNote, Notes, TimeOfDay, Who
 from pyraft.service.state import at_level, command, query
@@ -223,20 +246,25 @@ class PartsState(KeyQueries):
     def put(self, key: str, value: bytes, ttl: Length, if_revision: Revision | None) -> int:
         """Write a value, for ever if `ttl` is 0; return its revision."""
         self._check_revision(key, if_revision)
-        keys, name = self.keys, key.encode()
-        growth = keys.growth(name, value)
-        if growth > 0 and keys.size + growth > MAX_BYTES:
+        self._check_room(self.keys.growth(key.encode(), value))
+        self._put(key, value, ttl)
+        revision = self.keys.revision
+        if ttl and self._level > 1:
+            self._end(self.leases.take_ended(_ENDED_PER_PUT))
+        return revision
+
+    def _check_room(self, more: int) -> None:
+        if more > 0 and self.keys.size + more > MAX_BYTES:
             raise KeysFullError(f"the keys would take more than {MAX_BYTES >> 20} MiB; delete some")
+
+    def _put(self, key: str, value: bytes, ttl: int) -> None:
+        keys, name = self.keys, key.encode()
         keys.put(name, value, keys.revision + 1)
         self._note((keys.revision + 1, name, value))
         if ttl:
             self.leases.grant((_KEY, key, 0), ttl)
         else:
             self.leases.revoke((_KEY, key, 0))
-        revision = keys.revision
-        if ttl and self._level > 1:
-            self._end(self.leases.take_ended(_ENDED_PER_PUT))
-        return revision
 
     @command(raises=ConflictError)
     def delete(self, key: str, if_revision: Revision | None) -> bool:
@@ -258,6 +286,68 @@ class PartsState(KeyQueries):
     def _note(self, event: Event) -> None:
         self.keys.note([event])
         self.on_change(event)
+
+    # -- transactions
+
+    @at_level(2)
+    @command(raises=(KeysFullError, TransactionTooLargeError))
+    def commit(self, reads: Reads, fences: Fences, writes: dict[str, Write], held: list[str]) -> tuple[Verdict, int]:
+        """Apply all writes or none; also return the revision of the last. `held`: the hot names whose locks it has."""
+        check_limits(reads, fences, writes, held)
+        if (verdict := self._judge(reads, fences)) != DONE:
+            return verdict, 0
+        if self.queues:
+            own = set(held)
+            for key, write in writes.items():
+                if (name := hot_name(key, write[2], own, self._is_hot)) is not None:
+                    return (Outcome.HOT, name), 0
+        self._check_room(growth(self.keys, writes))
+        with_ttl = 0
+        for key, (value, ttl, _) in writes.items():
+            if value is None:
+                self.delete(key, None)
+            else:
+                self._put(key, value, ttl)
+                with_ttl += ttl > 0
+        revision = self.keys.revision
+        if with_ttl:
+            self._end(self.leases.take_ended(_ENDED_PER_PUT * with_ttl))
+        return DONE, revision
+
+    @at_level(2)
+    @query(raises=TransactionTooLargeError)
+    def read(
+        self,
+        reads: Reads,
+        fences: Fences,
+        since: Count,
+        wanted: dict[str, Count],
+        page: tuple[str, str | None, Count] | None,
+    ) -> Answer:
+        """Judge earlier reads, and read on. `since`: also name the keys that have changed after that revision.
+        `wanted`: keys, with the length of their table's prefix. `page`: a prefix, the key before, and a limit.
+        """
+        keys = self.keys
+        if reads[1] or reads[2] or fences:
+            check_limits(reads, fences, {}, ())
+        check_count(len(wanted), MAX_READS + MAX_WRITES, "reads")
+        if (verdict := self._judge(reads, fences)) != DONE:
+            return verdict, 0, 0, [], None, None, []
+        hot: list[str] = []
+        if self.queues:
+            names = dict.fromkeys(name for key, table in wanted.items() for name in (*scopes(key, table), key))
+            hot += filter(self._is_hot, names)
+        changed = changed_since(keys, since) if since else None
+        return DONE, self.epoch, keys.revision, values_of(keys, wanted), page and page_of(keys, *page), changed, hot
+
+    def _judge(self, reads: Reads, fences: Fences) -> Verdict:
+        for name, token in fences:
+            if self._place(name, token) is not Place.FIRST:
+                return Outcome.FENCE_LOST, name
+        return judge(self.keys, self.epoch, reads)
+
+    def _is_hot(self, name: str) -> bool:
+        return HOT + name in self.queues
 
     # -- locks
 

@@ -1,0 +1,52 @@
+"""Table: a prefix of keys, and the type of their values."""
+
+from __future__ import annotations
+
+import builtins
+from typing import Any, Generic, TypeVar, overload
+
+from pyraft.service.parts.values import Codec
+
+V = TypeVar("V")
+
+
+class Table(Generic[V]):
+    """The keys that begin with `prefix`, whose values are of `type`: `Table("orders/", Order)`. It holds no data.
+
+    `type`: a pydantic model, a dataclass, a `msgspec.Struct`, or what else msgspec knows, such as `set[str]`. A union
+    needs an annotation for type checkers: `pets: Table[Cat | Dog] = Table("pets/", Cat | Dog)`. Raises TypeError.
+    """
+
+    @overload
+    def __init__(self, prefix: str, type: builtins.type[V]) -> None: ...
+    @overload
+    def __init__(self: Table[Any], prefix: str, type: object) -> None: ...
+    def __init__(self, prefix: str, type: object) -> None:
+        self.prefix = checked_text("the prefix of a table", prefix)
+        self.type: Any = type
+        self._codec = Codec(type)
+
+    def __repr__(self) -> str:
+        return f"Table({self.prefix!r}, {self.type.__name__ if isinstance(self.type, type) else self.type})"
+
+
+def codec_of(table: Table[Any]) -> Codec:
+    """Return the codec of a table. Raises TypeError for anything else."""
+    if not isinstance(table, Table):
+        raise TypeError(f"expected a Table, got {type(table).__name__}")
+    return table._codec
+
+
+def whole_key(table: Table[Any], key: str) -> str:
+    """Return a key with the prefix of its table. Raises TypeError, ValueError."""
+    codec_of(table)
+    return table.prefix + checked_text("a key", key)
+
+
+def checked_text(what: str, text: str) -> str:
+    """Return `text`. Raises TypeError; ValueError if UTF-8 cannot hold it."""
+    if not isinstance(text, str):
+        raise TypeError(f"expected {what} as str, got {type(text).__name__}")
+    if not text.isascii():
+        text.encode()
+    return text
