@@ -16,8 +16,9 @@ from typing import Final
 
 from pyraft.blocks import Held, LockLostError
 from pyraft.host import HostError
-from pyraft.service.callers import Caller, LocalNode
+from pyraft.service.callers import LocalNode
 from pyraft.service.parts.locks import LEAST_TTL, Locks
+from pyraft.service.parts.noting import Outcome
 from pyraft.service.parts.state import PartsState
 from pyraft.service.parts.timing import milliseconds
 from pyraft.service.parts.waiting import wait_for
@@ -26,6 +27,7 @@ from pyraft.signatures import signature_of
 logger = logging.getLogger(__name__)
 
 _RETRY_SECONDS: Final = 1.0
+_LOST: Final = "the lock could not be renewed in time"
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,20 +66,37 @@ def name_job(job: Job, name: str) -> str:
 
 @asynccontextmanager
 async def take_turn(
-    locks: Locks, name: str, every: float | None, ttl: float, *, term: int = 0, owner: object = None
+    locks: Locks,
+    name: str,
+    every: float | None,
+    ttl: float,
+    *,
+    term: int = 0,
+    owner: object = None,
+    outcome: Outcome | None = None,
 ) -> AsyncIterator[Turn]:
-    """Wait for a turn of a job, and have it for a block. `term`: claim it only while this node leads that term."""
+    """Wait for a turn of a job, and have it for a block. `term`: claim it only while this node leads that term.
+    `outcome`: for a block in another thread, which tells it what it has raised.
+    """
     if not isinstance(name, str):
         raise TypeError(f"expected the name of a job as str, got {type(name).__name__}")
     caller, name = locks.caller, f"job:{name}"
     pause = 0 if every is None else milliseconds("every", every)
     milliseconds("ttl", ttl, LEAST_TTL)
+    outcome = outcome or Outcome()
     while True:
         await wait_for(caller, bool, PartsState.is_due, name, pause)
         turn = None
         try:
-            async with locks.hold(name, ttl, None, owner) as held:
-                yield (turn := Turn(await _claim(caller, held, pause, term), held))
+            async with locks.hold(name, ttl, None, owner, outcome) as held:
+                turn = Turn(await _claim(locks, held, pause, term), held)
+                try:
+                    yield turn
+                except BaseException as error:
+                    is_lost = isinstance(error, asyncio.CancelledError) and not (held.is_held or locks.is_closed)
+                    outcome.tell(LockLostError(_LOST) if is_lost else error)
+                    raise
+                outcome.tell(None if held.is_held else LockLostError(_LOST))
         except (_NotClaimedError, LockLostError):
             if turn is not None:
                 raise
@@ -85,12 +104,9 @@ async def take_turn(
             return
 
 
-async def _claim(caller: Caller, held: Held, pause: int, term: int) -> int:
+async def _claim(locks: Locks, held: Held, pause: int, term: int) -> int:
     """Return the number of the turn. Raises _NotClaimedError."""
-    if term and caller.local is not None:
-        number = await caller.local.call_in_term(term, PartsState.claim, held.name, held.token, pause)
-    else:
-        number = await caller.call(PartsState.claim, held.name, held.token, pause)
+    number = await locks.calls.claim(held.name, held.token, pause, term)
     if not number or not held.is_held:
         raise _NotClaimedError
     return number

@@ -17,6 +17,7 @@ from pyraft.blocks import Held, LockLostError, keep_renewed, now, suspended
 from pyraft.host import HostError, NotServedError
 from pyraft.service.callers import Caller
 from pyraft.service.parts.errors import LockTimeoutError
+from pyraft.service.parts.noting import NotingCalls, Outcome
 from pyraft.service.parts.state import PartsState, Place
 from pyraft.service.parts.timing import milliseconds
 from pyraft.service.parts.waiting import wait_for
@@ -72,6 +73,7 @@ class Locks:
 
     def __init__(self, caller: Caller) -> None:
         self.caller = caller
+        self.calls = NotingCalls(caller)
         self._gates: dict[tuple[int, asyncio.AbstractEventLoop, str], _Gate] = {}
         """By process, loop and name: a client may be forked, or used by several loops."""
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -105,8 +107,12 @@ class Locks:
         return {end: use for end, use in self._unfinished.copy().items() if end.get_loop() is loop and not end.done()}
 
     @asynccontextmanager
-    async def hold(self, name: str, ttl: float, timeout: float | None, owner: object = None) -> AsyncIterator[Held]:
-        """Hold a lock for a block; see `AsyncParts.lock`. `owner`: who asks, if that is not the running task."""
+    async def hold(
+        self, name: str, ttl: float, timeout: float | None, owner: object = None, outcome: Outcome | None = None
+    ) -> AsyncIterator[Held]:
+        """Hold a lock for a block; see `AsyncParts.lock`. `owner`: who asks, if that is not the running task.
+        `outcome`: that of a turn, which is logged with the release.
+        """
         milliseconds("ttl", ttl, LEAST_TTL)
         if timeout is not None:
             milliseconds("timeout", timeout, 0)
@@ -133,19 +139,19 @@ class Locks:
                 async with _interrupted(held, renewal):
                     yield held
             finally:
-                await self._leave(held, renewal)
+                await self._leave(held, renewal, outcome)
 
     def _end_use(self, end: asyncio.Future[None]) -> None:
         del self._unfinished[end]
         if not end.get_loop().is_closed():
             end.set_result(None)
 
-    async def _leave(self, held: Held, renewal: asyncio.Task[None]) -> None:
+    async def _leave(self, held: Held, renewal: asyncio.Task[None], outcome: Outcome | None) -> None:
         """Release the lock at the end of its block. A holder that has lost it does not wait for the answer."""
         if renewal.get_loop().is_closed():  # the block's coroutine is being destroyed
             return
         patience = _RELEASE_SECONDS if renewal.cancelled() else min(_RELEASE_SECONDS, held.seconds_left)
-        release = self._give_up(held, renewal)
+        release = self._give_up(held, renewal, outcome)
         if patience > 0:
             await asyncio.wait([release], timeout=patience)
 
@@ -190,7 +196,7 @@ class Locks:
 
     async def _enqueue(self, name: str, ttl: float, waits: bool) -> tuple[int, Place]:
         """Ask for a token. If the caller is cancelled meanwhile, the token is released when it comes."""
-        asking = self._start(self.caller.call(PartsState.enqueue, name, milliseconds("ttl", ttl), waits))
+        asking = self._start(self.calls.enqueue(name, milliseconds("ttl", ttl), waits))
         try:
             return await asyncio.shield(asking)
         except asyncio.CancelledError:
@@ -211,15 +217,15 @@ class Locks:
 
         await keep_renewed(held, renew, RELIED_ON * ttl, (HostError,))
 
-    def _give_up(self, held: Held, renewal: asyncio.Task[None]) -> asyncio.Task[None]:
+    def _give_up(self, held: Held, renewal: asyncio.Task[None], outcome: Outcome | None = None) -> asyncio.Task[None]:
         """Stop renewing; return the task that releases the token."""
         renewal.cancel()
         held.until = 0.0
-        return self._start_release(self._release(held.name, held.token))
+        return self._start_release(self._release(held.name, held.token, outcome))
 
-    async def _release(self, name: str, token: int) -> None:
+    async def _release(self, name: str, token: int, outcome: Outcome | None = None) -> None:
         with suppress(HostError):  # then its lease ends it
-            await self.caller.call(PartsState.release, name, token)
+            await self.calls.release(name, token, outcome)
 
     async def _release_unwanted(self, name: str, asking: asyncio.Task[tuple[int, Place]]) -> None:
         with suppress(HostError):
