@@ -205,6 +205,8 @@ def _problems_of(group: GroupSummary, views: Mapping[int, GroupState], answered:
             yield f"node {one.node} knows no leader"
         elif group.leader and (reason := _why_unfit(one.node, views, group.leader)):
             yield f"node {one.node} is not fit: {reason}"
+        if view is not None and (reason := _why_waiting(one.node, view, bool(group.leader and view.leader))):
+            yield f"node {one.node} waits: {reason}"
         if view is not None and view.differing:
             yield f"the state on node {one.node} differs from that on {', '.join(map(str, view.differing))}"
         if view is not None and view.snapshot_problem:
@@ -231,6 +233,13 @@ def _why_unfit(node: int, views: Mapping[int, GroupState], leader: int) -> str:
         return "it has not applied what the leader has in its snapshot" if is_behind else ""
     witness = own or views.get(leader) or next(iter(views.values()))
     return (witness.unfit or {}).get(node, "")
+
+
+def _why_waiting(node: int, view: GroupState, is_unfit_said: bool) -> str:
+    """Return what a member that is not fit waits for. On a fit one, each request under way has such a text."""
+    unfit = (view.unfit or {}).get(node, "")
+    is_said = is_unfit_said and unfit == view.why_waiting
+    return view.why_waiting if unfit and not (view.failure or is_said) else ""
 
 
 def name_groups(names: list[str]) -> str:
