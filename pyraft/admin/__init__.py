@@ -9,6 +9,7 @@ It uses only the public names of the host.
 
     server, guard, operations, directory    the port: who may ask, what is done, where the other nodes' ports are
     state, status                           what one node says of itself; what follows from all of them
+    data, data_operations, paging           the keys, locks and jobs that a service passes in; data_report prints them
     client, channel                         AdminClient, and its requests
     commands, running, report               the command line: its arguments, what each command does, what it prints
     health, metrics, overview, dashboard    also for applications with an HTTP server of their own,
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
     from pyraft.admin.addresses import is_loopback, join_address
     from pyraft.admin.client import AdminClient
     from pyraft.admin.dashboard import Dashboard
+    from pyraft.admin.data import Claimant, JobRow, KeyRow, Listing, LockRow, TurnRow
     from pyraft.admin.errors import AdminError, RefusedError, UnavailableError, UnknownOutcomeError
     from pyraft.admin.health import Health
     from pyraft.admin.metrics import Metrics, metric_families
@@ -47,10 +49,15 @@ __all__ = [
     "AdminServer",
     "Caller",
     "Changed",
+    "Claimant",
     "ClusterStatus",
     "Dashboard",
     "GroupSummary",
     "Health",
+    "JobRow",
+    "KeyRow",
+    "Listing",
+    "LockRow",
     "Metrics",
     "NodeSummary",
     "Overview",
@@ -58,6 +65,7 @@ __all__ = [
     "Replica",
     "Role",
     "Tokens",
+    "TurnRow",
     "UnavailableError",
     "UnknownOutcomeError",
     "Upgraded",
@@ -76,6 +84,7 @@ _MODULES: Final = {
     "addresses": ("is_loopback", "join_address"),
     "client": ("AdminClient",),
     "dashboard": ("Dashboard",),
+    "data": ("Claimant", "JobRow", "KeyRow", "Listing", "LockRow", "TurnRow"),
     "errors": ("AdminError", "RefusedError", "UnavailableError", "UnknownOutcomeError"),
     "health": ("Health",),
     "metrics": ("Metrics", "metric_families"),

@@ -16,7 +16,9 @@ from msgspec.structs import replace
 
 from pyraft.admin.addresses import is_loopback, is_wildcard, join_address, split
 from pyraft.admin.channel import AdminChannel, make_context, no_context
+from pyraft.admin.data import JobRow, KeyRow, Listing, LockRow
 from pyraft.admin.errors import AdminError, RefusedError, UnavailableError
+from pyraft.admin.paging import DEFAULT_ROWS
 from pyraft.admin.state import Change, Changed, NodeState, Upgraded
 from pyraft.admin.status import ClusterStatus, GroupSummary, NodeSummary, name_groups, summarize
 from pyraft.host.backup import ArchiveError, Backup, SetWriter, save_archive
@@ -30,6 +32,9 @@ _LEARNED_SECONDS: Final = 2.0
 _GRACE_SECONDS: Final = 10.0
 """A node that is told to wait for some seconds has this much more to say why it has failed."""
 _VERSION_ATTEMPTS: Final = 5
+_CONFIRM_SECONDS: Final = 2.0
+_GLANCE_SECONDS: Final = 0.1
+"""A node waits so long for a quorum before it lists what it has: the first one, and the others if none leads."""
 
 
 class AdminClient:
@@ -137,6 +142,58 @@ class AdminClient:
                 if id not in done and peer.connected and _may_follow(url, peer.admin):
                     others[id] = peer.admin
         return others
+
+    # -- the data of a service
+
+    async def keys(
+        self, prefix: str = "", *, values: bool = False, after: str = "", limit: int = DEFAULT_ROWS, stale: bool = False
+    ) -> Listing[KeyRow]:
+        """Return a page of the keys of a service. `values` needs the role admin. `after`: the `next` of the page
+        before. Without a quorum, and with `stale`, it is one node's view: see `Listing.is_linearizable`.
+        """
+        query = {"prefix": prefix, "after": after, "limit": limit, "stale": stale, "values": values}
+        return await self._list("keys", Listing[KeyRow], query)
+
+    async def locks(
+        self, prefix: str = "", *, after: str = "", limit: int = DEFAULT_ROWS, stale: bool = False
+    ) -> Listing[LockRow]:
+        """As `keys`, for the locks that are held."""
+        query = {"prefix": prefix, "after": after, "limit": limit, "stale": stale}
+        return await self._list("locks", Listing[LockRow], query)
+
+    async def jobs(
+        self, prefix: str = "", *, after: str = "", limit: int = DEFAULT_ROWS, stale: bool = False
+    ) -> Listing[JobRow]:
+        """As `keys`, for the jobs that have had a turn. Only the role admin gets the texts of errors."""
+        query = {"prefix": prefix, "after": after, "limit": limit, "stale": stale}
+        return await self._list("jobs", Listing[JobRow], query)
+
+    async def _list(self, what: str, answer: type[Listing[T]], query: Mapping[str, object]) -> Listing[T]:
+        """Ask one node after the other for an answer that a quorum has confirmed; else return the newest view."""
+        status = await self.status()
+        nodes = sorted((one for one in status.nodes if one.admin), key=lambda one: one.id not in status.asked)
+        query = {**query, "seconds": min(self._seconds, _CONFIRM_SECONDS)}
+        views: list[Listing[T]] = []
+        errors: list[AdminError] = []
+        for node in nodes:
+            try:
+                listing = await self._ask(node.admin, f"GET /-/{what}", answer, query)
+            except UnavailableError as error:
+                errors.insert(0, error)
+            except RefusedError as error:
+                if error.code != "not_found":
+                    raise
+                reason = f"node {node.id} runs release {node.release}, which cannot show {what}: ask a newer node"
+                errors.append(RefusedError(reason, "old_release"))
+            else:
+                if listing.is_linearizable or query["stale"]:
+                    return listing
+                views.append(listing)
+                if not any(group.leader for group in status.groups):  # the others would wait as long in vain
+                    query["seconds"] = _GLANCE_SECONDS
+        if not views:
+            raise errors[0]
+        return max(views, key=lambda view: view.applied)
 
     # -- changing
 

@@ -9,6 +9,7 @@ from argparse import Namespace
 from collections.abc import Callable
 from typing import Any, Final
 
+from pyraft.admin.paging import DEFAULT_ROWS, MOST_ROWS
 from pyraft.command import what_is_missing
 from pyraft.host import normalize_address
 from pyraft.user_input import argument, quoted, typed_list, typed_members, typed_path, typed_text
@@ -37,6 +38,11 @@ def add_commands(commands: Any) -> None:
 
     add = command("status", "show the nodes, groups and problems of a running cluster, also without a quorum")
     add("--check", action="store_true", help="exit with 1 if there is a problem")
+    add = command("keys", "list the keys of a service", has_groups=False)
+    add("--values", action="store_true", help="with their values; it needs the role admin")
+    _add_listing(add)
+    _add_listing(command("locks", "list the locks of a service, with holders and waiters", has_groups=False))
+    _add_listing(command("jobs", "list the jobs of a service, with the last turn and error", has_groups=False))
     add = command("add", "add members to a running group, or change their roles and priorities")
     add("nodes", nargs="+", type=argument(_nodes), metavar="ID=HOST:PORT", help="for a member the id is enough")
     add("--learner", action="store_true", help="as learners, which get the log but have no vote")
@@ -72,6 +78,13 @@ def _add_connection(add: Callable[..., argparse.Action]) -> None:
     add("--timeout", type=argument(_seconds), default=60.0, metavar="SECONDS", help="for each group (default: 60)")
 
 
+def _add_listing(add: Callable[..., argparse.Action]) -> None:
+    add("prefix", nargs="?", type=argument(_prefix), default="", metavar="PREFIX", help="only names that begin so")
+    add("--limit", type=argument(_limit), default=DEFAULT_ROWS, metavar="N", help=f"(default: {DEFAULT_ROWS})")
+    add("--after", type=typed_text, default="", metavar="CURSOR", help="the next page, as the last one has named it")
+    add("--stale", action="store_true", help="take what the node at --admin has, and ask no quorum")
+
+
 def _add_change(add: Callable[..., argparse.Action]) -> None:
     version = argument(_number, "a version of the members", 0)
     add("--if-version", type=version, metavar="N", help="refuse unless the members have this version (see status)")
@@ -94,6 +107,17 @@ def _number(text: str, what: str, least: int) -> int:
     if not digits.isdecimal() or len(digits) > 20 or not least <= int(digits) < 2**63:
         raise ValueError(f"expected {what}, a number from {least} to 2^63 - 1, got {quoted(text)}")
     return int(digits)
+
+
+def _limit(text: str) -> int:
+    if (limit := _number(text, "a limit", 1)) > MOST_ROWS:
+        raise ValueError(f"expected a limit of at most {MOST_ROWS}, got {limit}; --after gives the next page")
+    return limit
+
+
+def _prefix(text: str) -> str:
+    text.encode()  # raises for bytes that are no text
+    return text
 
 
 def _ids(text: str) -> list[int]:

@@ -16,11 +16,16 @@ _FOLDER: Final = Path(__file__).parent / "page"
 
 
 class Dashboard:
-    """The page, put together once. It needs `/-/overview` (`Overview`), `PATCH /-/members` and `POST /-/transfer`."""
+    """The page, put together once. It needs `/-/overview` (`Overview`), `PATCH /-/members` and `POST /-/transfer`;
+    if it `has_data`, also `/-/keys`, `/-/locks` and `/-/jobs`.
+    """
 
-    def __init__(self) -> None:
+    def __init__(self, *, has_data: bool = False) -> None:
         style, script = ((_FOLDER / name).read_text(encoding="utf-8") for name in ("style.css", "script.js"))
         page = (_FOLDER / "page.html").read_text(encoding="utf-8")
+        if has_data:
+            script += (_FOLDER / "data.js").read_text(encoding="utf-8")
+            page = page.replace("<!-- data.html -->", (_FOLDER / "data.html").read_text(encoding="utf-8"))
         self._page = page.replace("/* style.css */", style).replace("/* script.js */", script)
         policy = (
             "default-src 'none'",

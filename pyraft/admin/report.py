@@ -74,10 +74,10 @@ def print_results(outcome: str, results: list[Result], *, is_json: bool) -> None
         print_json({"outcome": outcome, "results": [_as_json(one) for one in results]})
     elif len(results) > _MOST_LINES:
         counts = Counter(one.outcome for one in results)
-        _say([f"{len(results)} groups: " + ", ".join(f"{count} {outcome}" for outcome, count in counts.items())])
+        say([f"{len(results)} groups: " + ", ".join(f"{count} {outcome}" for outcome, count in counts.items())])
     else:
         done = [one for one in results if not one.has_failed]
-        _say(one.text if one.group is None else f"group {one.group}: {one.text}" for one in done)
+        say(one.text if one.group is None else f"group {one.group}: {one.text}" for one in done)
 
 
 def _as_json(result: Result) -> Mapping[str, object]:
@@ -97,14 +97,14 @@ def print_status(status: ClusterStatus, *, is_json: bool, lists_all: bool) -> No
         lines += _one_group(status.nodes, groups[0])
     else:
         rows = [(one.id, one.address, _state(one), one.groups, one.leads, one.release) for one in status.nodes]
-        lines += _table(("NODE", "ADDRESS", "STATE", "GROUPS", "LEADS", "RELEASE"), rows)
+        lines += table(("NODE", "ADDRESS", "STATE", "GROUPS", "LEADS", "RELEASE"), rows)
         if len(groups) > _MOST_LINES and not lists_all:
             groups = [one for one in groups if one.down or not one.leader or one.is_changing][:_MOST_LINES]
         lines += ["", *_groups(groups)] if groups else []
         if len(groups) < len(status.groups):
             lines += ["", f"{len(status.groups)} groups; --all lists them, and --group NAME shows one"]
     problems = [f"problem: {problem}" for problem in status.problems]
-    _say([*lines, "", *(problems or ["no problems"]), *(f"hint: {hint}" for hint in status.hints)])
+    say([*lines, "", *(problems or ["no problems"]), *(f"hint: {hint}" for hint in status.hints)])
 
 
 def _one_group(nodes: list[NodeSummary], group: GroupSummary) -> list[str]:
@@ -125,7 +125,7 @@ def _one_group(nodes: list[NodeSummary], group: GroupSummary) -> list[str]:
         about += f", level {group.level.current} in force"
     if group.priorities:
         about += ", priorities " + " ".join(f"{id}={one}" for id, one in sorted(group.priorities.items()))
-    return [*_table(head, rows), "", about]
+    return [*table(head, rows), "", about]
 
 
 def _groups(groups: list[GroupSummary]) -> list[str]:
@@ -140,7 +140,7 @@ def _groups(groups: list[GroupSummary]) -> list[str]:
         )
         for one in groups
     ]
-    return _table(("GROUP", "LEADER", "TERM", "COMMIT", "VOTERS", "LEARNERS", "DOWN", "VERSION"), rows)
+    return table(("GROUP", "LEADER", "TERM", "COMMIT", "VOTERS", "LEARNERS", "DOWN", "VERSION"), rows)
 
 
 def _state(node: NodeSummary) -> str:
@@ -151,13 +151,15 @@ def _ids(ids: list[int]) -> str:
     return ",".join(map(str, ids))
 
 
-def _table(head: Sequence[str], rows: Iterable[Sequence[object]]) -> list[str]:
+def table(head: Sequence[str], rows: Iterable[Sequence[object]]) -> list[str]:
+    """Return the lines of a table. An empty cell is a dash."""
     cells = [list(head), *([printable("-" if cell in (None, "") else str(cell)) for cell in row] for row in rows)]
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
     return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in cells]
 
 
-def _say(lines: Iterable[str]) -> None:
+def say(lines: Iterable[str]) -> None:
+    """Print lines, with escapes for control characters."""
     for line in lines:
         print(printable(line))
     sys.stdout.flush()

@@ -15,6 +15,7 @@ from typing import Final
 import msgspec
 
 from pyraft.admin.client import AdminClient, only_group
+from pyraft.admin.data_report import print_listing
 from pyraft.admin.errors import AdminError, RefusedError, UnavailableError, UnknownOutcomeError
 from pyraft.admin.report import GroupProgress, Result, complain, print_json, print_results, print_status
 from pyraft.admin.secret_files import read_secret
@@ -81,6 +82,12 @@ def _client(options: Namespace) -> AdminClient:
 async def _run(client: AdminClient, options: Namespace) -> int:
     names = options.groups or []
     async with client:
+        if options.command in ("keys", "locks", "jobs"):
+            page = {"after": options.after, "limit": options.limit, "stale": options.stale}
+            page |= {"values": options.values} if options.command == "keys" else {}
+            listing = await getattr(client, options.command)(options.prefix, **page)
+            print_listing(options.command, listing, is_json=options.json)
+            return 0
         status = await client.status(*names)
         if options.command == "status":
             print_status(status, is_json=options.json, lists_all=options.all or bool(names))

@@ -18,6 +18,8 @@ from pyraft.admin.access import AccessRefusedError
 from pyraft.admin.addresses import is_loopback, join_address, split
 from pyraft.admin.answers import ProblemError, answer_json
 from pyraft.admin.dashboard import Dashboard
+from pyraft.admin.data import ServiceData
+from pyraft.admin.data_operations import DATA_PATHS, DataOperations
 from pyraft.admin.directory import announce
 from pyraft.admin.guard import PortGuard
 from pyraft.admin.health import Health
@@ -52,6 +54,7 @@ async def serve_admin(
     collectors: Iterable[Collector] = (),
     refuse_changes: str = "",
     problem: Callable[[], str] = str,
+    data: ServiceData | None = None,
 ) -> AdminServer:
     """Open a port for operators of `host` at `address` (host:port; port 0: any free port): the commands of `pyraft`,
     metrics, health and the dashboard, for all groups, also those that are opened later. Close it before the host.
@@ -62,6 +65,7 @@ async def serve_admin(
     in `administrators`, and no node's name. Files that change are read again. `collectors`: more metrics.
     `refuse_changes`: for an application that manages the members itself, the text with which changes are refused.
     `problem`: returns what keeps the application from serving, or ""; the node is then not ready, and `status` says so.
+    `data`: by this a node of `pyraft.service` shows its keys, locks and jobs.
 
     Raises ValueError for an address or credentials that cannot be used; OSError if the port cannot be bound, or a file
     cannot be read.
@@ -75,7 +79,7 @@ async def serve_admin(
     listening = await _listen(name, port, guard)
     try:
         bound = join_address(name, listening.getsockname()[1])
-        server = AdminServer(host, bound, guard, tls, collectors, Operations(host, refuse_changes, problem))
+        server = AdminServer(host, bound, guard, tls, collectors, Operations(host, refuse_changes, problem), data)
         await server._start(listening)
     except BaseException:
         listening.close()
@@ -115,6 +119,7 @@ class AdminServer:
         tls: TlsFiles | None,
         collectors: Iterable[Collector],
         operations: Operations,
+        data: ServiceData | None,
     ) -> None:
         """Use `serve_admin`."""
         self.address = address
@@ -122,11 +127,12 @@ class AdminServer:
         self._host = host
         self._guard = guard
         self._operations = operations
+        self._data = DataOperations(host, data)
         self._overview = AdminOverview(host, tls)
         self._busy: set[object] = set()
         self._closing: asyncio.Task[None] | None = None
         health = Health(host, problem=operations.problem)
-        metrics, page = Metrics(host, collectors=collectors), Dashboard()
+        metrics, page = Metrics(host, collectors=collectors), Dashboard(has_data=data is not None)
         self._open: dict[str, tuple[Role, Callable[[web.Request], Awaitable[web.Response]]]] = {
             "/": (Role.NOBODY, page.serve),
             "/-/dashboard": (Role.NOBODY, page.serve),
@@ -222,11 +228,15 @@ class AdminServer:
             return await serve(request)
         caller = self._guard.check(request, Role.READ if method == "GET" else Role.ADMIN, self.url)
         handler = self._handlers.get((method, path))
-        if handler is None:
-            there_is = ", ".join([*(f"GET {path}" for path in self._open), *map(" ".join, self._handlers)])
+        if handler is None and not (method == "GET" and path in DATA_PATHS):
+            there_is = ", ".join(
+                [*(f"GET {path}" for path in (*self._open, *DATA_PATHS)), *map(" ".join, self._handlers)]
+            )
             raise ProblemError(HTTPStatus.NOT_FOUND, "not_found", f"expected one of {there_is}")
         if len(request.query) != len(set(request.query)):
             raise ProblemError(HTTPStatus.BAD_REQUEST, "bad_request", "a parameter is given twice")
+        if handler is None:
+            return await self._data.serve(request, caller)
         query = msgspec.convert(dict(request.query), Query, strict=False)
         if method != "GET":
             body = (await request.read())[:500].decode(errors="replace")
