@@ -5,22 +5,25 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
+from hashlib import blake2b
 from random import Random
-from typing import Final
+from typing import Any, Final
 from unittest.mock import AsyncMock, patch
 
 from pyraft.service import HostError, LockLostError, NewerVersionError
 from pyraft.service.levels import LEVELS
 from rafttest import service
 from rafttest.parts_sim.cluster import SimulatedCluster
+from rafttest.parts_sim.failing import FailingRun
 from rafttest.parts_sim.faults import Nemesis
 from rafttest.parts_sim.lateness import Deadlines
-from rafttest.parts_sim.laws import MOST_DRIFT, Judge
+from rafttest.parts_sim.laws import MOST_DRIFT, TABLES, Judge
 from rafttest.parts_sim.options import FAULTS, Options, draw_options
+from rafttest.parts_sim.transactions import Transactions
 from rafttest.parts_sim.workload import Sum, Workload
 from rafttest.sim.checker.violation import Violation
 from rafttest.sim.reduce import Reducer
@@ -74,9 +77,34 @@ class PartsResult:
 
 
 def simulate(one: PartsRun, keeps_all: bool = False) -> PartsResult:
-    """Run a seed: faults first, then a time without. It stops at the first violation."""
+    """Run a seed: faults first, then a time without; then its cluster with commands that fail. It stops at the first
+    violation.
+    """
     options = one.options()
     judge = Judge(MOST_DRIFT if "clocks" in options.faults else 0.0)
+    result = _simulate(one, judge, lambda: _play(one.seed, options, judge), keeps_all)
+    if result.violation is not None:
+        return result
+    second = simulate_failing(one, keeps_all)
+    return replace(
+        second,
+        events=result.events + second.events,
+        trace_hash=blake2b((result.trace_hash + second.trace_hash).encode(), digest_size=16).hexdigest(),
+        counts=result.counts | second.counts,
+        last_events=(*(result.last_events if keeps_all else ()), *second.last_events),
+    )
+
+
+def simulate_failing(one: PartsRun, keeps_all: bool = False) -> PartsResult:
+    """Run only the seed's cluster with commands that fail."""
+    judge, random = Judge(0.0), Random(f"{one.seed} failing")
+    return _simulate(one, judge, lambda: FailingRun(judge, random, one.options()).play(), keeps_all)
+
+
+def _simulate(
+    one: PartsRun, judge: Judge, play: Callable[[], Coroutine[Any, Any, None]], keeps_all: bool
+) -> PartsResult:
+    options = one.options()
     result = None
 
     def conclude() -> PartsResult:
@@ -85,7 +113,7 @@ def simulate(one: PartsRun, keeps_all: bool = False) -> PartsResult:
 
     async def main() -> None:
         nonlocal result
-        tasks = [asyncio.create_task(_play(one.seed, options, judge)), asyncio.create_task(judge.is_broken.wait())]
+        tasks = [asyncio.create_task(play()), asyncio.create_task(judge.is_broken.wait())]
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         if tasks[0].done() and (error := tasks[0].exception()) is not None:
             error = error.exceptions[0] if isinstance(error, ExceptionGroup) else error
@@ -115,18 +143,21 @@ async def _play(seed: int, options: Options, judge: Judge) -> None:
     workload.runs_old_version = lambda node: any(
         cluster[id].service is workload.services[1] for id in node.group.members.ids
     )
+    transactions = Transactions(cluster, workload, judge, Random(f"{seed} transactions"), options)
     nemesis = Nemesis(cluster, workload, judge, Random(f"{seed} faults"), options)
     async with asyncio.TaskGroup() as tasks:
         checks = [tasks.create_task(one) for one in (deadlines.enforce(cluster), cluster.look_for_snapshot_problems())]
         await nemesis.begin(tasks)
         await asyncio.sleep(options.seconds)
         workload.is_calm = True
-        await _check_the_end(cluster, nemesis, judge, options.pace)
+        await _check_the_end(cluster, nemesis, transactions, judge, options.pace)
         for check in checks:
             check.cancel()
 
 
-async def _check_the_end(cluster: SimulatedCluster, nemesis: Nemesis, judge: Judge, pace: float) -> None:
+async def _check_the_end(
+    cluster: SimulatedCluster, nemesis: Nemesis, transactions: Transactions, judge: Judge, pace: float
+) -> None:
     """Without faults, all parts must work again, and all members be equal."""
     demand = partial(_demand, judge, pace)
     await demand("P8", "a change of members or a restore does not end", nemesis.heal)
@@ -148,7 +179,7 @@ async def _check_the_end(cluster: SimulatedCluster, nemesis: Nemesis, judge: Jud
         watch = first.kv.watch(after=watched.after)
         while judge.timeline.revision < items.revision:
             judge.see(watched, await anext(watch))
-        return not any(items.values())
+        return not any(value for key, value in items.items() if not key.startswith(TABLES))
 
     async def end_watches() -> bool:
         return not judge.has_old_watches()
@@ -160,6 +191,7 @@ async def _check_the_end(cluster: SimulatedCluster, nemesis: Nemesis, judge: Jud
 
     await demand("P8", "no upgrade", upgrade)
     await demand("P8", "the lock is not granted", lambda: first.run(lock()))
+    await transactions.check_the_end()
     await demand("P8", "the job does not run", run_job)
     await demand("P8", "keys do not expire, or a watch does not bring it", lambda: first.run(expire()))
     await demand("P13", "a watch from before the restore goes on", end_watches)

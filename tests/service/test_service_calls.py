@@ -4,7 +4,9 @@ import asyncio
 import logging
 from dataclasses import dataclass, field
 from decimal import Decimal
+from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 from uuid import UUID, uuid4
 
 import pytest
@@ -14,6 +16,7 @@ from pyraft.host import Client, GroupOptions
 from pyraft.service import (
     ArgumentError,
     ChangeRefusedError,
+    CommandError,
     NewerVersionError,
     NotServedError,
     ResultError,
@@ -221,7 +224,17 @@ async def test_snapshots_keep_the_order_of_dicts_and_a_joiner_adds_itself(raft_c
     assert all(list(node.state(Shop).stock) == items for node in nodes if node.is_up)
 
 
-async def test_an_undeclared_exception_stops_the_node_and_names_the_command(raft_cluster):
+async def test_an_undeclared_exception_is_an_error_of_the_call_and_the_log_names_the_command(raft_cluster, caplog):
+    nodes = await raft_cluster(app, size=1)
+    with pytest.raises(CommandError, match=r"Shop\.divide has raised"):
+        await nodes[1].call(Shop.divide, 0)
+    assert "raised by Shop.divide" in caplog.text
+    assert await nodes[1].call(Shop.divide, 1) == 1
+
+
+async def test_at_level_1_an_undeclared_exception_stops_the_node(raft_cluster, monkeypatch):
+    monkeypatch.setattr("pyraft.service.node.raise_at_founding", AsyncMock(return_value=True))
+    monkeypatch.setattr("rafttest.service.cluster.LEVELS", SimpleNamespace(newest=1))
     nodes = await raft_cluster(app, size=1)
     with pytest.raises(NotServedError) as caught:
         await nodes[1].call(Shop.divide, 0)

@@ -140,8 +140,7 @@ class TestInClass:
 
 @pytest.mark.xfail(raises=AssertionError, strict=True)
 async def test_the_cluster_is_checked(first):
-    with pytest.raises(NotServedError):
-        await first.call(Shop.divide, 0)
+    first.node.host.fail(ZeroDivisionError())
 
 @pytest.mark.xfail(raises=TimeoutError, strict=True)
 @pytest.mark.raft_cluster(seconds=30)

@@ -143,8 +143,7 @@ def test_a_call_on_a_killed_node_ends_and_so_does_a_test_that_hangs():
 
 def test_a_node_that_has_failed_fails_the_test():
     async def main():
-        with pytest.raises(NotServedError):
-            await (await start_cluster(app, 1))[1].call(Shop.divide, 0)
+        (await start_cluster(app, 1))[1].node.host.fail(ZeroDivisionError())
 
     with pytest.raises(AssertionError, match="node 1 has failed: ZeroDivisionError"):
         run(main())

@@ -256,14 +256,16 @@ def test_served_nodes_join_by_themselves_and_serve_forked_workers(tmp_path):
             time.sleep(0.1)
         assert nodes.stop(1, 60) == 0
         assert shop.call(Shop.add, "fork") == 28
-        with connect(Shop, clients, seconds=1) as impatient:
-            while all(nodes.process(id).poll() is None for id in (2, 3)):
-                assert time.monotonic() < end + 120
-                with suppress(NotServedError):
-                    impatient.call(Shop.divide, 0)
-        failed = next(id for id in (2, 3) if nodes.process(id).poll() is not None)
-        assert nodes.wait(failed, 60) == 1
-        assert "raised by Shop.divide" in nodes.tail(failed, 100)
+        with connect(Shop, clients, seconds=2) as impatient, pytest.raises(NotServedError):
+            impatient.call(Shop.divide, 0)
+        while not all("has failed on the members [1] too" in nodes.tail(id, 1000) for id in (2, 3)):
+            assert time.monotonic() < end + 120, nodes.tail(2)
+            time.sleep(0.1)
+        assert [nodes.stop(id, 60) for id in (2, 3)] == [0, 0]
+        recover(Path(children[2].environment["PYRAFT_DATA_DIR"]))  # the lost member may have acknowledged the call
+        nodes.start(2)
+        assert nodes.wait(2, 60) == 1
+        assert "it cannot be skipped" in nodes.tail(2, 100)
 
 
 FAILING = """
@@ -283,7 +285,7 @@ async def fail(node, term):
                 os.write(2, f"child: {error}\\n".encode())
         os._exit(0)
     os.waitpid(child, 0)
-    await app.call(Shop.divide, 0)
+    node.host.fail(ZeroDivisionError())
 """
 
 

@@ -1,0 +1,278 @@
+"""Failing: commands that raise on one, some or all members, in a second cluster of the seed.
+
+Here nodes do stop, and an operator corrects their programs, so this cluster has its own faults and laws.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import cache
+from itertools import count
+from random import Random
+from typing import Any, Final
+
+from pyraft.host import GroupOptions
+from pyraft.service import CommandError, HostError, Service, State, command, query
+from pyraft.service.levels import LEVELS
+from pyraft.service.parts import AsyncParts
+from rafttest.parts_sim.laws import Judge, virtual_loop
+from rafttest.parts_sim.options import Options
+from rafttest.service.cluster import Cluster, ClusterNode, _Loop
+
+_EVERYWHERE: Final = 1
+_KINDS: Final = (_EVERYWHERE, 2, 3)
+"""The kinds of calls at which a program may fail. None fails at kind 0."""
+_CORRECT: Final[frozenset[int]] = frozenset()
+_SECONDS: Final = 6.0
+_SKIP_SECONDS: Final = 1.0
+_HEALING_SECONDS: Final = 60.0
+
+
+class PlantedError(Exception):
+    """What a command raises and does not declare."""
+
+
+@cache
+def _program(failing: frozenset[int]) -> Service:
+    """Return the service whose command fails at these kinds, half way through."""
+
+    class Ledger(State):
+        calls: list[int] = []  # noqa: RUF012
+
+        @command
+        def pay(self, number: int, kind: int) -> None:
+            self.calls.append(number)
+            if kind in failing:
+                raise PlantedError(number)
+            self.calls.append(-number)
+
+        @query
+        def read(self) -> list[int]:
+            return self.calls
+
+    return Service(Ledger)
+
+
+def _ledger(service: Service) -> Any:
+    return service.schema.classes[""]
+
+
+class FailingRun:
+    """Calls, faults and deploys for some seconds; then all programs are corrected, and the members compared."""
+
+    def __init__(self, judge: Judge, random: Random, options: Options) -> None:
+        loop = virtual_loop()
+        assert isinstance(loop, _Loop)
+        loop.thread_seconds = lambda: random.random() * options.thread_seconds
+        self._judge = judge
+        self._random = random
+        self._faults = options.faults
+        self._numbers = count(1)
+        self._applied: set[int] = set()
+        """The calls that were acknowledged, or that a query has shown."""
+        self._skipped: set[int] = set()
+        self._is_calm = False
+        self._is_mixed = random.random() < 0.5
+        """Programs differ, and deploys change them."""
+        group = GroupOptions(
+            election_ticks=5,
+            request_seconds=2.0,
+            snapshot_entries=options.snapshot_entries,
+            catch_up_entries=3,
+            slow_follower_bytes=random.choice((0, 1 << 20)),
+        )
+        self._cluster = Cluster(loop, _program(frozenset({_EVERYWHERE})), options.nodes, group, replay=False)
+        self._busy: set[int] = set()
+
+    async def play(self) -> None:
+        """Run it to its end."""
+        cluster = self._cluster
+        for node in cluster:
+            node.service = self._draw_program(always_fails=True)
+        await asyncio.gather(*(node.restart() for node in cluster))
+        level = 1 if "level" in self._faults else LEVELS.newest
+        await cluster.until(lambda: all(one.node.machine.cluster and one.node.level == level for one in cluster))
+        await self._skip_in_peace()
+        causes = {"crash": self._crash, "stop": self._deploy, "pause": self._pause, "cut": self._cut}
+        causes |= {"snapshot": self._snapshot, "members": self._join, "level": self._raise_level}
+        async with asyncio.TaskGroup() as tasks:
+            for work in (*(causes[name] for name in self._faults if name in causes), self._revive, self._revive):
+                tasks.create_task(self._repeat(work, 0.7))
+            for _ in range(3):
+                tasks.create_task(self._repeat(self._call, 0.15))
+            await asyncio.sleep(_SECONDS)
+            self._is_calm = True
+        await self._check_the_end()
+
+    def _draw_program(self, *, always_fails: bool = False) -> Service:
+        if not self._is_mixed:
+            return _program(frozenset({_EVERYWHERE}))
+        failing = {kind for kind in _KINDS if self._random.random() < (0.8 if kind == _EVERYWHERE else 0.4)}
+        return _program(frozenset(failing | ({_EVERYWHERE} if always_fails else set())))
+
+    async def _repeat(self, work: Callable[[], Awaitable[None]], mean: float) -> None:
+        while not self._is_calm:
+            await asyncio.sleep(min(self._random.expovariate(1 / mean), 3 * mean))
+            await work()
+
+    # -- calls
+
+    async def _skip_in_peace(self) -> None:
+        """Without faults, the skip takes no longer than a few round trips."""
+        node, number = self._cluster[1], next(self._numbers)
+        if node.node.level == 1:
+            return
+        with suppress(HostError, TimeoutError):
+            async with asyncio.timeout(_SKIP_SECONDS):
+                await self._pay(node, _ledger(node.service), number, _EVERYWHERE)
+        if number not in self._skipped or any(one.failure for one in self._cluster):
+            self._judge.report("P28", f"call {number} has failed on all members, and was not skipped in time")
+
+    async def _call(self) -> None:
+        node = self._random.choice(list(self._cluster))
+        ledger, kind = _ledger(node.service), self._random.choice((0, 0, 0, 0, 0, _EVERYWHERE, *_KINDS))
+        with suppress(HostError):
+            if self._random.random() < 0.2:
+                async with self._cluster.client(node.service, seconds=3.0) as client:
+                    await self._pay(client, ledger, next(self._numbers), kind)
+            elif self._random.random() < 0.7:
+                await self._pay(node, ledger, next(self._numbers), kind)
+            else:
+                self._see(node, await node.call(ledger.read))
+
+    async def _pay(self, caller: AsyncParts, ledger: Any, number: int, kind: int) -> None:
+        try:
+            await caller.call(ledger.pay, number, kind)
+        except CommandError:
+            self._judge.note(f"skipped {number}", "commands skipped")
+            self._skipped.add(number)
+        else:
+            self._judge.note(f"paid {number}")
+            self._applied.add(number)
+
+    def _see(self, node: ClusterNode, calls: list[int]) -> None:
+        if calls[1::2] != [-number for number in calls[::2]]:
+            self._judge.report("P26", f"node {node.id} has a part of a call: {calls}")
+        self._applied.update(calls[::2])
+        if both := sorted(self._applied & self._skipped):
+            self._judge.report("P26", f"the calls {both} were reported as skipped, and were applied")
+
+    # -- faults
+
+    async def _with_some_node(self, what: str, work: Callable[[ClusterNode], Awaitable[object]]) -> None:
+        if free := [node for node in self._cluster if node.is_up and node.id not in self._busy]:
+            node = self._random.choice(free + [one for one in free if one.node.group.driver.applier.why_waiting] * 3)
+            waits = bool(node.node.group.driver.applier.why_waiting)
+            self._judge.note(f"{what} {node.id}", "faults while a command waits for its verdict" if waits else "")
+            self._busy.add(node.id)
+            with suppress(HostError):
+                await work(node)
+            self._busy.remove(node.id)
+
+    async def _start(self, node: ClusterNode, service: Service) -> None:
+        try:
+            await node.restart(service)
+        except PlantedError:
+            self._judge.note(f"no start {node.id}")
+
+    async def _crash(self) -> None:
+        async def crash(node: ClusterNode) -> None:
+            for _ in range(self._random.choice((0, 500))):  # at one of the steps of a skip
+                if self._is_calm or not node.is_up or node.node.group.driver.applier.why_waiting:
+                    break
+                await asyncio.sleep(0.002)
+            await asyncio.sleep(self._random.choice((0.0, 0.002, 0.02, 0.06)) * self._random.random())
+            node.kill(loses_power=self._random.random() < 0.6)
+            await asyncio.sleep(self._random.expovariate(2.0))
+            await self._start(node, self._draw_program() if self._random.random() < 0.5 else node.service)
+
+        await self._with_some_node("crash", crash)
+
+    async def _deploy(self) -> None:
+        async def deploy(node: ClusterNode) -> None:
+            await node.stop()
+            await self._start(node, self._draw_program())
+
+        await self._with_some_node("deploy", deploy)
+
+    async def _pause(self) -> None:
+        async def pause(node: ClusterNode) -> None:
+            node.pause()
+            await asyncio.sleep(self._random.expovariate(2.0))
+            node.resume()
+
+        await self._with_some_node("pause", pause)
+
+    async def _cut(self) -> None:
+        self._cluster.partition([self._random.choice(list(self._cluster))])
+        await asyncio.sleep(self._random.expovariate(2.0))
+        self._cluster.heal()
+
+    async def _snapshot(self) -> None:
+        await self._with_some_node("snapshot", lambda node: node.run(node.node.group.snapshot(seconds=0.5)))
+
+    async def _raise_level(self) -> None:
+        await self._with_some_node("upgrade", lambda node: node.upgrade())
+
+    async def _join(self) -> None:
+        """Add one node, whose program is correct."""
+        cluster = self._cluster
+        if len(cluster) in (1, 3):
+            id, addresses = len(cluster) + 1, [one.settings.listen for one in cluster]
+            node = cluster._nodes[id] = ClusterNode(cluster, _program(_CORRECT), cluster._settings(id, join=addresses))
+            self._busy.add(id)
+            self._judge.note(f"join {id}")
+            await node.restart()
+            self._busy.remove(id)
+
+    async def _revive(self) -> None:
+        """Start the nodes that have stopped; mostly with a program that has at least this fault no more."""
+        for node in self._cluster:
+            if node.id not in self._busy and (not node.is_up or self._has_stopped(node)):
+                self._busy.add(node.id)
+                await self._start(node, node.service if self._random.random() < 0.2 else _program(_CORRECT))
+                if node.is_up and self._random.random() < 0.7:
+                    with suppress(HostError):  # once a snapshot is past the fault, the fault may come back
+                        await node.run(node.node.group.snapshot(seconds=0.5))
+                        await self._start(node, self._draw_program(always_fails=True))
+                self._busy.remove(node.id)
+
+    def _has_stopped(self, node: ClusterNode) -> bool:
+        if node.failure is not None and not isinstance(node.failure, PlantedError):
+            raise node.failure
+        if node.failure is not None:
+            self._judge.note(f"stopped {node.id}", "nodes stopped by a command that could not be skipped")
+        return node.failure is not None
+
+    # -- the end
+
+    async def _check_the_end(self) -> None:
+        cluster, correct = self._cluster, _program(_CORRECT)
+        for node in cluster:
+            self._has_stopped(node)
+            self._judge_differences(node)
+            await node.restart(correct)
+        states: list[list[int]] = []
+        try:
+            async with asyncio.timeout(_HEALING_SECONDS):
+                while not states:
+                    with suppress(HostError):
+                        await cluster[1].call(_ledger(correct).pay, next(self._numbers), 0)
+                        states = [await node.call(_ledger(correct).read) for node in cluster]
+                    await asyncio.sleep(0.1)
+        except TimeoutError:
+            why = {node.id: node.node.group.why_unfit() for node in cluster}
+            self._judge.report("P28", f"all programs are corrected, and the service does not answer: {why}")
+        known = set(self._applied)
+        for node, calls in zip(cluster, states, strict=False):
+            if lost := sorted(known - set(calls)):
+                self._judge.report("P25", f"node {node.id} lacks the calls {lost}, which were applied")
+            self._see(node, calls)
+            if any(one != other for one, other in zip(calls, states[0], strict=False)):  # a late call may follow
+                self._judge.report("P27", f"node {node.id} has {calls}, and node 1 {states[0]}")
+
+    def _judge_differences(self, node: ClusterNode) -> None:
+        if node.is_up and (differing := node.node.group.status().differing):
+            self._judge.report("P27", f"the state of node {node.id} differs from that of {sorted(differing)}")
