@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -36,6 +36,9 @@ class SimulatedCluster(Cluster):
         """By machine: the seconds by which all that is sent to it comes later."""
         self.is_changing = False
         """The members are being changed, or a backup is being restored."""
+        self.before_restore: Callable[[], None] = lambda: None
+        self.after_restore: Callable[[int], None] = lambda _: None
+        """Called around the loss of the `entries` that a backup lacks; the second with the backup's index."""
         self._judge = judge
         self._tick = options.tick
         self._replayed: dict[int, tuple[int, Machine]] = {}
@@ -51,6 +54,8 @@ class SimulatedCluster(Cluster):
         )
         super().__init__(loop, service, options.nodes, group, replay=False)
         self.network = loop.net
+        self.entries = self._history.entries
+        """By index: the requests that some node has applied."""
         self.members = list(self)
         """The nodes that are members or are joining, and were not switched off for ever."""
         for node in self:
@@ -100,8 +105,10 @@ class SimulatedCluster(Cluster):
                 self._fill_disk(node, path)
                 self._check_snapshots_of(node)
         self.members = [self[id] for id in founders]
+        self.before_restore()
         for lost in [later for later in self._history.entries if later > index]:
             del self._history.entries[lost]
+        self.after_restore(index)
         self._replayed.clear()
         return _parts_of(self._replay(self.members[0], index))
 

@@ -28,6 +28,16 @@ LAWS: Final[Mapping[str, str]] = {
     "P12": "the lock of a dead holder is released soon after its ttl",
     "P13": "after a restore no revision is used again, and every older watch raises HistoryLostError",
     "P14": "a snapshot holds exactly the state of its index, and no node reports a problem with one",
+    "P15": "no update is lost: a key that a transaction reads and writes has not changed before its commit",
+    "P16": "there is no write skew: a key that a transaction only reads has not changed before its commit",
+    "P17": "there are no phantoms: a range that a transaction reads has the same keys at its commit",
+    "P18": "no read is torn: all that an attempt has read was there at one moment, also if it does not commit",
+    "P19": "a call of transact commits at most once",
+    "P20": "a commit applies all its writes and no others, and a record does not expire before its time",
+    "P21": "a transaction that was reported as without effect is never applied",
+    "P22": "an acknowledged commit is in the log, and each later transaction sees it",
+    "P23": "a fenced commit is applied only while its token holds the lock",
+    "P24": "without faults, a slow transaction commits although others keep writing its key",
 }
 
 COVERAGE_POINTS: Final[Mapping[str, str]] = {
@@ -54,7 +64,16 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "long leases timed": "one ended beside heavy writing, with no time excused",
     "turns timed": "one began with no time excused since the turn before",
     "dead holders timed": "the lock of one was released with no time excused",
+    "transactions run again": "a function was repeated after a conflict",
+    "transactions refused for the level": "one came at level 1",
+    "commits with an unknown outcome": "transact raised an error with may_still_happen",
+    "commits fenced off": "a transaction whose lock was released raised LockLostError",
+    "records expired": "a key that a transaction had written with a ttl has expired",
+    "slow transactions on a hot key": "one has committed beside a quick writer in another process",
 }
+
+TABLES: Final = "t/"
+"""The prefix of the keys that transactions write. `serial` judges their values."""
 
 MOST_DRIFT: Final = 0.09
 """The share by which a clock may run too fast or too slow."""
@@ -197,6 +216,8 @@ class Judge:
             self.report(law, f"a watch has skipped revision {timeline.revision + 1}, and brings {change}")
         timeline.revision = change.revision
         timeline.changes[change.revision] = change
+        if change.key.startswith(TABLES):
+            return
         if not change.is_deleted:
             timeline.expiries[change.key] = change.value
             return

@@ -78,6 +78,8 @@ class Workload:
         """The machines whose holders do not leave their blocks by themselves."""
         self.leaving: set[int] = set()
         """The nodes whose removal was asked for."""
+        self.others: list[Callable[[AsyncParts], Awaitable[None]]] = []
+        """Further work, which each node and each client begins when it starts."""
         self._judge = judge
         self._random = random
         self._deadlines = deadlines
@@ -131,7 +133,7 @@ class Workload:
                         return
                     self._judge.report("P9", f"{type(error).__name__}: {error}")
 
-        await asyncio.gather(*map(repeat, actions))
+        await asyncio.gather(*map(repeat, actions), *(other(caller) for other in self.others))
 
     async def _lock(self, caller: AsyncParts) -> None:
         name, timeout = self._random.choice("aab"), self._random.choice((None, None, 0, 0.5))

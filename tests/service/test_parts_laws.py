@@ -9,8 +9,10 @@ from itertools import count, islice
 import pytest
 
 from pyraft.blocks import History, Keyspace, Leases, now
+from pyraft.service import NotServedError
 from pyraft.service.machine import Machine
-from pyraft.service.parts import jobs, locks
+from pyraft.service.parts import contention, jobs, locks
+from pyraft.service.parts.attempt import Attempt
 from pyraft.service.parts.feeds import Feeds
 from pyraft.service.parts.state import PartsState
 from pyraft.service.parts.timing import milliseconds
@@ -135,6 +137,81 @@ def sound_snapshot_raises_an_alarm(patch):
     patch.setattr(Machine, "_judge", lambda *_: "the last snapshot changes the state")
 
 
+def forget_reads(patch, keeps):
+    reads = Attempt._reads
+
+    def some(self):
+        epoch, keys, ranges = reads(self)
+        return epoch, {key: revision for key, revision in keys.items() if keeps(key in self._writes)}, ranges
+
+    patch.setattr(Attempt, "_reads", some)
+
+
+def written_keys_are_not_checked(patch):
+    forget_reads(patch, lambda is_written: not is_written)
+
+
+def only_written_keys_are_checked(patch):
+    forget_reads(patch, lambda is_written: is_written)
+
+
+def ranges_are_not_checked(patch):
+    reads = Attempt._reads
+    patch.setattr(Attempt, "_reads", lambda self: (*reads(self)[:2], []))
+
+
+def reads_are_checked_only_at_the_commit(patch):
+    ask = Attempt._ask
+    patch.setattr(Attempt, "_ask", lambda self, caller, reads, *rest: ask(self, caller, (0, {}, []), *rest))
+
+
+def changes_after_many_reads_count_for_nothing(patch):
+    judge = Attempt._judge
+    patch.setattr(Attempt, "_judge", lambda self, changed: judge(self, []))
+
+
+def after_an_unknown_outcome(patch, react):
+    commit = Attempt.commit
+
+    async def committing(self, *arguments):
+        try:
+            await commit(self, *arguments)
+        except NotServedError as error:
+            if not error.may_still_happen:
+                raise
+            react(self)
+
+    patch.setattr(Attempt, "commit", committing)
+
+
+def unknown_outcome_counts_as_a_conflict(patch):
+    after_an_unknown_outcome(patch, lambda attempt: setattr(attempt, "conflict", ("", "")))
+
+
+def unknown_outcome_counts_as_no_effect(patch):
+    def refuse(attempt):
+        raise NotServedError("no answer", may_still_happen=False)
+
+    after_an_unknown_outcome(patch, refuse)
+
+
+def unknown_outcome_counts_as_a_commit(patch):
+    after_an_unknown_outcome(patch, lambda attempt: None)
+
+
+def commit_leaves_out_deletions(patch):
+    patch.setattr(Attempt, "delete", lambda *_: None)
+
+
+def fence_trusts_the_clock_of_the_holder(patch):
+    fence = Attempt.fence
+    patch.setattr(Attempt, "fence", lambda self, lock: lock.is_held or fence(self, lock))
+
+
+def hot_key_is_never_locked(patch):
+    patch.setattr(contention, "CONFLICTS_BEFORE_LOCK", 1000)
+
+
 def has(options, *faults):
     return set(faults) <= set(options.faults)
 
@@ -150,6 +227,14 @@ def is_timed(options):
 
 def restores(options):
     return has(options, "restore") and options.clients and not options.long_lease
+
+
+def contends(options):
+    return options.nodes + options.clients > 3 and not has(options, "level")
+
+
+def loses_answers(options):
+    return contends(options) and has(options, "crash", "pause", "cut")
 
 
 BUGS = [
@@ -187,6 +272,17 @@ BUGS = [
         lambda options: options.snapshot_entries < 100 and options.thread_seconds > 0.01,
     ),
     ("P14", sound_snapshot_raises_an_alarm, lambda options: options.snapshot_entries < 100),
+    ("P15", written_keys_are_not_checked, contends),
+    ("P16", only_written_keys_are_checked, contends),
+    ("P17", ranges_are_not_checked, contends),
+    ("P18", reads_are_checked_only_at_the_commit, contends),
+    ("P18", changes_after_many_reads_count_for_nothing, contends),
+    ("P19", unknown_outcome_counts_as_a_conflict, loses_answers),
+    ("P20", commit_leaves_out_deletions, contends),
+    ("P21", unknown_outcome_counts_as_no_effect, loses_answers),
+    ("P22", unknown_outcome_counts_as_a_commit, loses_answers),
+    ("P23", fence_trusts_the_clock_of_the_holder, contends),
+    ("P24", hot_key_is_never_locked, lambda options: is_timed(options) and options.latency <= 0.05),
 ]
 """A law, a bug that breaks it, and the seeds in which that shows soonest."""
 
