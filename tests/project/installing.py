@@ -10,6 +10,7 @@ from pathlib import Path
 from packaging.requirements import Requirement
 
 ROOT = Path(__file__).parents[2]
+UNSET = ("PYTHONPATH", "PYTHONDONTWRITEBYTECODE")  # forty processes would each compile the package
 
 
 def copy_source(target):
@@ -41,6 +42,18 @@ def install(wheel, folder):
         if requirement.marker is None or requirement.marker.evaluate({"extra": ""}):
             _copy_distribution(requirement.name, packages)
     return packages
+
+
+def install_with_web_servers(tmp_path_factory, monkeypatch):
+    """Return a new folder whose env has the package, FastAPI and Flask with their servers; clean the environment."""
+    for name in [name for name in os.environ if name.startswith("PYRAFT_") or name in UNSET]:
+        monkeypatch.delenv(name)
+    source, folder = tmp_path_factory.mktemp("source"), tmp_path_factory.mktemp("shop")
+    install(build_wheel(copy_source(source), "--wheel", PYRAFT_COMPILE="0"), folder)
+    link_requirements(folder, "service", "fastapi", "uvicorn", "flask", "gunicorn")
+    monkeypatch.setenv("HOME", str(folder))
+    monkeypatch.setenv("no_proxy", "*")
+    return folder
 
 
 def _copy_distribution(name, packages):

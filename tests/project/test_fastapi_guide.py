@@ -1,7 +1,6 @@
 """docs/guide/fastapi.md, word by word: from a wheel, in an empty directory, under load."""
 
 import json
-import os
 import re
 import shlex
 import shutil
@@ -17,7 +16,7 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-from installing import build_wheel, copy_source, install, link_requirements
+from installing import install_with_web_servers
 
 from pyraft.processes import Child, Supervisor, free_ports
 
@@ -29,7 +28,6 @@ if not (ROOT / "setup.py").is_file():
 INSTALL = ["python3 -m venv env", "env/bin/pip install '../pyraft[service]' fastapi uvicorn flask gunicorn"]
 """The first commands of the page, which the test follows without a package registry."""
 FILE = re.compile(r"Save this as\s`([\w.]+)`:\n\n```\w+\n(.*?)^```", re.M | re.S)
-UNSET = ("PYTHONPATH", "PYTHONDONTWRITEBYTECODE")  # forty processes would each compile the package
 FLASK = 0
 PATIENCE = 180
 
@@ -47,7 +45,16 @@ class Reader(Supervisor):
             (folder / name).write_text(program)
         text = FILE.sub("", text)
         self.blocks = [block.splitlines() for block in re.findall(r"^```sh\n(.*?)^```", text, re.M | re.S)]
-        (self.addition,) = re.findall(r"^```python\n(.*?)^```", text, re.M | re.S)
+        (self.change,) = re.findall(r"^```diff\n(.*?)^```", text, re.M | re.S)
+
+    def edit(self, name):
+        """Make the change of the page in a file."""
+        path = self.folder / name
+        for piece in self.change.split(" ...\n"):
+            lines = piece.splitlines(keepends=True)
+            old, new = ("".join(line[1:] for line in lines if line[0] in signs) for signs in (" -", " +"))
+            assert path.read_text().count(old) == 1
+            path.write_text(path.read_text().replace(old, new))
 
     def open_terminals(self, commands):
         for command in commands:
@@ -97,17 +104,17 @@ class Reader(Supervisor):
 
 
 class Load:
-    """Orders through Flask, settings through any node, and imports through both; what was acknowledged of each."""
+    """Orders through Flask, orders through any node, and imports through both; what was acknowledged of each."""
 
     def __init__(self, reader):
         self.reader = reader
-        self.orders, self.settings, self.tokens = {}, [], []
+        self.of_flask, self.of_nodes, self.tokens = {}, {}, []
         self._is_over = threading.Event()
 
     @contextmanager
     def running(self):
         with ThreadPoolExecutor() as pool:
-            threads = [pool.submit(self._repeat, ask) for ask in (self._order, self._set, self._import)]
+            threads = [pool.submit(self._repeat, ask) for ask in (self._ask_flask, self._ask_node, self._import)]
             try:
                 yield
             finally:
@@ -116,9 +123,12 @@ class Load:
             thread.result()
 
     def wait_for_more(self):
-        kinds = (self.orders, self.settings, self.tokens)
+        kinds = (self.of_flask, self.of_nodes, self.tokens)
         before = [len(kind) for kind in kinds]
         self.reader.until(lambda: all(len(kind) > had + 1 for kind, had in zip(kinds, before, strict=True)))
+
+    def orders(self):
+        return self.of_flask | self.of_nodes
 
     def _repeat(self, ask):
         for number in count():
@@ -126,24 +136,24 @@ class Load:
                 return
             ask(number)
 
-    def _order(self, number):
-        if place := self.reader.ask(FLASK, "POST", f"/orders/item-{number}"):
-            self.orders[f"item-{number}"] = place
+    def _ask_flask(self, number):
+        if order := self.reader.ask(FLASK, "PUT", f"/orders/flask-{number}/tea"):
+            self.of_flask[f"orders/flask-{number}"] = order
 
-    def _set(self, number):
-        if self.reader.ask(1 + number % 4, "PUT", f"/settings/{number}?value=v{number}"):
-            self.settings.append(number)
+    def _ask_node(self, number):
+        if order := self.reader.ask(1 + number % 4, "PUT", f"/orders/node-{number}/tea"):
+            self.of_nodes[f"orders/node-{number}"] = order
 
     def _import(self, number):
         if token := self.reader.ask(number % 3, "POST", "/import"):
             self.tokens.append(token)
 
 
-def assert_has(state, orders, settings):
-    assert len(set(state["orders"])) == len(state["orders"]), "an order counts twice"
-    assert orders.items() <= {item: place for place, item in enumerate(state["orders"], 1)}.items()
-    assert {f"settings/{number}": f"v{number}" for number in settings}.items() <= state["keys"].items()
-    assert (state["orders"][0], state["keys"]["settings/colour"]) == ("cancelled", "green")
+def assert_has(state, orders):
+    numbers = sorted(order["number"] for key, order in state.items() if key.startswith("orders/"))
+    assert numbers == list(range(1, state["products/tea"]["sold"] + 1)), "an order is lost or counts twice"
+    assert {key: state.get(key) for key in orders} == orders
+    assert state["products/tea"]["last_sold"]
 
 
 def test_the_service_has_at_most_thirty_lines():
@@ -152,13 +162,7 @@ def test_the_service_has_at_most_thirty_lines():
 
 @pytest.fixture
 def reader(tmp_path_factory, monkeypatch):
-    for name in [name for name in os.environ if name.startswith("PYRAFT_") or name in UNSET]:
-        monkeypatch.delenv(name)
-    source, folder = tmp_path_factory.mktemp("source"), tmp_path_factory.mktemp("shop")
-    install(build_wheel(copy_source(source), "--wheel", PYRAFT_COMPILE="0"), folder)
-    link_requirements(folder, "service", "fastapi", "uvicorn", "flask", "gunicorn")
-    monkeypatch.setenv("HOME", str(folder))
-    monkeypatch.setenv("no_proxy", "*")
+    folder = install_with_web_servers(tmp_path_factory, monkeypatch)
     with Reader(folder) as reader:
         try:
             yield reader
@@ -170,24 +174,31 @@ def reader(tmp_path_factory, monkeypatch):
 
 @pytest.mark.long
 @pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
-def test_nothing_acknowledged_is_lost_in_a_crash_a_replacement_an_upgrade_or_a_restore(reader):
-    first, nodes, to_nodes, gunicorn, to_flask, *operations, backup, restore, restored = reader.blocks
+def test_nothing_acknowledged_is_lost_in_a_crash_a_replacement_a_deploy_or_a_restore(reader):
+    first, nodes, to_nodes, gunicorn, to_flask, *operations, unserved, backup, restore, restored = reader.blocks
     assert first == INSTALL
     reader.open_terminals(nodes + gunicorn)
     reader.wait_for(1, 2, 3, FLASK)
-    _, token = map(int, map(reader.type, to_nodes))
-    place, next_token, shown = map(json.loads, map(reader.type, to_flask))
-    assert (place, shown["orders"], shown["keys"]["settings/colour"]) == (1, ["tea"], "green")
+    order, token = map(json.loads, map(reader.type, to_nodes))
+    next_order, next_token, shown = map(json.loads, map(reader.type, to_flask))
+    assert [order, next_order] == [{"item": "tea", "number": number} for number in (1, 2)]
+    assert (shown["orders/a"], shown["orders/b"], shown["products/tea"]) == (order, next_order, {"sold": 2})
     assert next_token > token
+    assert json.loads(reader.type(to_nodes[0])) == order
 
     load = Load(reader)
     with load.running():
         operate(reader, load, *operations)
-        before = dict(load.orders), list(load.settings)
-        turn = reader.state()["keys"]["report"]
-        reader.type(*backup)
-        load.wait_for_more()
-    assert_has(reader.state(), load.orders, load.settings)
+    state = reader.state()
+    assert reader.ask(FLASK, "PUT", "/orders/old-model/tea")
+    assert reader.state()["products/tea"] == state["products/tea"] | {"sold": state["products/tea"]["sold"] + 1}
+    lose_the_quorum(reader, unserved)
+
+    before, turn = load.orders(), reader.state()["report"]
+    reader.type(*backup)
+    assert reader.ask(FLASK, "PUT", "/orders/after-the-backup/tea")
+    last_token = int(reader.type(to_flask[1]))
+    assert_has(reader.state(), before)
     assert load.tokens == sorted(set(load.tokens))
 
     for id in (FLASK, 1, 2, 4):
@@ -195,14 +206,27 @@ def test_nothing_acknowledged_is_lost_in_a_crash_a_replacement_an_upgrade_or_a_r
     with ThreadPoolExecutor() as pool:
         list(pool.map(reader.type, restore))
     reader.open_terminals(restored + gunicorn)
-    assert_has(reader.state(), *before)
-    assert int(reader.type(to_flask[1])) > load.tokens[-1]
-    assert len(reader.state()["orders"]) < max(load.orders.values()), "the backup was to be older than the last order"
-    reader.until(lambda: reader.state()["keys"]["report"] > turn + 1)
+    assert_has(reader.state(), before)
+    assert int(reader.type(to_flask[1])) > last_token > load.tokens[-1]
+    assert "orders/after-the-backup" not in reader.state()
+    reader.until(lambda: reader.state()["report"] > turn + 1)
 
 
-def operate(reader, load, crash, join, status, upgrade):
-    """Kill the leader, replace it, and roll out version 2."""
+def lose_the_quorum(reader, commands):
+    for id in (2, 4):
+        reader.interrupt(id)
+    with ThreadPoolExecutor() as pool:
+        for answer in pool.map(reader.type, commands):
+            assert answer.startswith("HTTP/1.1 503 ")
+            assert json.loads(answer.partition("\n\n")[2]) == {"may_still_happen": False}
+    for id in (2, 4):
+        reader.start(id)
+    reader.wait_for(1, 2, 4, FLASK)
+    assert "orders/c" not in reader.state()
+
+
+def operate(reader, load, crash, join, status):
+    """Kill the leader, replace it, and deploy the change."""
 
     def is_well():
         done = reader.attempt(f"{status[0]} --json")
@@ -223,14 +247,8 @@ def operate(reader, load, crash, join, status, upgrade):
     reader.open_terminals(join)
     wait_until_well(4)
 
-    shop = reader.folder / "shop.py"
-    shop.write_text(shop.read_text().replace("\napp = ", f"\n{reader.addition}\napp = "))
+    reader.edit("data.py")
     for id in (1, 2, 4):
-        if id == 4:
-            assert reader.attempt(upgrade[0]).returncode == 1, "node 4 has version 1"
-            assert "VersionError" in reader.attempt(upgrade[1]).stderr
         reader.interrupt(id)
         reader.start(id)
         wait_until_well(id)
-    for command in upgrade:
-        reader.type(command)
