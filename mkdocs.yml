@@ -35,6 +35,7 @@ nav:
   - Installing: install.md
   - Guides:
       - A replicated service: service.md
+      - Tables and transactions: tables.md
       - Keys, locks and jobs: service-parts.md
       - In FastAPI and Flask: guide/fastapi.md
       - Your first service: guide/first-service.md

@@ -31,7 +31,7 @@ BLOCK = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
 CODE = [
     (path.name, number, text)
     for path in sorted(DOCS.glob("*.md"))
-    if path.name not in ("host.md", "service-parts.md")
+    if path.name not in ("host.md", "service-parts.md", "tables.md")
     for number, text in enumerate(BLOCK.findall(path.read_text()))
 ]
 FOLLOWED = ("first-service", "backup", "fastapi")

@@ -6,7 +6,7 @@
     locks       acquiring, renewing, interrupting
     jobs        turns, claimed under a lock
     table       a prefix and a type; `values` and `unknown_fields` encode, `table_keys` has the single calls
-    transactions  the loop; `attempt` is one run, `commits` what replicas check, `contention` the hot keys
+    attempt     one run of a transaction; `transactions` repeats it, `commits` judges it, `contention` has it queue
     blocking    all of it for threads
 
 The classes here give them to `Service` and to the clients.

@@ -65,11 +65,11 @@ class Attempt:
         self._fences: dict[tuple[str, int], None] = {}
 
     def check_open(self) -> None:
-        """Raise Rerun after a conflict; RuntimeError after the end."""
-        if self.conflict is not None:
-            raise Rerun
+        """Raise RuntimeError after the end; Rerun after a conflict."""
         if not self.is_open:
             raise RuntimeError("this transaction has ended; use `tx` only until its function returns")
+        if self.conflict is not None:
+            raise Rerun
         self.check_process()
 
     def check_process(self) -> None:

@@ -25,9 +25,8 @@ Revision = Annotated[int, msgspec.Meta(ge=0)]
 
 def is_cut(events: list[Event]) -> bool:
     """Return True if an answer of `changes` has reached its limit, and so may not reach up to the present."""
-    return (
-        len(events) >= _CHANGES_AT_ONCE or sum(len(key) + len(value or b"") for _, key, value in events) >= PAGE_BYTES
-    )
+    size = sum(len(key) + len(value or b"") for _, key, value in events)
+    return len(events) >= _CHANGES_AT_ONCE or size >= PAGE_BYTES
 
 
 class KeyQueries(State, dict=True):

@@ -94,7 +94,7 @@ class BlockingTableKeys(Generic[V]):
     def __init__(self, client: BlockingCaller, queues: Queues, table: Table[V]) -> None:
         """Use `table` of a blocking client."""
         self._run = client.run
-        self._read: Callable[..., Any] = partial(run_without_effect, client.run)
+        self._read: Callable[..., Any] = partial(run_without_effect, client)
         self._queues = queues
         self._table = table
         self._keys = TableKeys(queues.caller, lambda: queues, table)

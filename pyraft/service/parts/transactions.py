@@ -11,7 +11,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, Final, TypeVar, overload
 
-from pyraft.blocks import Held
+from pyraft.blocks import Held, LockLostError
 from pyraft.host import HostError, NotServedError
 from pyraft.service.callers import BlockingCaller, Caller
 from pyraft.service.parts.attempt import Attempt, Listing, Rerun
@@ -101,7 +101,7 @@ class BlockingTransaction(_Writes):
 
     def __init__(self, client: BlockingCaller, attempt: Attempt) -> None:
         """Use `transact` of a blocking client."""
-        self._run = client.run
+        self._client = client
         self._attempt = attempt
 
     @overload
@@ -126,7 +126,7 @@ class BlockingTransaction(_Writes):
     def _read(self, work: Callable[[Any], Coroutine[Any, Any, R]]) -> R:
         self._attempt.check_open()
         try:
-            return run_without_effect(self._run, work)
+            return run_without_effect(self._client, work)
         except HostError as error:
             self._attempt.failure = error
             raise
@@ -149,10 +149,10 @@ def _as_items(table: Table[V], listing: Listing, revision: int) -> Items[V]:
     return items
 
 
-def run_without_effect(run: Callable[..., R], work: Callable[[Any], Coroutine[Any, Any, R]]) -> R:
+def run_without_effect(client: BlockingCaller, work: Callable[[Any], Coroutine[Any, Any, R]]) -> R:
     """Run something that commits nothing in a blocking client, which would not know that when it is closed."""
     try:
-        return run(work)
+        return client.run(work)
     except NotServedError as error:
         error.may_still_happen = False
         raise
@@ -219,7 +219,7 @@ async def until_committed(queues: Queues, run: Callable[[Attempt], Awaitable[R]]
 def transact_blocking(client: BlockingCaller, queues: Queues, function: Callable[..., R], args: Any, kwargs: Any) -> R:
     """See `BlockingParts.transact`."""
     _check_not_nested()
-    turns, process = Turns(queues), os.getpid()
+    turns, process, has_waited = Turns(queues), os.getpid(), False
     try:
         while True:
             token = _RUNNING.set(attempt := Attempt())
@@ -238,11 +238,12 @@ def transact_blocking(client: BlockingCaller, queues: Queues, function: Callable
                 client.run(lambda _: turns.commit(attempt))
             if attempt.conflict is None:
                 if not attempt.revision:
-                    run_without_effect(client.run, lambda _: queues.check_level())
+                    run_without_effect(client, lambda _: queues.check_level())
                 return result
-            run_without_effect(client.run, lambda _: turns.wait(attempt))
+            has_waited = True
+            run_without_effect(client, lambda _: turns.wait(attempt))
     finally:
-        if turns.has_places and os.getpid() == process:
+        if has_waited and os.getpid() == process:
             with suppress(HostError):  # the client is closed
                 client.run(lambda _: turns.leave())
 
@@ -256,7 +257,8 @@ def _is_in_vain(attempt: Attempt, error: BaseException) -> bool:
     """Return True if the function runs again although it has raised: after a conflict, unless it was interrupted."""
     if isinstance(error, BaseExceptionGroup):
         return all(_is_in_vain(attempt, inner) for inner in error.exceptions)
-    return attempt.conflict is not None and isinstance(error, Exception | Rerun)
+    is_interrupted = isinstance(error, LockLostError) or not isinstance(error, Exception | Rerun)
+    return attempt.conflict is not None and not is_interrupted
 
 
 def _is_ready(attempt: Attempt) -> bool:

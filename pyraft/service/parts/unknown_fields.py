@@ -18,14 +18,16 @@ def keep_unknown(codec: Codec, stored: bytes, data: bytes) -> bytes:
     """Return `data` with the unknown fields of `stored`. For this program it decodes to the same value as before."""
     try:
         old = codec.load(stored)
-        again = codec.dump(old)
+        if codec.is_form_of(stored, old):
+            return data
+        known = codec.encode("", old)
     except Exception:
         return _keep_of_misfit(codec, stored, data)
-    if again == stored or type(value := codec.load(data)) is not type(old):
+    if type(value := codec.load(data)) is not type(old):
         return data
     with suppress(Exception):  # of a value that only its type can decode
-        new = decode(data)
-        return _checked(codec, value, data, new, _merge(decode(stored), decode(again), new))
+        new = decode(codec.encode("", value))  # in the form of `known`: 0.0 for 0
+        return _checked(codec, value, data, new, _merge(decode(stored), decode(known), new))
     return data
 
 

@@ -77,9 +77,12 @@ class Codec:
                 problem = problem or str(error)
         raise TypeError(f"the value for the key {key!r} cannot be stored as {self._name}: {problem}")
 
-    def dump(self, value: object) -> bytes:
-        """As `encode`, for a value that was decoded; it is checked only if that decides its form."""
-        return self._encoders[0](value) if len(self._encoders) == 1 else self.encode("", value)
+    def is_form_of(self, data: bytes, value: object) -> bool:
+        """Return True if `value` is encoded as `data`. It is quick, and may miss that."""
+        try:
+            return self._encoders[0](value) == data
+        except Exception:
+            return False
 
     def decode(self, key: str, data: bytes) -> Any:
         """Return the value of stored bytes. Raises StoredValueError."""

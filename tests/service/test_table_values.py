@@ -1,0 +1,228 @@
+"""What a table stores, what it refuses, and the fields that an old program keeps."""
+
+import subprocess
+import sys
+from collections import Counter
+from dataclasses import dataclass, field
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
+from enum import Enum
+from pathlib import Path
+from typing import Annotated, Any, Generic, Literal, TypedDict, TypeVar
+from uuid import UUID
+
+import msgspec
+import pytest
+from msgspec.msgpack import decode, encode
+
+from pyraft.service import StoredValueError, Table
+from pyraft.service.parts.unknown_fields import keep_unknown
+from pyraft.service.parts.values import Codec
+
+pydantic = pytest.importorskip("pydantic")
+BaseModel, Field = pydantic.BaseModel, pydantic.Field
+T = TypeVar("T")
+
+
+class Colour(Enum):
+    RED = "red"
+
+
+@dataclass(frozen=True)
+class Point:
+    x: int
+    y: float = 0
+
+
+class Spot(Point):
+    pass
+
+
+@dataclass(eq=False)
+class Box(Generic[T]):
+    inner: T
+
+
+@dataclass
+class Resets:
+    count: int
+
+    def __post_init__(self):
+        self.count = 0
+
+
+class Cat(msgspec.Struct, tag=True, rename="camel", omit_defaults=True):
+    lives_left: int = 9
+
+
+class Dog(msgspec.Struct, tag=True):
+    name: str = ""
+
+
+class Row(msgspec.Struct, array_like=True):
+    a: int
+
+
+class Named(TypedDict):
+    name: str
+
+
+class Tag(BaseModel, frozen=True):
+    name: str
+
+
+class Rich(BaseModel, strict=True):
+    price: Decimal = Field(alias="Price")
+    shown: int = Field(1, serialization_alias="Shown")
+    taken: int = Field(1, validation_alias="Taken")
+    at: datetime = datetime(2026, 1, 1, tzinfo=UTC)
+    data: bytes = b"\xff\x00"
+    tags: set[str] = Field({"a", "b"})
+    path: Path = Path("/a")
+    pause: timedelta = timedelta(seconds=1.5)
+    colour: Colour = Colour.RED
+
+    @pydantic.computed_field
+    def double(self) -> int:
+        return 2
+
+
+class Secret(BaseModel):
+    word: pydantic.SecretStr
+
+
+@dataclass
+class Holder:
+    tag: Tag
+
+
+def changed(value, **fields):
+    vars(value).update(fields)
+    return value
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (int, 3),
+        (float, 3),
+        (int | None, None),
+        (bytes, b"\xff"),
+        (Decimal, Decimal("1.10")),
+        (datetime, datetime(2026, 1, 1, 1, 1, 1, 5)),
+        (dict[UUID, date], {UUID(int=1): date(2026, 1, 1)}),
+        (set[str], {"a", "b"}),
+        (frozenset[Point], frozenset({Point(1), Point(2)})),
+        (Box[Point], Box(Point(1))),
+        (Cat | Dog, Dog("Rex")),
+        (Literal["a", "b"], "a"),
+        (Any, {"a": [1, None]}),
+        (Rich, Rich(Price=Decimal("0.10"), shown=2, Taken=3)),
+        (list[Tag], [Tag(name="a")]),
+        (set[Tag], {Tag(name="a"), Tag(name="b")}),
+        (Tag | Rich | None, Tag(name="a")),
+        (Holder, Holder(Tag(name="a"))),
+    ],
+)
+def test_a_value_comes_back(kind, value):
+    codec = Codec(kind)
+    back = codec.decode("k", codec.encode("k", value))
+    assert vars(back) == vars(value) if isinstance(value, Box) else back == value
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (int, "3"),
+        (int, True),
+        (int, 1 << 70),
+        (float, float("nan")),
+        (Decimal, Decimal("sNaN")),
+        (str, "\ud800"),
+        (Point, {"x": 1}),
+        (Point, Spot(1)),
+        (list[Point], [Spot(1)]),
+        (set[str], ["a"]),
+        (dict[str, int], Counter("a")),
+        (Any, Decimal(1)),
+        (Resets, changed(Resets(0), count=1)),
+        (Tag, {"name": "a"}),
+        (Tag, changed(Tag(name="a"), name=1)),
+        (Secret, Secret(word="a")),
+        (Annotated[int, Field(gt=0)], 0),
+        (Annotated[int, msgspec.Meta(gt=0)], 0),
+    ],
+)
+def test_a_value_that_would_change_is_refused(kind, value):
+    with pytest.raises(TypeError, match="the value for the key 'k' cannot be stored"):
+        Codec(kind).encode("k", value)
+
+
+@pytest.mark.parametrize(("prefix", "kind"), [(b"a", int), ("a", Point | Resets), ("a", Exception), ("a", 3)])
+def test_a_table_that_cannot_work_is_refused(prefix, kind):
+    with pytest.raises(TypeError):
+        Table(prefix, kind)
+
+
+@pytest.mark.parametrize("kind", [Point, Tag])
+@pytest.mark.parametrize("data", [b"", b"\xc1", encode([]), b"\x91" * 100_000])
+def test_a_stored_value_that_does_not_fit_names_its_key(kind, data):
+    with pytest.raises(StoredValueError, match="'a/b'"):
+        Codec(kind).decode("a/b", data)
+
+
+def test_pydantic_is_imported_only_by_the_user():
+    code = "import sys, pyraft.service as s; s.Table('a', list[s.Item[int]]); assert 'pydantic' not in sys.modules"
+    subprocess.run([sys.executable, "-c", code], check=True, timeout=60)
+
+
+@dataclass
+class Shape:
+    centre: Point
+    corners: list[Point] = field(default_factory=list)
+    named: dict[str, Point] = field(default_factory=dict)
+
+
+class Renamed(BaseModel):
+    new: int = Field(validation_alias=pydantic.AliasChoices("old", "new"))
+
+
+class Closed(BaseModel, extra="forbid"):
+    a: int
+
+
+def point(x, **more):
+    return {"x": x, "y": 0, **more}
+
+
+@pytest.mark.parametrize(
+    ("kind", "stored", "value", "expected"),
+    [
+        (Point, point(1, z=3), Point(2), point(2, z=3)),
+        (Point | None, point(1, z=3), None, None),
+        (Point, point("misfit", z=3), Point(2), point(2, z=3)),
+        (Point, "misfit", Point(2), point(2)),
+        (Tag, {"name": "a", "z": 3}, Tag(name="b"), {"name": "b", "z": 3}),
+        (Named, {"name": "a", "z": 3}, {"name": "b"}, {"name": "b", "z": 3}),
+        (Cat, {"type": "Cat", "livesLeft": 1, "z": 3}, Cat(), {"type": "Cat", "z": 3}),
+        (Cat | Dog, {"type": "Cat", "z": 3}, Dog(), {"type": "Dog", "name": ""}),
+        (Row, [1, 3], Row(2), [2, 3]),
+        (Renamed, {"old": 1, "z": 3}, Renamed(new=2), {"new": 2, "z": 3}),
+        (Closed, {"a": 1, "z": 3}, Closed(a=2), {"a": 2}),
+        (
+            Shape,
+            {
+                "centre": point(1, z=1),
+                "corners": [point(2, z=2), point(3, z=3)],
+                "named": {"a": point(4, z=4), "b": point(5, z=5)},
+            },
+            Shape(Point(6), [Point(3, 0.0), Point(7)], {"a": Point(8)}),
+            {"centre": point(6, z=1), "corners": [point(3, z=3), point(7)], "named": {"a": point(8, z=4)}},
+        ),
+        (list[Point], [point(1, z=1), point(2, z=2)], [Point(2)], [point(2, z=2)]),
+    ],
+)
+def test_unknown_fields_are_kept(kind, stored, value, expected):
+    codec = Codec(kind)
+    assert codec.has_records
+    assert decode(keep_unknown(codec, encode(stored), codec.encode("k", value))) == expected

@@ -1,0 +1,598 @@
+"""Tables and transactions, on three nodes in virtual time."""
+
+import ast
+import asyncio
+import inspect
+import re
+import sys
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from random import Random
+from types import ModuleType
+
+import pytest
+from msgspec.msgpack import encode
+
+from pyraft.host import RequestRefusedError
+from pyraft.service import (
+    ConflictError,
+    ContentionError,
+    KeysFullError,
+    LockLostError,
+    NotServedError,
+    Service,
+    StoredValueError,
+    Table,
+    TransactionTooLargeError,
+    VersionError,
+)
+from pyraft.service import node as node_module
+from pyraft.service.levels import LEVELS
+from pyraft.service.parts import commits, state
+from pyraft.service.parts.commits import Outcome
+from pyraft.service.parts.state import PartsState
+from rafttest.service import cluster, run, start_cluster
+
+
+@dataclass
+class Old:
+    count: int
+
+
+numbers, blobs, records = Table("n/", int), Table("b/", bytes), Table("r/", Old)
+either = pytest.mark.parametrize(
+    "pick", [lambda nodes: nodes[2].node, lambda nodes: nodes.client()], ids=["node", "client"]
+)
+
+
+def now():
+    return asyncio.get_running_loop().time()
+
+
+def on_cluster(test):
+    async def main():
+        await test(await start_cluster(Service(), size=3, replay=False))
+
+    run(main())
+
+
+async def add(tx, *keys, pause=0):
+    for key in keys:
+        tx.set(numbers, key, await tx.get(numbers, key, 0) + 1)
+        await asyncio.sleep(pause)
+
+
+async def fill(tx, keys, value=1):
+    for key in keys:
+        tx.set(numbers, str(key), value)
+
+
+def spy(app, monkeypatch):
+    """Return the list of the calls that `app` makes from now on."""
+    calls, call = [], app.call
+
+    async def noted(method, *args):
+        calls.append((method.__name__, len(encode(args))))
+        return await call(method, *args)
+
+    monkeypatch.setattr(app, "call", noted)
+    return calls
+
+
+def test_the_code_of_the_manual_runs(monkeypatch):
+    pytest.importorskip("pydantic")
+    page = (Path(__file__).parents[2] / "docs" / "tables.md").read_text()
+    monkeypatch.setitem(sys.modules, "manual", manual := ModuleType("manual"))
+
+    async def test(nodes):
+        manual.app = nodes[1].node
+        for block in re.findall(r"^```python\n(.*?)^```", page, re.M | re.S):
+            ended = eval(compile(block, "tables.md", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), vars(manual))
+            if inspect.iscoroutine(ended):
+                await ended
+        assert manual.copy == {"tea": 12}
+
+    on_cluster(test)
+
+
+# -- reads and writes
+
+
+@either
+def test_reads_see_own_writes_and_an_exception_commits_nothing(pick):
+    async def work(tx, error):
+        tx.delete(numbers, "a")
+        tx.set(numbers, "bb", 2)
+        tx.set(numbers, "z", 3)
+        assert (await tx.get(numbers, "a", "gone"), await tx.get(numbers, "bb")) == ("gone", 2)
+        assert list((await tx.items(numbers)).items()) == [("b", 1), ("bb", 2), ("c", 1), ("d", 1), ("z", 3)]
+        assert await tx.items(numbers, "b") == {"b": 1, "bb": 2}
+        for limit in (1, 2, 3, 9):
+            page = await tx.items(numbers, limit=limit)
+            keys = list(page)
+            while page.more:
+                keys += (page := await tx.items(numbers, after=page.last, limit=limit))
+                assert len(page) <= limit
+            assert keys == ["b", "bb", "c", "d", "z"]
+        if error:
+            raise error
+        return "result"
+
+    async def test(nodes):
+        app = pick(nodes)
+        await app.transact(fill, "abcd")
+        with pytest.raises(KeyError):
+            await app.transact(work, KeyError())
+        assert list(await app.table(numbers).items()) == list("abcd")
+        assert await app.transact(work, error=None) == "result"
+        assert list(await app.kv.items()) == ["n/b", "n/bb", "n/c", "n/d", "n/z"]
+
+    on_cluster(test)
+
+
+@either
+def test_single_calls(pick):
+    async def test(nodes):
+        table = pick(nodes).table(numbers)
+        revision = await table.set("a", 1, if_revision=0)
+        assert ((await table.find("a")).revision, await table.get("a"), await table.get("b", 5)) == (revision, 1, 5)
+        for wrong in (table.set("a", 2, if_revision=0), table.delete("a", if_revision=revision + 1)):
+            with pytest.raises(ConflictError):
+                await wrong
+        await table.set("b", 2, ttl=1)
+        page = await table.items(limit=1)
+        assert (page, page.more, await table.items(after=page.last)) == ({"a": 1}, True, {"b": 2})
+        assert (await table.items(after="z")).last == "z"
+        assert (await table.delete("a"), await table.delete("a")) == (True, False)
+        await asyncio.sleep(2)
+        watch = table.watch(after=revision)
+        changes = [await anext(watch) for _ in range(3)]
+        assert [(one.key, one.value) for one in changes] == [("b", 2), ("a", None), ("b", None)]
+
+    on_cluster(test)
+
+
+def test_an_old_program_keeps_fields_also_without_reading():
+    async def write(tx, deletes):
+        if deletes:
+            tx.delete(records, "a")
+        tx.set(records, "a", Old(3))
+
+    async def test(nodes):
+        app = nodes[1]
+        await app.kv.set("r/a", {"count": 1, "new": 1})
+        await app.table(records).set("a", Old(2))
+        assert await app.kv.get("r/a") == {"count": 2, "new": 1}
+        await app.transact(write, False)
+        assert await app.kv.get("r/a") == {"count": 3, "new": 1}
+        await app.transact(write, True)
+        assert await app.kv.get("r/a") == {"count": 3}
+
+    on_cluster(test)
+
+
+@either
+def test_a_misfit_does_not_end_a_watch_and_batches_end_with_commits(pick):
+    async def test(nodes):
+        app = pick(nodes)
+        await app.table(numbers).set("first", 1)
+        await app.kv.set("n/bad", "text")
+        for _ in range(3):
+            await app.transact(fill, range(700))
+        for read in (app.table(numbers).get("bad"), app.table(numbers).items(), app.transact(add, "bad")):
+            with pytest.raises(StoredValueError, match="n/bad"):
+                await read
+        watch, batches = app.table(numbers).watch(after=0), app.table(numbers).watch(after=0).batches()
+        await anext(watch)
+        for one in (watch, batches):
+            with pytest.raises(StoredValueError, match="n/bad"):
+                await anext(one)
+        assert ((await anext(watch)).key, len(await anext(batches))) == ("0", 2101)
+        await app.transact(fill, "ab")
+        assert [change.key for change in await anext(batches)] == ["a", "b"]
+
+    on_cluster(test)
+
+
+# -- conflicts
+
+
+@pytest.mark.parametrize("others", [0, 30])
+@pytest.mark.parametrize("between", [0, 1500])
+@pytest.mark.parametrize("first", ["key", "absent", "insert", "delete", "update", "empty", "page"])
+def test_each_read_checks_the_earlier_ones(first, others, between):
+    async def test(nodes):
+        seen, kv = [], nodes[1].kv
+        await nodes[1].transact(fill, ["a1", "a2", "a3"])
+        read, change = {
+            "key": (lambda tx: tx.get(numbers, "a1"), lambda: kv.set("n/a1", 1)),
+            "absent": (lambda tx: tx.get(numbers, "a4"), lambda: kv.set("n/a4", 1)),
+            "insert": (lambda tx: tx.items(numbers, "a"), lambda: kv.set("n/a0", 1)),
+            "delete": (lambda tx: tx.items(numbers, "a"), lambda: kv.delete("n/a1")),
+            "update": (lambda tx: tx.items(numbers, "a"), lambda: kv.set("n/a1", 2)),
+            "empty": (lambda tx: tx.items(numbers, "e"), lambda: kv.set("n/e", 1)),
+            "page": (lambda tx: tx.items(numbers, "a", limit=2), lambda: kv.set("n/a11", 1)),
+        }[first]
+
+        async def work(tx):
+            seen.append("begin")
+            await read(tx)
+            await asyncio.gather(*(tx.get(numbers, f"o{n}") for n in range(others)))
+            if len(seen) == 1:
+                await change()
+            await asyncio.gather(*(kv.set("unrelated", n) for n in range(between)))
+            await tx.get(numbers, "last")
+            seen.append("end")
+
+        await nodes[2].transact(work)
+        assert seen == ["begin", "begin", "end"]
+
+    on_cluster(test)
+
+
+@pytest.mark.parametrize("way", ["swallowed", "replaced", "gather", "group"])
+def test_a_conflict_counts_whatever_becomes_of_it(way):
+    async def test(nodes):
+        runs = []
+
+        async def work(tx):
+            runs.append(await tx.get(numbers, "a", 0))
+            tx.set(numbers, "copy", runs[-1])
+            await nodes[1].kv.set("n/a", 1) if len(runs) == 1 else None
+            if way == "gather":
+                await asyncio.gather(tx.get(numbers, "b"), tx.get(numbers, "c"), tx.items(numbers))
+            elif way == "group":
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(tx.get(numbers, "b"))
+                    group.create_task(tx.get(numbers, "c"))
+            else:
+                try:
+                    await tx.get(numbers, "b")
+                except BaseException as error:
+                    if way == "replaced":
+                        raise LookupError from error
+
+        await nodes[2].transact(work)
+        assert (runs, await nodes[1].kv.get("n/copy"), asyncio.current_task().cancelling()) == ([0, 1], 1, 0)
+
+    on_cluster(test)
+
+
+def test_a_read_that_is_left_behind_does_not_commit_twice():
+    async def test(nodes):
+        left = []
+
+        async def work(tx):
+            await add(tx, "a")
+            left.append(asyncio.create_task(tx.get(numbers, "b")))
+            await asyncio.sleep(0)
+
+        await nodes.client().transact(work)
+        await asyncio.gather(*left, return_exceptions=True)
+        assert await nodes[1].kv.get("n/a") == 1
+
+    on_cluster(test)
+
+
+def test_many_reads_are_cheap_and_log_nothing(monkeypatch):
+    async def one_by_one(tx):
+        return [await tx.get(numbers, str(n)) for n in range(1000)]
+
+    async def at_once(tx):
+        return await asyncio.gather(*(tx.get(numbers, str(n)) for n in range(1000)))
+
+    async def test(nodes):
+        await (app := nodes.client()).transact(fill, range(1000))
+        calls = spy(app, monkeypatch)
+        assert await app.transact(at_once) == [1] * 1000
+        assert len(calls) == 2
+        assert await app.transact(one_by_one) == [1] * 1000
+        assert {name for name, _ in calls} == {"read"}
+        assert sum(size for _, size in calls) < 60_000
+
+    on_cluster(test)
+
+
+def test_an_unknown_outcome_is_not_run_again_and_a_read_has_none(monkeypatch):
+    async def test(nodes):
+        app, failing, runs = nodes.client(), "commit", []
+        call = app.call
+
+        async def lossy(method, *args):
+            answer = await call(method, *args)
+            if method.__name__ == failing:
+                raise NotServedError("lost", may_still_happen=True)
+            return answer
+
+        async def work(tx):
+            runs.append(1)
+            tx.set(numbers, "blind", len(runs))
+            with suppress(Exception):
+                await add(tx, "a")
+
+        monkeypatch.setattr(app, "call", lossy)
+        for failing in ("commit", "read"):
+            with pytest.raises(NotServedError) as raised:
+                await app.transact(work)
+            assert raised.value.may_still_happen == (failing == "commit")
+        assert (len(runs), await nodes[1].table(numbers).items()) == (2, {"a": 1, "blind": 1})
+
+    on_cluster(test)
+
+
+@pytest.mark.parametrize("keys", ["", "a"])
+def test_a_fence_needs_its_lock(keys):
+    async def test(nodes):
+        app, runs = nodes.client(), []
+
+        async def work(tx, lock):
+            runs.append(tx.fence(lock))
+            await add(tx, *keys)
+
+        async with app.turn("job") as turn:
+            await app.transact(work, turn.lock)
+        with pytest.raises(LockLostError, match="job:job"):
+            await app.transact(work, turn.lock)
+        assert (len(runs), await app.kv.get("n/a", 0)) == (2, len(keys))
+        with pytest.raises(TypeError, match=r"turn\.lock"):
+            await app.transact(work, turn)
+
+    on_cluster(test)
+
+
+def at_level_2():
+    parts = PartsState()
+    parts.level = 2
+    parts.begin_epoch(1)
+    return parts
+
+
+def test_nothing_that_was_read_holds_in_another_epoch():
+    parts, reads = at_level_2(), (1, {"absent": 0}, [("empty/", None, None, 0, 0)])
+    assert parts.commit(reads, [], {}, [])[0] == commits.DONE
+    parts.begin_epoch(2)
+    assert parts.commit(reads, [], {"a": (b"1", 0, 0)}, [])[0][0] is Outcome.OTHER_EPOCH
+
+
+# -- hot keys
+
+
+def test_sixteen_callers_of_two_hot_keys_all_get_their_turns():
+    async def test(nodes):
+        apps, waits = [nodes[1].node, nodes[2].node, nodes.client(), nodes.client()], []
+
+        async def caller(number):
+            for _ in range(10):
+                begin = now()
+                await apps[number % 4].transact(add, *("ab", "ba", "a", "b")[number // 4])
+                waits.append(now() - begin)
+
+        await asyncio.gather(*map(caller, range(16)))
+        assert (await nodes[1].table(numbers).items(), max(waits) < 1) == ({"a": 120, "b": 120}, True)
+        await asyncio.sleep(0.1)
+        assert not nodes[1].state(PartsState).queues
+        assert not any(app._queues for app in apps)
+
+    on_cluster(test)
+
+
+@pytest.mark.parametrize("quick", ["adds", "sets"])
+@pytest.mark.parametrize("slow", ["key", "range", "keys"])
+def test_a_slow_transaction_does_not_starve(quick, slow):
+    async def work(tx):
+        if slow == "range":
+            await tx.items(numbers)
+        await add(tx, *("abcdefgh" if slow == "keys" else "a"), pause=0.02)
+
+    async def write(app, key):
+        while True:
+            await (app.transact(add, key) if quick == "adds" else app.table(numbers).set(key, 0))
+
+    async def test(nodes):
+        writers = [asyncio.create_task(write(nodes[1].node, key)) for key in "abcdefgh"]
+        begin = now()
+        await nodes.client().transact(work)
+        assert now() - begin < (3 if slow == "keys" else 0.5)
+        for writer in writers:
+            writer.cancel()
+        assert all(
+            isinstance(one, asyncio.CancelledError) for one in await asyncio.gather(*writers, return_exceptions=True)
+        )
+
+    on_cluster(test)
+
+
+def test_contention_ends_at_the_time_limit_and_leaves_nothing():
+    async def test(nodes):
+        async def work(tx):
+            await add(tx, "a")
+            await nodes[1].kv.set("n/a", 0)
+            await asyncio.sleep(0.1)
+
+        begin = now()
+        with pytest.raises(ContentionError, match="n/a"):
+            await nodes.client(seconds=3).transact(work)
+        assert 3 <= now() - begin < 3.5
+        async with nodes[1].lock("tx:n/a"):
+            with pytest.raises(ContentionError):
+                await nodes[2].node.transact(add, "a")
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(nodes[2].node.transact(add, "a"), 1)
+        await asyncio.sleep(0.1)
+        assert not nodes[1].state(PartsState).queues
+        assert not nodes[2].node._queues
+
+    on_cluster(test)
+
+
+def test_the_loss_of_a_hot_lock_interrupts_nothing():
+    async def test(nodes):
+        ended = []
+
+        async def work(tx):
+            await add(tx, "a")
+            if tokens := nodes[1].state(PartsState).queues.get("tx:n/a"):
+                await nodes[1].call(PartsState.release, "tx:n/a", tokens[0])
+                ended.append(await asyncio.sleep(3))
+            else:
+                await nodes[1].kv.set("n/a", 0)
+
+        await nodes.client().transact(work)
+        assert (len(ended), await nodes[1].kv.get("n/a")) == (1, 1)
+
+    on_cluster(test)
+
+
+# -- mistakes and limits
+
+
+def test_mistakes_are_explained():
+    async def test(nodes):
+        app, kept = nodes[1], []
+
+        async def keep(tx):
+            kept.append(tx)
+
+        async def nested(tx):
+            await app.transact(keep)
+
+        async def forgetful(tx):
+            if tx.get(numbers, "a"):
+                tx.set(numbers, "a", 1)
+
+        async def as_value(tx):
+            tx.set(numbers, "a", tx.get(numbers, "b"))
+
+        await app.transact(keep)
+        for use in (lambda: kept[0].get(numbers, "a"), lambda: kept[0].set(numbers, "a", 1)):
+            with pytest.raises(RuntimeError, match="has ended"):
+                use()
+        for function, error, text in [
+            (nested, RuntimeError, "nested"),
+            (forgetful, RuntimeError, "never awaited"),
+            (as_value, TypeError, "`await` is missing"),
+            (lambda tx: tx.set(numbers, "a", 1), TypeError, "expected `async def`"),
+            (lambda tx: tx.get("n/", "a"), TypeError, "expected a Table"),
+            (lambda tx: tx.get(numbers, 1), TypeError, "expected a key as str"),
+            (lambda tx: tx.items(numbers, limit=0), ValueError, "at least 1"),
+            (lambda tx: tx.set(numbers, "a", 1, ttl=0), ValueError, "ttl"),
+        ]:
+            with pytest.raises(error, match=text):
+                await app.transact(function)
+        assert not await app.kv.items()
+
+    on_cluster(test)
+
+
+@either
+def test_limits_are_refused_before_the_log(pick, monkeypatch):
+    async def large(tx, size):
+        tx.set(blobs, "a", bytes(size))
+
+    async def test(nodes):
+        app = pick(nodes)
+        for begin in range(0, 11_000, 1000):
+            await app.transact(fill, range(begin, begin + 1000))
+        await app.transact(large, commits.MAX_COMMIT_BYTES - 104)
+        calls = spy(app, monkeypatch)
+        for function, *args in [
+            (fill, range(1001)),
+            (large, commits.MAX_COMMIT_BYTES - 103),
+            (large, commits.MAX_COMMIT_BYTES),
+            (lambda tx: tx.items(numbers),),
+            (lambda tx: asyncio.gather(*(tx.get(numbers, str(n)) for n in range(1001))),),
+        ]:
+            with pytest.raises(TransactionTooLargeError):
+                await app.transact(function, *args)
+        assert "commit" not in dict(calls)
+
+    on_cluster(test)
+
+
+def test_the_port_refuses_a_commit_beyond_the_limits():
+    async def test(nodes):
+        leader = (await nodes.leader()).node
+        head = leader.machine.schema.find(PartsState.commit).head
+        for arguments in [
+            ((0, {}, []), [], {str(n): (b"", 0, 0) for n in range(1001)}, []),
+            ((0, {}, [("", None, None, 10_001, 0)]), [], {}, []),
+            ((0, {}, [("", None, None, -1, 0)]), [], {}, []),
+            ((0, {}, []), [], {"a": (b"", 1 << 62, 0)}, []),
+        ]:
+            with pytest.raises(RequestRefusedError):
+                leader._port.check(head + encode(arguments))
+
+    on_cluster(test)
+
+
+def test_any_commit_is_applied_whole_or_changes_nothing(monkeypatch):
+    monkeypatch.setattr(state, "MAX_BYTES", 1000)
+    parts, random, outcomes = at_level_2(), Random(1), set()
+    parts.enqueue("tx:a/", 1000, True)
+    texts, counts = ["", "a", "a/", "a/b/c/d/e/f", "\0", "\U0010ffff", "tx:a/"], [0, 0, 0, 1, 2, (1 << 64) - 1]
+
+    def some(make):
+        return [make() for _ in range(random.choice([0, 0, 1, 3]))]
+
+    def text(*more):
+        return random.choice([*texts, *more])
+
+    def count():
+        return random.choice(counts)
+
+    for _ in range(5000):
+        ranges = some(lambda: (text(), text(None), text(None), count(), count()))
+        reads, fences = (count(), dict(some(lambda: (text(), count()))), ranges), some(lambda: (text(), count()))
+        writes = dict(some(lambda: (text(), (random.choice([None, b"", bytes(300)]), random.choice([0, 5]), count()))))
+        before = parts.digest()
+        with suppress(TransactionTooLargeError):
+            parts.read(reads, fences, count(), {text(): count()}, (text(), text(None), count()))
+        try:
+            outcome = parts.commit(reads, fences, writes, some(text))[0][0]
+        except (KeysFullError, TransactionTooLargeError) as error:
+            outcome = type(error)
+        outcomes.add(outcome)
+        assert outcome is Outcome.DONE or parts.digest() == before
+        assert parts.keys.size <= 1000
+    assert outcomes == {*Outcome, KeysFullError, TransactionTooLargeError}
+
+
+# -- levels
+
+
+@either
+def test_level_1_names_the_way_out(pick, monkeypatch):
+    async def stay(group):
+        return True
+
+    monkeypatch.setattr(node_module, "raise_at_founding", stay)
+    monkeypatch.setattr(cluster, "LEVELS", replace(LEVELS, newest=1))
+
+    async def test(nodes):
+        app = pick(nodes)
+        table = app.table(numbers)
+        calls = [app.transact(add), app.transact(add, "a"), app.transact(fill, "a"), anext(table.watch())]
+        for call in [*calls, table.get("a"), table.items(), table.set("a", 1), table.delete("a")]:
+            with pytest.raises(VersionError, match="pyraft upgrade"):
+                await call
+        await nodes[1].upgrade()
+        await app.transact(add, "a")
+
+    on_cluster(test)
+
+
+@either
+@pytest.mark.parametrize("function", [add, fill])
+def test_a_call_waits_for_the_last_founder(pick, function):
+    async def main():
+        nodes = cluster.Cluster(asyncio.get_running_loop(), Service(), 3, cluster.GroupOptions(), False)
+        for id in (1, 2):
+            await nodes[id].restart()
+        call = asyncio.create_task(pick(nodes).transact(function, "a"))
+        await asyncio.sleep(8)
+        assert not call.done()
+        await nodes[3].restart()
+        await call
+
+    run(main())
