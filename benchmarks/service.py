@@ -8,7 +8,8 @@ every write to a disk; PySyncObj syncs nothing.
 `--only watches`: the leader's processor time for a write beside 2,000 idle watches, its own or those of a client in
 another process, against one without. `--only large`: elections and the longest wait of a write, while a state of
 300,000 records is written to and makes snapshots. `--only tail`: the p99.9 of 16 callers' writes to 100,000 records;
-with `--before`, beside that of another checkout.
+with `--before`, beside that of another checkout. `--only transactions`: a transaction that reads and writes a record,
+against a command; the longest wait on one hot key; and that of a slow transaction beside a quick writer.
 """
 
 from __future__ import annotations
@@ -23,9 +24,10 @@ import sys
 import tempfile
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass
-from itertools import count
+from functools import partial
+from itertools import count, product
 from pathlib import Path
 from typing import Any, Final
 
@@ -35,7 +37,7 @@ from benchmarks import builds
 from benchmarks.engines import built_there
 from pyraft.host import Group, HostError, Request, new_event_loop
 from pyraft.processes import Child, Supervisor, free_ports
-from pyraft.service import AsyncClient, Service, Settings, State, command
+from pyraft.service import AsyncClient, ContentionError, Service, Settings, State, Table, Transaction, command
 
 TARGET: Final = 0.7
 WATCHES_TARGET: Final = 1.5
@@ -44,7 +46,12 @@ RECORDS: Final = 300_000
 TAIL_RECORDS: Final = 100_000
 TAIL_CALLERS: Final = 16
 TAIL_TARGET: Final = 0.1
-PARTS: Final = ("commands", "watches", "large", "tail")
+TRANSACTIONS_TARGET: Final = 0.4
+TRANSACTION_CALLERS: Final = (1, 16, 256)
+HOT_CALLERS: Final = 16
+HOT_TARGET: Final = 1.0
+SLOW_SECONDS: Final = 0.02
+PARTS: Final = ("commands", "watches", "large", "tail", "transactions")
 WAITING: Final = (1, 256)
 KEYS: Final = [f"key-{number:04}" for number in range(1000)]
 VALUE: Final = bytes(16)
@@ -279,6 +286,57 @@ async def run_tail(options: argparse.Namespace) -> None:
         raise await service.node.host.failure
 
 
+TABLE: Final = Table("records/", Record)
+
+
+async def _touch(tx: Transaction, key: str, pause: float = 0.0) -> None:
+    record = await tx.get(TABLE, key) or Record(key, 0, ["new"])
+    if pause:
+        await asyncio.sleep(pause)
+    record.count += 1
+    tx.set(TABLE, key, record)
+
+
+async def _hot_waits(callers: Sequence[Service | AsyncClient], pause: float, seconds: float) -> list[float]:
+    """Return the seconds of the transactions that the callers make on one key, each for itself."""
+    waits: list[float] = []
+
+    async def write(caller: Service | AsyncClient, _: str) -> None:
+        begin = time.perf_counter()
+        with suppress(ContentionError):  # its wait misses the target
+            await caller.transact(_touch, "hot", pause)
+        waits.append(time.perf_counter() - begin)
+
+    await asyncio.gather(*(rate(partial(write, one), 1, seconds) for one in callers))
+    return waits
+
+
+async def run_transactions(options: argparse.Namespace) -> None:
+    """Be a node; the first one measures. On the hot key it and three clients queue as four processes would."""
+    async with Service(Typed, settings=_settings(options)) as service, AsyncExitStack() as stack:
+        if options.node == 1:
+            await _lead(service.node.group)
+            ways: dict[str, Write] = {
+                "command": lambda key: service.call(Typed.put, key, VALUE),
+                "transaction": lambda key: service.transact(_touch, key),
+            }
+            seconds = min(options.seconds, 6 / options.rounds)
+            rates: Rates = {str(waiting): {name: [] for name in ways} for waiting in TRANSACTION_CALLERS}
+            for write in ways.values():
+                await rate(write, max(TRANSACTION_CALLERS), seconds / 2)
+            for turn, waiting in product(range(options.rounds), TRANSACTION_CALLERS):
+                for name in sorted(ways, reverse=turn % 2 == 1):
+                    rates[str(waiting)][name].append(await rate(ways[name], waiting, seconds))
+            address, seconds = service.node.client_address, min(2 * options.seconds, 4)
+            clients = [await stack.enter_async_context(AsyncClient(None, address)) for _ in range(3)]
+            hot = await _hot_waits([service, *clients] * (HOT_CALLERS // 4), 0, seconds)
+            slow, _ = await asyncio.gather(
+                _hot_waits(clients[:1], SLOW_SECONDS, seconds), _hot_waits([service], 0, seconds)
+            )
+            _report({**rates, "waits": {"hot": hot, "slow": slow, "seconds": [seconds]}}, options)
+        raise await service.node.host.failure
+
+
 async def run_pysyncobj(options: argparse.Namespace) -> None:
     """Be a node; the first leader measures."""
     from benchmarks.cluster_load.nodes.pysyncobj_node import Store
@@ -343,7 +401,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 0
     if options.node:
         systems = {"pyraft": run_pyraft, "pysyncobj": run_pysyncobj, "watches": run_watches, "large": run_large}
-        systems["tail"] = run_tail
+        systems |= {"tail": run_tail, "transactions": run_transactions}
         with asyncio.Runner(loop_factory=new_event_loop) as runner:
             runner.run(systems[options.system](options))
     options.directory = options.directory and options.directory.resolve()
@@ -360,6 +418,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     rows = _watch_rows(modules, options) if "watches" in chosen else []
     rows += _large_rows(modules, options) if "large" in chosen else []
     rows += _tail_rows(modules, before, options) if "tail" in chosen else []
+    rows += _transaction_rows(modules, options) if "transactions" in chosen else []
     if rows:
         print(f"\npyraft is {build}.\n| case | measured | target |\n|---|---|---|", *(row for row, _ in rows), sep="\n")
     return 0 if all(met) and all(is_met for _, is_met in rows) else 1
@@ -400,6 +459,26 @@ def _tail_rows(modules: Sequence[Path], before: Sequence[Path], options: argpars
     then, other = tail(before)
     text += f"; before {other}: {now / then:.3f} times"
     return [(f"| {case} | {text} | at most {TAIL_TARGET} times |", now / then <= TAIL_TARGET)]
+
+
+def _transaction_rows(modules: Sequence[Path], options: argparse.Namespace) -> list[tuple[str, bool]]:
+    found, rows = run_cluster("transactions", modules, options), []
+    waits = found.pop("waits")
+    for waiting, rates in found.items():
+        ours, theirs = rates["transaction"], rates["command"]
+        ratio = statistics.median(one / other for one, other in zip(ours, theirs, strict=True))
+        text = f"{statistics.median(ours):,.0f} a second, {ratio:.2f} of a command's {statistics.median(theirs):,.0f}"
+        case = f"transactions without contention, {waiting} waiting"
+        rows.append((f"| {case} | {text} | at least {TRANSACTIONS_TARGET} |", ratio >= TRANSACTIONS_TARGET))
+    cases = {
+        "hot": f"{HOT_CALLERS} callers' transactions on one key",
+        "slow": f"transactions of {SLOW_SECONDS * 1000:g} ms beside a quick writer of their key",
+    }
+    for name, case in cases.items():
+        longest = max(waits[name])
+        text = f"{len(waits[name]) / waits['seconds'][0]:,.0f} a second; the longest wait is {longest:.2f} s"
+        rows.append((f"| {case} | {text} | below {HOT_TARGET:g} s |", longest < HOT_TARGET))
+    return rows
 
 
 def _print_commands(modules: Sequence[Path], options: argparse.Namespace, build: str) -> bool:
