@@ -61,7 +61,7 @@ class DataOperations:
             page = data.jobs(wanted, has_errors=is_administrator)
         levels, is_linearizable = data.group.level_status(), not (query.stale or why_stale)
         applied, level = data.group.status().applied, levels.current if levels else 1
-        listing = Listing(*page, node, applied, level, is_linearizable, why_stale)
+        listing = Listing[Any](page[0], page[1], node, applied, level, is_linearizable, why_stale)
         return answer_json(msgspec.to_builtins(listing))  # in ASCII, so it is safe for a terminal
 
 

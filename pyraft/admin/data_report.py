@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
 import msgspec
@@ -21,7 +21,8 @@ def print_listing(what: str, listing: Listing[Any], *, is_json: bool) -> None:
     if is_json:
         print_json(msgspec.to_builtins(listing))
         return
-    lines = list({"keys": _keys, "locks": _locks, "jobs": _jobs}[what](listing.items)) if listing.items else []
+    tables: dict[str, Callable[[list[Any]], Iterable[str]]] = {"keys": _keys, "locks": _locks, "jobs": _jobs}
+    lines = list(tables[what](listing.items)) if listing.items else []
     how = "linearizable, from node" if listing.is_linearizable else "may be stale: the view of node"
     why = f" ({listing.why_stale})" if listing.why_stale else ""
     notes = [f"{how} {listing.node} at index {listing.applied}{why}"]

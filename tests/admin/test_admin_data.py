@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import re
 import shutil
 import time
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from datetime import UTC, datetime
+from pathlib import Path
 
 import pytest
 from admin_cluster import http, operated, patient, pyraft  # noqa: F401
@@ -144,6 +146,8 @@ def test_an_operator_sees_keys_locks_and_jobs(tmp_path):
             metrics = (await http("GET", f"http://{node.admin_address}/metrics"))[1]
             for line in ("keys 2.0", "jobs_failing 2.0", 'job_turn{name="report"} 1.0'):
                 assert f"pyraft_service_{line}\n" in metrics
+            page = (Path(__file__).parents[2] / "docs" / "admin.md").read_text()
+            assert set(re.findall(r"pyraft_service_\w+", metrics)) == set(re.findall(r"pyraft_service_\w+", page))
 
     run(scenario())
 

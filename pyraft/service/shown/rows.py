@@ -73,7 +73,10 @@ def job_row(state: PartsState, name: str, *, has_errors: bool) -> JobRow:
     if (note := state.notes.jobs.get(name)) is not None:
         noted = _turn(note.last, queue, has_errors)
         last = noted if noted.number == state.turns[name] else None  # else an older program has had a turn since
-        failure = noted if noted.outcome in ("failed", "lost") else note.failed and _turn(note.failed, [], has_errors)
+        if noted.outcome in ("failed", "lost"):
+            failure = noted
+        elif note.failed is not None:
+            failure = _turn(note.failed, [], has_errors)
     return JobRow(
         name=_cut(name.removeprefix(JOB_PREFIX)),
         turns=state.turns[name],

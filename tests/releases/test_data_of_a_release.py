@@ -1,0 +1,26 @@
+"""`pyraft keys`, `locks` and `jobs` beside nodes of release 0.3, as real processes."""
+
+import asyncio
+import json
+
+import pytest
+from released_code import THIRD, TODAY, run
+from test_service_of_a_release import SHOP, ShopNodes
+
+pytestmark = pytest.mark.long
+
+
+def test_an_old_node_is_passed_over_and_level_1_shows_what_there_is(tmp_path):
+    with ShopNodes(tmp_path, 2) as nodes:
+        nodes.run(THIRD, 1, 2)
+        asyncio.run(nodes.status())
+        run(TODAY, SHOP, "fill", nodes.addresses, "early")
+        assert "runs release 0.3, which cannot show locks" in nodes.pyraft(TODAY, 1, "locks", code=1)
+
+        asyncio.run(nodes.end("stop", 2))
+        nodes.run(TODAY, 2)
+        asyncio.run(nodes.status(2))
+        locks = json.loads(nodes.pyraft(TODAY, 1, "locks", "early", "--json"))
+        assert (locks["node"], locks["level"], [lock["holder"]["who"] for lock in locks["items"]]) == (2, 1, [""])
+        assert "known from level 2 on" in nodes.pyraft(TODAY, 1, "jobs")
+        assert nodes.alarms() == []
