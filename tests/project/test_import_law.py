@@ -26,7 +26,7 @@ BESIDE: Final = ("pyraft.command", "pyraft.user_input", "pyraft.pem_files", "pyr
 RUN: Final = ("pyraft.__main__", "pyraft.serve_command", "pyraft.examples")
 """Only commands start these."""
 
-OPEN_MODULES: Final = ("pyraft.host.backup", "pyraft.host.support")
+OPEN_MODULES: Final = ("pyraft.host.backup", "pyraft.host.support", "pyraft.admin.support")
 """Public modules within these packages, which those above may import too."""
 
 STANDARD: Final = sys.stdlib_module_names | {"annotationlib"}
@@ -39,6 +39,7 @@ EXTRAS: Final = {
     "pyraft.host.log.rocksdb": {"rocksdict"},
     "pyraft.host.durable_rocksdb": {"rocksdict"},
     "pyraft.service": {"msgspec"},
+    "pyraft.service.shown.metrics": {"prometheus_client"},
 }
 """Modules that an extra is for, and what it installs. Nothing loads them before they are asked for."""
 

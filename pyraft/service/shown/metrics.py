@@ -8,8 +8,8 @@ from typing import Final
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
-from pyraft.admin.data import JobRow
-from pyraft.admin.metrics import Row, Values, metric_families
+from pyraft.admin import JobRow, metric_families
+from pyraft.admin.support import Row, Values
 from pyraft.service.parts.notes import Ending
 from pyraft.service.parts.state import MAX_BYTES, PartsState
 from pyraft.service.shown.rows import job_row

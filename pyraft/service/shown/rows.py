@@ -8,8 +8,8 @@ from typing import Final, Literal
 
 import msgspec
 
-from pyraft.admin.data import Claimant, JobRow, KeyRow, LockRow, TurnRow
-from pyraft.admin.paging import Wanted, cursor_of
+from pyraft.admin import Claimant, JobRow, KeyRow, LockRow, TurnRow
+from pyraft.admin.support import Wanted, cursor_of
 from pyraft.host import Group
 from pyraft.service.parts.notes import Ending, TurnNote
 from pyraft.service.parts.state import _JOB, _KEY, _LOCK, PartsState
