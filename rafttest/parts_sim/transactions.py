@@ -75,7 +75,11 @@ class _Recorder:
 
     async def read_many(self) -> None:
         """Read keys that nobody writes. Those who have read many find out in another way what has changed."""
-        await asyncio.gather(*(self._tx.get(_CELLS, f"none/{number}") for number in range(_MANY)))
+
+        async def read(number: int) -> None:
+            await self._tx.get(_CELLS, f"none/{number}")
+
+        await asyncio.gather(*map(read, range(_MANY)))
 
     def set(self, key: str, ttl: float | None = None, expiry: float | None = None) -> None:
         cell = self._attempt.writes[TABLES + key] = Cell(self._attempt.number, expiry)

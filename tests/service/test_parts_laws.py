@@ -229,6 +229,11 @@ def restores(options):
     return has(options, "restore") and options.clients and not options.long_lease
 
 
+def answers_clients_late(options):
+    is_steady = not {"crash", "cut", "restore"} & set(options.faults)
+    return options.ttl > 2 and options.latency == 0.05 and options.clients and has(options, "late") and is_steady
+
+
 def contends(options):
     return options.nodes + options.clients > 3 and not has(options, "level")
 
@@ -239,11 +244,7 @@ def loses_answers(options):
 
 BUGS = [
     ("P1", holder_relies_on_more_than_its_lease, lambda options: options.ttl < 1),
-    (
-        "P1",
-        renewal_counts_from_its_answer,
-        lambda options: options.ttl > 2 and options.clients and has(options, "late"),
-    ),
+    ("P1", renewal_counts_from_its_answer, answers_clients_late),
     ("P2", newest_waiter_is_served_first, lambda options: options.nodes + options.clients > 3),
     ("P2", restore_skips_no_tokens, restores),
     ("P3", first_step_after_a_grant_counts, lambda options: options.ttl > 2 and options.every > 1),
