@@ -8,8 +8,9 @@ every write to a disk; PySyncObj syncs nothing.
 `--only watches`: the leader's processor time for a write beside 2,000 idle watches, its own or those of a client in
 another process, against one without. `--only large`: elections and the longest wait of a write, while a state of
 300,000 records is written to and makes snapshots. `--only tail`: the p99.9 of 16 callers' writes to 100,000 records;
-with `--before`, beside that of another checkout. `--only transactions`: a transaction that reads and writes a record,
-against a command; the longest wait on one hot key; and that of a slow transaction beside a quick writer.
+with `--before`, beside that of another checkout. `--only transactions`: a transaction that reads a key and writes the
+command's 16 bytes, against that command, and beside them one that changes a dataclass; the longest wait on one hot key;
+and that of a slow transaction beside a quick writer.
 """
 
 from __future__ import annotations
@@ -287,6 +288,12 @@ async def run_tail(options: argparse.Namespace) -> None:
 
 
 TABLE: Final = Table("records/", Record)
+VALUES: Final = Table("values/", bytes)
+
+
+async def _replace(tx: Transaction, key: str) -> None:
+    await tx.get(VALUES, key)
+    tx.set(VALUES, key, VALUE)
 
 
 async def _touch(tx: Transaction, key: str, pause: float = 0.0) -> None:
@@ -318,9 +325,10 @@ async def run_transactions(options: argparse.Namespace) -> None:
             await _lead(service.node.group)
             ways: dict[str, Write] = {
                 "command": lambda key: service.call(Typed.put, key, VALUE),
-                "transaction": lambda key: service.transact(_touch, key),
+                "transaction": lambda key: service.transact(_replace, key),
+                "record": lambda key: service.transact(_touch, key),
             }
-            seconds = min(options.seconds, 6 / options.rounds)
+            seconds = min(options.seconds, 4.5 / options.rounds)
             rates: Rates = {str(waiting): {name: [] for name in ways} for waiting in TRANSACTION_CALLERS}
             for write in ways.values():
                 await rate(write, max(TRANSACTION_CALLERS), seconds / 2)
@@ -466,8 +474,12 @@ def _transaction_rows(modules: Sequence[Path], options: argparse.Namespace) -> l
     waits = found.pop("waits")
     for waiting, rates in found.items():
         ours, theirs = rates["transaction"], rates["command"]
-        ratio = statistics.median(one / other for one, other in zip(ours, theirs, strict=True))
+        ratio, of_record = (
+            statistics.median(one / other for one, other in zip(some, theirs, strict=True))
+            for some in (ours, rates["record"])
+        )
         text = f"{statistics.median(ours):,.0f} a second, {ratio:.2f} of a command's {statistics.median(theirs):,.0f}"
+        text += f"; with a dataclass {of_record:.2f}"
         case = f"transactions without contention, {waiting} waiting"
         rows.append((f"| {case} | {text} | at least {TRANSACTIONS_TARGET} |", ratio >= TRANSACTIONS_TARGET))
     cases = {

@@ -62,6 +62,12 @@ class Caller(ABC):
         whether a command may have been applied.
         """
 
+    def look(self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs) -> Awaitable[R]:
+        """For the ready-made parts: as `call`, for a query of level 2 whose result shares nothing that can change with
+        the state. A node spares it the way through bytes.
+        """
+        return self.call(method, *args, **kwargs)
+
     async def call_held(
         self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs
     ) -> tuple[R] | None:

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AsyncExitStack, suppress
 from contextvars import ContextVar, copy_context
 from threading import get_ident
-from typing import Any, Concatenate, Final
+from typing import Any, Concatenate, Final, cast
 
 from pyraft.host import (
     ClientLimits,
@@ -109,6 +109,13 @@ class Node(AsyncParts):
         found = self._find(method)
         result: R = found.result(await self._send(found, found.encode(args, kwargs)))
         return result
+
+    async def look(self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """See `Caller`."""
+        if not self._version or self.machine.format_level < 2 or get_ident() != self._thread:
+            return await self.call(method, *args, **kwargs)
+        await self.group.read()
+        return method(cast(S, self.machine.states["parts"]), *args, **kwargs)
 
     def _send(self, method: Method, request: bytes) -> Awaitable[bytes]:
         """Return what awaits the reply. Each coroutine on the way of a command would cost a few percent."""

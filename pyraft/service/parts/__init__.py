@@ -17,8 +17,8 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from functools import cached_property
-from typing import Concatenate, Final, TypeVar, overload
+from functools import cached_property, partial
+from typing import Concatenate, Final, TypeVar, cast, overload
 
 from pyraft.blocks import Held
 from pyraft.service.callers import BlockingCaller, Caller, LocalNode, P, R, Tasks
@@ -31,7 +31,13 @@ from pyraft.service.parts.state import PartsState
 from pyraft.service.parts.table import Table, V
 from pyraft.service.parts.table_keys import BlockingTableKeys, TableKeys
 from pyraft.service.parts.timing import keep_time, milliseconds, share_time
-from pyraft.service.parts.transactions import BlockingTransaction, Transaction, transact, transact_blocking
+from pyraft.service.parts.transactions import (
+    BlockingTransaction,
+    Transaction,
+    run_function,
+    transact_blocking,
+    until_committed,
+)
 from pyraft.service.state import State
 
 J = TypeVar("J", bound=Job)
@@ -60,7 +66,8 @@ class AsyncParts(Caller):
 
         Raises ContentionError, LockLostError, TransactionTooLargeError, KeysFullError, and as `call`.
         """
-        return await transact(self._queues, function, args, kwargs)
+        queues = self._queues
+        return (await until_committed(queues, partial(run_function, queues.caller, function, args, kwargs)))[0]
 
     def lock(self, name: str, *, ttl: float = 10.0, timeout: float | None = None) -> AbstractAsyncContextManager[Held]:
         """Wait for the lock `name`, and hold it for an `async with` block. It is renewed meanwhile.
@@ -177,4 +184,4 @@ class ServiceParts(AsyncParts, Tasks):
 
     @property
     def _queues(self) -> Queues:
-        return node._queues if isinstance(node := self.local, AsyncParts) else Queues(self._locks)
+        return cast(AsyncParts, self.local)._queues

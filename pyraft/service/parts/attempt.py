@@ -24,6 +24,8 @@ from pyraft.service.parts.values import Codec
 
 _FEW: Final = 16
 """So many keys are cheaper to send along than to ask for the changes."""
+_SURELY_SMALL: Final = commits.MAX_COMMIT_BYTES // 8
+"""So many characters and bytes are within the limit, whatever UTF-8 and MessagePack add."""
 
 Listing = tuple[list[tuple[str, bytes]], str | None, bool]
 """Whole keys with values, the last key that was looked at, and whether more follow."""
@@ -35,6 +37,10 @@ class Rerun(BaseException):
 
 class Attempt:
     """Its coroutines run on the caller's loop; the rest may run in the thread of a blocking caller."""
+
+    # Most transactions have none of these, and each container costs them a percent.
+    _hot: frozenset[str] = frozenset()
+    _fences: tuple[tuple[str, int], ...] = ()
 
     def __init__(self) -> None:
         self.is_open = True
@@ -56,13 +62,12 @@ class Attempt:
         """For each key and prefix that was asked for: the length of its table's prefix."""
         self._wanted: dict[str, int] = {}
         self._reading = asyncio.Lock()
-        self._hot: set[str] = set()
         self._writes: dict[str, Write] = {}
         self._written_bytes = 0
-        self._records: dict[str, Codec] = {}
-        """The writes that keep the unknown fields of what they replace."""
-        self._deleted: set[str] = set()
-        self._fences: dict[tuple[str, int], None] = {}
+        self._size = 0
+        """The characters of the keys that were read, and the bytes that unknown fields have added."""
+        self._records: dict[str, Codec | None] = {}
+        """The writes that keep the unknown fields of what they replace; None for keys that were deleted."""
 
     def check_open(self) -> None:
         """Raise RuntimeError after the end; Rerun after a conflict."""
@@ -70,7 +75,6 @@ class Attempt:
             raise RuntimeError("this transaction has ended; use `tx` only until its function returns")
         if self.conflict is not None:
             raise Rerun
-        self.check_process()
 
     def check_process(self) -> None:
         """Raise RuntimeError in a forked child, which would commit a second time."""
@@ -85,15 +89,14 @@ class Attempt:
         key, codec = whole_key(table, key), codec_of(table)
         length = 0 if ttl is None else milliseconds("ttl", ttl)
         self._write(key, (codec.encode(key, value), length, len(table.prefix)))
-        if codec.has_records and key not in self._deleted:
+        if codec.has_records and self._records.get(key, codec):
             self._records[key] = codec
 
     def delete(self, table: Table[Any], key: str) -> None:
         """See `Transaction.delete`."""
         self.check_open()
         self._write(key := whole_key(table, key), (None, 0, len(table.prefix)))
-        self._records.pop(key, None)
-        self._deleted.add(key)
+        self._records[key] = None
 
     def _write(self, key: str, write: Write) -> None:
         before = self._writes.get(key)
@@ -107,9 +110,9 @@ class Attempt:
         self.check_open()
         if not isinstance(lock, Held):
             raise TypeError(f"expected the value of `with lock(...)`, or `turn.lock`; got {type(lock).__name__}")
-        fence = (lock.name, lock.token)
-        check_count(len(self._fences) + (fence not in self._fences), commits.MAX_FENCES, "fences")
-        self._fences[fence] = None
+        if (fence := (lock.name, lock.token)) not in self._fences:
+            check_count(len(self._fences) + 1, commits.MAX_FENCES, "fences")
+            self._fences += (fence,)
 
     # -- reads
 
@@ -181,9 +184,11 @@ class Attempt:
         elif changed:
             self._take(self._judge(changed))
         _, self._epoch, self.revision, values, found, _, hot = answer
-        self._hot.update(hot)
+        if hot:
+            self._hot = self._hot.union(hot)
         for key, pair in zip(wanted, values, strict=False):
             self._tables[key] = self._wanted.pop(key)
+            self._size += len(key)
             self._values[key], self._keys[key] = pair or (None, 0)
         return found
 
@@ -197,10 +202,10 @@ class Attempt:
         page: tuple[str, str | None, int] | None,
     ) -> commits.Answer:
         try:
-            answer = await read(caller, reads, fences, since, wanted, page)
+            answer = await caller.look(PartsState.read, reads, fences, since, wanted, page)
         except HostError as error:
-            self.failure = error
-            raise
+            self.failure = _without_effect(error)
+            raise self.failure from error.__cause__
         self._take(answer[0])
         return answer
 
@@ -220,7 +225,7 @@ class Attempt:
     def _take(self, verdict: Verdict) -> None:
         """Raise Rerun or LockLostError unless all is well."""
         outcome, name = verdict
-        if outcome is Outcome.DONE:
+        if not outcome:
             return
         if outcome is Outcome.FENCE_LOST:
             raise LockLostError(f"the lock {name!r} is not held any more, so the transaction has no effect")
@@ -247,16 +252,25 @@ class Attempt:
         """Apply the writes. `queued`, `locked`: the names at which it has its turn in this process, and in the cluster.
         `has_queue`: whether others of this process wait at a name. Raises Rerun, LockLostError, and as `call`.
         """
-        async with self._reading:  # a read that the function has left behind must not report a conflict afterwards
-            if self.conflict is not None:
-                raise Rerun
+        if self._reading.locked():  # a read that the function has left behind must not report a conflict afterwards
+            async with self._reading:
+                pass
+        if self.conflict is not None:
+            raise Rerun
         fences, writes = list(self._fences), self._writes
         if not writes:
             await self._ask(caller, (0, {}, []), fences, 0, {}, None)
             return
         if self._records:
-            await self._keep_unknown_fields(caller)
-        commits.check_limits(reads := self._reads(), fences, writes, locked)
+            self._wanted = {
+                key: writes[key][2] for key, codec in self._records.items() if codec and key not in self._values
+            }
+            while self._wanted:
+                await self._fetch(caller)
+            self._keep_unknown_fields()
+        reads = self._reads()
+        if fences or locked or self._ranges or self._size + self._written_bytes > _SURELY_SMALL:
+            commits.check_limits(reads, fences, writes, locked)
         for key, write in writes.items() if self._hot or has_queue else ():
             if (name := commits.hot_name(key, write[2], locked, self._hot.__contains__)) is not None:
                 self._take((Outcome.HOT, name))
@@ -267,33 +281,28 @@ class Attempt:
         self._take(verdict)
         self.revision = revision
 
-    async def _keep_unknown_fields(self, caller: Caller) -> None:
+    def _keep_unknown_fields(self) -> None:
         writes = self._writes
-        if unread := {key: writes[key][2] for key in self._records if key not in self._values}:
-            self._wanted = unread
-            while self._wanted:
-                await self._fetch(caller)
         for key, codec in self._records.items():
             data, ttl, table = writes[key]
-            if (stored := self._values[key]) is not None and data is not None:
-                writes[key] = (keep_unknown(codec, stored, data), ttl, table)
+            if codec and data is not None and (stored := self._values[key]) is not None:
+                writes[key] = (kept := keep_unknown(codec, stored, data), ttl, table)
+                self._size += len(kept) - len(data)
 
 
-async def read(
-    caller: Caller,
-    reads: Reads,
-    fences: Fences,
-    since: int,
-    wanted: dict[str, int],
-    page: tuple[str, str | None, int] | None,
-) -> commits.Answer:
-    """Call `PartsState.read`. Nothing comes of a read later, whatever has become of the call."""
+async def find(caller: Caller, *keys: str) -> list[tuple[bytes, int] | None]:
+    """Return the values and revisions of the first whole keys, outside a transaction. Raises as `call`."""
     try:
-        return await caller.call(PartsState.read, reads, fences, since, wanted, page)
-    except NotServedError as error:
-        if error.may_still_happen:
-            raise NotServedError(error.reason, may_still_happen=False) from error.__cause__
-        raise
+        return (await caller.look(PartsState.read, (0, {}, []), [], 0, dict.fromkeys(keys, 0), None))[3]
+    except HostError as error:
+        raise _without_effect(error) from error.__cause__
+
+
+def _without_effect(error: HostError) -> HostError:
+    """Nothing comes of a read later, whatever has become of the call."""
+    if isinstance(error, NotServedError) and error.may_still_happen:
+        return NotServedError(error.reason, may_still_happen=False)
+    return error
 
 
 def _covers(span: tuple[str, str | None, str | None], key: str) -> bool:

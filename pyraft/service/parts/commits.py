@@ -71,8 +71,9 @@ def check_count(count: int, most: int, what: str) -> None:
 def check_limits(reads: Reads, fences: Fences, writes: dict[str, Write], held: Collection[str]) -> None:
     """Raise TransactionTooLargeError. To write a record is to read it too, so there may be more keys than reads."""
     _, keys, ranges = reads
-    check_count(len(keys) + len(ranges), MAX_READS + MAX_WRITES, "reads")
-    check_count(len(writes), MAX_WRITES, "writes")
+    if len(keys) + len(ranges) > MAX_READS or len(writes) > MAX_WRITES:
+        check_count(len(keys) + len(ranges), MAX_READS + MAX_WRITES, "reads")
+        check_count(len(writes), MAX_WRITES, "writes")
     texts = [*keys, *writes, *held]
     if ranges or fences or held:
         check_count(len(fences) + len(held), 2 * MAX_FENCES, "fences")

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from pyraft.host import HostError, NotServedError
-from pyraft.service.parts.attempt import Attempt, Rerun, read
+from pyraft.service.parts.attempt import Attempt, Rerun, find
 from pyraft.service.parts.commits import HOT
 from pyraft.service.parts.errors import ContentionError, LocksFullError
 from pyraft.service.parts.locks import Locks
@@ -47,7 +47,7 @@ class Queues:
     async def check_level(self) -> None:
         """Raise VersionError unless the service has tables."""
         if not self._has_level:
-            await read(self.caller, (0, {}, []), [], 0, {}, None)
+            await find(self.caller)
             self._has_level = True
 
     def __bool__(self) -> bool:
@@ -111,9 +111,11 @@ class Turns:
     async def commit(self, attempt: Attempt) -> None:
         """Commit, or leave the conflict in `attempt`."""
         queues, names = self._queues, list(self._names)
-        with suppress(Rerun):
-            locked = names if self._locked else []
+        locked = names if self._locked else []
+        try:  # noqa: SIM105 - `suppress` costs each transaction a few percent
             await attempt.commit(queues.caller, names, locked, queues.has_queue if queues else None)
+        except Rerun:
+            pass
 
     async def wait(self, attempt: Attempt) -> None:
         """After a conflict: return when it is time for the next attempt. Raises ContentionError, and as `call`."""

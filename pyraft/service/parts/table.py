@@ -39,6 +39,8 @@ def codec_of(table: Table[Any]) -> Codec:
 
 def whole_key(table: Table[Any], key: str) -> str:
     """Return a key with the prefix of its table. Raises TypeError, ValueError."""
+    if type(table) is Table and type(key) is str and key.isascii():
+        return table.prefix + key
     codec_of(table)
     return table.prefix + checked_text("a key", key)
 

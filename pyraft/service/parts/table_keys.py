@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any, Generic, TypeVar, overload
 
 from pyraft.service.callers import BlockingCaller, Caller
-from pyraft.service.parts.attempt import Attempt, read
+from pyraft.service.parts.attempt import Attempt, find
 from pyraft.service.parts.blocking import BlockingWatch
 from pyraft.service.parts.contention import Queues
 from pyraft.service.parts.errors import ConflictError
@@ -43,7 +43,7 @@ class TableKeys(Generic[V]):
     async def find(self, key: str) -> Item[V] | None:
         """Return the value of `key` with its revision; None if it is absent."""
         key = whole_key(self._table, key)
-        found = (await read(self._caller, (0, {}, []), [], 0, {key: 0}, None))[3][0]
+        (found,) = await find(self._queues().caller, key)
         return None if found is None else Item(self._codec.decode(key, found[0]), found[1])
 
     async def items(self, prefix: str = "", *, after: str | None = None, limit: int | None = None) -> Items[V]:

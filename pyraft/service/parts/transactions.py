@@ -90,10 +90,12 @@ class Transaction(_Writes):
 
     def _close_forgotten(self) -> bool:
         """Return True if a read was never begun."""
-        forgotten = [read for read in self._reads if inspect.getcoroutinestate(read) == inspect.CORO_CREATED]
-        for read in forgotten:
-            read.close()
-        return bool(forgotten)
+        is_forgotten = False
+        for read in self._reads:
+            if inspect.getcoroutinestate(read) == inspect.CORO_CREATED:
+                read.close()
+                is_forgotten = True
+        return is_forgotten
 
 
 class BlockingTransaction(_Writes):
@@ -158,30 +160,25 @@ def run_without_effect(client: BlockingCaller, work: Callable[[Any], Coroutine[A
         raise
 
 
-async def transact(queues: Queues, function: Callable[..., Awaitable[R]], args: Any, kwargs: Any) -> R:
-    """See `AsyncParts.transact`."""
+async def run_function(
+    caller: Caller, function: Callable[..., Awaitable[R]], args: Any, kwargs: Any, attempt: Attempt
+) -> R:
+    """Run the function of `AsyncParts.transact` once."""
     _check_not_nested()
-
-    async def run(attempt: Attempt) -> R:
-        tx, token = Transaction(queues.caller, attempt), _RUNNING.set(attempt)
-        try:
-            if not inspect.isawaitable(running := function(tx, *args, **kwargs)):
-                raise TypeError(f"expected `async def`, got {function!r}; a plain `def` is for the blocking client")
-            result = await running
-        except Exception as error:
-            if attempt.conflict is None and tx._close_forgotten():
-                error.add_note(_NOT_AWAITED)
-            raise
-        finally:
-            with suppress(ValueError):  # the coroutine is being destroyed, in another context
-                _RUNNING.reset(token)
+    tx, token = Transaction(caller, attempt), _RUNNING.set(attempt)
+    try:
+        if not inspect.isawaitable(running := function(tx, *args, **kwargs)):
+            raise TypeError(f"expected `async def`, got {function!r}; a plain `def` is for the blocking client")
+        result = await running
+    except Exception as error:
         if attempt.conflict is None and tx._close_forgotten():
-            raise RuntimeError(_NOT_AWAITED)
-        return result
-
-    result, attempt = await until_committed(queues, run)
-    if not attempt.revision:
-        await queues.check_level()
+            error.add_note(_NOT_AWAITED)
+        raise
+    finally:
+        if _RUNNING.get() is attempt:  # unless the coroutine is being destroyed, in another context
+            _RUNNING.reset(token)
+    if attempt.conflict is None and tx._close_forgotten():
+        raise RuntimeError(_NOT_AWAITED)
     return result
 
 
@@ -204,6 +201,8 @@ async def until_committed(queues: Queues, run: Callable[[Attempt], Awaitable[R]]
             if _is_ready(attempt):
                 await turns.commit(attempt)
             if attempt.conflict is None:
+                if not attempt.revision:
+                    await queues.check_level()
                 return result, attempt
             if task and task.cancelling() > cancelling:  # the function has swallowed it, perhaps with the conflict
                 raise asyncio.CancelledError

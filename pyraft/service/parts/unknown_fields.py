@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec.msgpack import decode, encode
 
-from pyraft.service.parts.values import Codec, difference, fields_of
+from pyraft.service.parts.values import Codec, difference, field_names
 
 
 def keep_unknown(codec: Codec, stored: bytes, data: bytes) -> bytes:
@@ -35,7 +35,7 @@ def _keep_of_misfit(codec: Codec, stored: bytes, data: bytes) -> bytes:
     """The stored value cannot be read, as with a new member of an enum: keep its other top-level fields."""
     with suppress(Exception):
         value, old, new = codec.load(data), decode(stored), decode(data)
-        if fields_of(value) is not None and old.keys() & new.keys():
+        if field_names(value.__class__) is not None and old.keys() & new.keys():
             return _checked(codec, value, data, new, old | new)
     return data
 

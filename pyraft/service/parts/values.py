@@ -7,11 +7,12 @@ import inspect
 import typing
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import partial
+from functools import lru_cache, partial
 from importlib import import_module
 from typing import Any, Final
 
 import msgspec
+from msgspec import UNSET
 from msgspec import inspect as info
 from msgspec.msgpack import Decoder, Encoder, decode
 
@@ -62,8 +63,6 @@ class Codec:
 
     def encode(self, key: str, value: object) -> bytes:
         """Return the bytes of a value. Raises TypeError unless they decode to the same."""
-        if inspect.iscoroutine(value):
-            raise TypeError(f"the value for the key {key!r} is a coroutine; an `await` is missing")
         problem = ""
         for encode in self._encoders:
             try:
@@ -75,6 +74,8 @@ class Codec:
                 problem = problem or f"value{found}"
             except Exception as error:  # also of a validator
                 problem = problem or str(error)
+        if inspect.iscoroutine(value):
+            problem = "it is a coroutine; an `await` is missing"
         raise TypeError(f"the value for the key {key!r} cannot be stored as {self._name}: {problem}")
 
     def is_form_of(self, data: bytes, value: object) -> bool:
@@ -96,21 +97,21 @@ def difference(given: Any, back: Any) -> str:
     """Return the path at which a value has not come back equal and of its class, and how; empty if there is none. A
     whole number may come back as an equal float.
     """
-    kind = type(given)
+    kind: Any = type(given)
     if kind is not type(back) and (kind, type(back)) != (int, float):
         return f" is a {kind.__name__}, and would come back as a {type(back).__name__}"
     if kind in _PLAIN:
         return "" if given == back else " would come back as another value"
-    if (fields := fields_of(given)) is not None:
-        others = fields_of(back) or {}
-        for name in {**fields, **others}:
-            if found := difference(fields.get(name, msgspec.UNSET), others.get(name, msgspec.UNSET)):
-                return f".{name}{found}"
-        return ""
-    if isinstance(given, list | tuple) and len(given) == len(back):
-        for index, pair in enumerate(zip(given, back, strict=True)):
-            if found := difference(*pair):
+    if isinstance(given, (list, tuple)) and len(given) == len(back):
+        for index, one in enumerate(given):
+            if found := difference(one, back[index]):
                 return f"[{index}]{found}"
+        return ""
+    if (names := field_names(kind)) is not None:
+        for name in names:
+            one, other = getattr(given, name, UNSET), getattr(back, name, UNSET)
+            if one is not other and (found := difference(one, other)):
+                return f".{name}{found}"
         return ""
     if isinstance(given, dict | set | frozenset) and len(given) == len(back):
         keys = {key: key for key in back}
@@ -122,16 +123,15 @@ def difference(given: Any, back: Any) -> str:
     return "" if given == back else " would come back as another value"
 
 
-def fields_of(value: Any) -> dict[str, Any] | None:
-    """Return the fields of a struct, a dataclass or a model; None for anything else."""
-    kind = type(value)
-    if isinstance(value, msgspec.Struct):
-        return msgspec.structs.asdict(value)
+@lru_cache(maxsize=1024)
+def field_names(kind: Any) -> tuple[str, ...] | None:
+    """Return the attributes that make up a struct, a dataclass or a model; None for any other class."""
+    if issubclass(kind, msgspec.Struct):
+        return tuple(kind.__struct_fields__)
     if dataclasses.is_dataclass(kind):
-        return {field.name: getattr(value, field.name, msgspec.UNSET) for field in dataclasses.fields(kind)}
+        return tuple(field.name for field in dataclasses.fields(kind))
     if hasattr(kind, "__pydantic_fields_set__"):
-        fields = {name: getattr(value, name) for name in kind.model_fields}
-        return fields | (value.__pydantic_extra__ or {}) | (value.__pydantic_private__ or {})
+        return (*kind.model_fields, "__pydantic_extra__", "__pydantic_private__")
     return None
 
 
