@@ -10,5 +10,6 @@ Real nodes and clients run on the virtual cluster of `rafttest.service`. One see
     records       the values of the tables, and what each request of the log does to them
     serial        the laws of transactions
     faults        what goes wrong
+    failing       a second cluster, whose commands fail
     run           one seed from beginning to end
 """

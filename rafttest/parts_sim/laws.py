@@ -38,6 +38,10 @@ LAWS: Final[Mapping[str, str]] = {
     "P22": "an acknowledged commit is in the log, and each later transaction sees it",
     "P23": "a fenced commit is applied only while its token holds the lock",
     "P24": "without faults, a slow transaction commits although others keep writing its key",
+    "P25": "no command that was acknowledged, or that a query has shown, is skipped",
+    "P26": "a command that was reported as skipped has no effect, not even in part",
+    "P27": "members stay equal when a command fails on one, some or all of them",
+    "P28": "a command that fails on all members is skipped within a second; corrected programs always go on",
 }
 
 COVERAGE_POINTS: Final[Mapping[str, str]] = {
@@ -68,6 +72,9 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "transactions refused for the level": "one came at level 1",
     "commits with an unknown outcome": "transact raised an error with may_still_happen",
     "commits fenced off": "a transaction whose lock was released raised LockLostError",
+    "commands skipped": "one has failed on every member, and its caller got CommandError",
+    "faults while a command waits for its verdict": "a node was killed, paused or deployed then",
+    "nodes stopped by a command that could not be skipped": "another member had run it, or may have",
     "records expired": "a key that a transaction had written with a ttl has expired",
     "slow transactions on a hot key": "one has committed beside a quick writer in another process",
 }

@@ -7,6 +7,7 @@ from contextlib import nullcontext
 from itertools import count, islice
 
 import pytest
+import test_failing_laws
 
 from pyraft.blocks import History, Keyspace, Leases, now
 from pyraft.service import NotServedError
@@ -289,7 +290,7 @@ BUGS = [
 
 
 def test_each_law_has_a_planted_bug():
-    assert {law for law, _, _ in BUGS} == LAWS.keys()
+    assert {law for law, _, _ in (*BUGS, *test_failing_laws.BUGS)} == LAWS.keys()
 
 
 @pytest.mark.long
