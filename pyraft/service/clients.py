@@ -11,7 +11,7 @@ import atexit
 import os
 import weakref
 from collections.abc import Callable, Coroutine, Sequence
-from contextlib import AbstractContextManager, suppress
+from contextlib import suppress
 from functools import partial
 from random import random
 from typing import Any, Concatenate, Final
@@ -19,9 +19,7 @@ from typing import Any, Concatenate, Final
 from pyraft.host import Client, NotServedError, TlsFiles
 from pyraft.service.callers import P, R, S
 from pyraft.service.parts import STATES, AsyncParts, BlockingParts
-from pyraft.service.parts.blocking_turn import BlockingTurn
 from pyraft.service.parts.contention import Queues
-from pyraft.service.parts.jobs import Turn
 from pyraft.service.port import error_of
 from pyraft.service.schema import GROUP, Schema
 from pyraft.service.settings import addresses_from_env, tls_from_env
@@ -279,12 +277,6 @@ class BlockingClient(BlockingParts):
         if self._is_closed:
             raise NotServedError(_CLOSED, may_still_happen=False)
         return thread.run(work)
-
-    def turn(
-        self, name: str, *, every: float | None = None, ttl: float = 5.0, interrupt: bool = True
-    ) -> AbstractContextManager[Turn]:
-        """As `AsyncParts.turn`, for a `with` block. `interrupt`: as in `lock`."""
-        return BlockingTurn(self, name, every, ttl, interrupt)
 
     @property
     def _queues(self) -> Queues:

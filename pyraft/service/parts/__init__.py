@@ -23,6 +23,7 @@ from typing import Concatenate, Final, TypeVar, cast, overload
 from pyraft.blocks import Held
 from pyraft.service.callers import BlockingCaller, Caller, LocalNode, P, R, Tasks
 from pyraft.service.parts.blocking import BlockingHold, BlockingKeys
+from pyraft.service.parts.blocking_turn import BlockingTurn
 from pyraft.service.parts.contention import Queues
 from pyraft.service.parts.jobs import Job, Turn, name_job, run_job, take_turn
 from pyraft.service.parts.keys import Keys
@@ -132,9 +133,7 @@ class BlockingParts(BlockingCaller):
         self, name: str, *, every: float | None = None, ttl: float = 5.0, interrupt: bool = True
     ) -> AbstractContextManager[Turn]:
         """As `AsyncParts.turn`, for a `with` block. `interrupt`: as in `lock`."""
-        return BlockingHold(
-            self, lambda client, thread: take_turn(client._locks, name, every, ttl, owner=thread), interrupt
-        )
+        return BlockingTurn(self, name, every, ttl, interrupt)
 
 
 class ServiceParts(AsyncParts, Tasks):
