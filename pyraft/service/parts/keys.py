@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, Generic
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 import msgspec
 
@@ -21,13 +21,9 @@ from pyraft.service.parts.timing import milliseconds
 from pyraft.service.parts.waiting import wait_for
 from pyraft.service.value_types import check_depth
 
-if TYPE_CHECKING:
-    from typing_extensions import TypeVar
-
+if TYPE_CHECKING:  # a bare `Item` stays valid; Python itself takes a default only from 3.13 on
     V = TypeVar("V", default=Any)
 else:
-    from typing import TypeVar
-
     V = TypeVar("V")
 
 Decode = Callable[[str, bytes], Any]
