@@ -596,3 +596,18 @@ def test_a_call_waits_for_the_last_founder(pick, function):
         await call
 
     run(main())
+
+
+async def test_that_a_page_has_more_is_part_of_what_was_read(raft_cluster):
+    nodes, doctors = await raft_cluster(Service()), Table("doctors/", int)
+    for name in "ab":
+        await nodes[1].table(doctors).set(name, 1)
+
+    async def leave(tx, name, seconds):
+        page = await tx.items(doctors, limit=1)
+        await asyncio.sleep(seconds)
+        if page.more:
+            tx.delete(doctors, name)
+
+    await asyncio.gather(nodes[1].transact(leave, "a", 0.5), nodes[2].transact(leave, "b", 0.1))
+    assert await nodes[1].table(doctors).items() == {"a": 1}

@@ -1,5 +1,6 @@
 """What a type checker makes of tables. It is checked and not run; each `ignore` marks a mistake that must be found."""
 
+import asyncio
 from dataclasses import dataclass
 from typing import Any, assert_type
 
@@ -46,3 +47,7 @@ async def use(app: Service, client: BlockingClient) -> None:
     await app.transact(buy, 1)  # type: ignore[arg-type]
     await app.transact(count, "a")  # type: ignore[arg-type]
     await app.table(orders).set("a", 1)  # type: ignore[arg-type]
+
+
+async def reads_in_a_list(tx: Transaction, table: Table[int]) -> None:
+    print([await tx.get(table, key) for key in "ab"], await asyncio.gather(tx.get(table, "a"), tx.get(table, "b")))

@@ -164,14 +164,15 @@ class Attempt:
         most = commits.MAX_RANGE_KEYS + 1
         page = await self._fetch(caller, (prefix, after, min(limit or most, most)))
         assert page is not None
-        pairs, newest, more = page
-        if (span := (prefix, after, pairs[-1][0] if more else None)) not in self._ranges:
+        pairs, newest, following = page
+        if (span := (prefix, after, following)) not in self._ranges:
+            count = len(pairs) + (following is not None)
             self._check_reads()
-            check_count(self._range_keys + len(pairs), commits.MAX_RANGE_KEYS, "keys in the ranges that it reads")
-            self._ranges[span] = (*span, len(pairs), newest)
-            self._range_keys += len(pairs)
+            check_count(self._range_keys + count, commits.MAX_RANGE_KEYS, "keys in the ranges that it reads")
+            self._ranges[span] = (*span, count, newest)
+            self._range_keys += count
             self._values.update(pairs)
-        return pairs, more
+        return pairs, following is not None
 
     async def _fetch(self, caller: Caller, page: tuple[str, str | None, int] | None = None) -> Page | None:
         """Read the first of the wanted keys, and a page. Raises Rerun."""

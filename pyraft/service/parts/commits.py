@@ -39,8 +39,9 @@ Write = tuple[bytes | None, Annotated[int, msgspec.Meta(ge=0, le=_LONGEST_TTL)],
 """A value, or None to delete; its ttl, or 0; the length of the table's prefix in the key."""
 Fences = list[tuple[str, Count]]
 """Names of locks, each with the token that must hold it."""
-Page = tuple[list[tuple[str, bytes]], int, bool]
-"""Keys with values, their newest revision, and whether more follow."""
+Page = tuple[list[tuple[str, bytes]], int, str | None]
+"""Keys with values, the newest revision, and the key that follows, if any. That one belongs to the range that is read,
+since it shows that there are more."""
 
 
 class Outcome(IntEnum):
@@ -130,12 +131,12 @@ def page_of(keys: Keyspace, prefix: str, after: str | None, limit: int) -> Page:
     pairs: list[tuple[str, bytes]] = []
     size = newest = 0
     for name in _names(keys, prefix, after, None):
-        if size >= PAGE_BYTES or len(pairs) == limit:
-            return pairs, newest, True
         value, revision, _ = keys.pairs[name]
+        if size >= PAGE_BYTES or len(pairs) == limit:
+            return pairs, max(newest, revision), name.decode()
         pairs.append((name.decode(), value))
         size, newest = size + _ITEM_BYTES + len(name) + len(value), max(newest, revision)
-    return pairs, newest, False
+    return pairs, newest, None
 
 
 def changed_since(keys: Keyspace, revision: int) -> list[str] | None:

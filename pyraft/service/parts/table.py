@@ -8,9 +8,16 @@ from typing import Any, Generic, TypeVar, overload
 from pyraft.service.parts.values import Codec
 
 V = TypeVar("V")
+V_co = TypeVar("V_co", covariant=True)
 
 
-class Table(Generic[V]):
+class Readable(Generic[V_co]):
+    """A table that is only read. With an invariant one, mypy refuses `get` in a list or in `gather`."""
+
+    prefix: str
+
+
+class Table(Readable[V]):
     """The keys that begin with `prefix`, whose values are of `type`: `Table("orders/", Order)`. It holds no data.
 
     `type`: a pydantic model, a dataclass, a `msgspec.Struct`, or what else msgspec knows, such as `set[str]`. A union

@@ -17,7 +17,7 @@ from pyraft.service.callers import BlockingCaller, Caller
 from pyraft.service.parts.attempt import Attempt, Listing, Rerun
 from pyraft.service.parts.contention import Queues, Turns
 from pyraft.service.parts.keys import Items
-from pyraft.service.parts.table import Table, codec_of, whole_key
+from pyraft.service.parts.table import Readable, Table, codec_of, whole_key
 
 D = TypeVar("D")
 R = TypeVar("R")
@@ -60,12 +60,12 @@ class Transaction(_Writes):
         self._reads: list[Coroutine[Any, Any, Any]] = []
 
     @overload
-    def get(self, table: Table[V], key: str) -> Coroutine[Any, Any, V | None]: ...
+    def get(self, table: Readable[V], key: str) -> Coroutine[Any, Any, V | None]: ...
     @overload
     def get(self, table: Table[V], key: str, default: V) -> Coroutine[Any, Any, V]: ...
     @overload
     def get(self, table: Table[V], key: str, default: D) -> Coroutine[Any, Any, V | D]: ...
-    def get(self, table: Table[Any], key: str, default: object = None) -> Coroutine[Any, Any, Any]:
+    def get(self, table: Any, key: str, default: object = None) -> Coroutine[Any, Any, Any]:
         """With `await`: return a copy of the value of `key`, or `default` if it is absent."""
         self._attempt.check_open()
         self._reads.append(read := self._get(table, whole_key(table, key), default))
@@ -107,12 +107,12 @@ class BlockingTransaction(_Writes):
         self._attempt = attempt
 
     @overload
-    def get(self, table: Table[V], key: str) -> V | None: ...
+    def get(self, table: Readable[V], key: str) -> V | None: ...
     @overload
     def get(self, table: Table[V], key: str, default: V) -> V: ...
     @overload
     def get(self, table: Table[V], key: str, default: D) -> V | D: ...
-    def get(self, table: Table[Any], key: str, default: object = None) -> Any:
+    def get(self, table: Any, key: str, default: object = None) -> Any:
         """As `Transaction.get`."""
         key = whole_key(table, key)
         data = self._read(lambda client: self._attempt.get(client, key, len(table.prefix)))
