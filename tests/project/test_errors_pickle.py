@@ -21,8 +21,10 @@ from raftpb.errors import InvalidReason
 SAMPLES = {
     "str": "text",
     "int": 3,
+    "float": 1.5,
     "RefusalCode": "version",
     "bool": True,
+    "list[bytes]": [b"reply"],
     "HTTPStatus": HTTPStatus.CONFLICT,
     "Path": Path("somewhere"),
     "BaseException": OSError("cause"),
