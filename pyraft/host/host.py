@@ -626,7 +626,7 @@ class Host:
         else:
             logger.error(
                 "%s has stopped: %s: %s. The same entries are applied at the next start, so correct `apply` first: it "
-                "must answer a bad request with a reply",
+                "must answer a bad request with a reply. In a service, correct the command that the notes below name",
                 who,
                 failure,
                 failure.error,

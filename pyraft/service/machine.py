@@ -160,8 +160,10 @@ class Machine:
         except NewerVersionError:
             raise
         except Exception as error:
-            if contents.level > 1 and self._is_users_command(requests[len(replies)].data):
-                raise FailedRequestError(replies, error) from error
+            if self._is_users_command(requests[len(replies)].data):
+                if contents.level > 1:
+                    raise FailedRequestError(replies, error) from error
+                error.add_note("it cannot be skipped: the service is at level 1, until all founders run or an upgrade")
             raise
         self.on_apply()
         return replies

@@ -54,7 +54,7 @@ async def fail_beside_a_member_that_is_down(nodes):
     leader = await nodes.leader()
     await pay(leader, 1)
     away.kill()
-    with pytest.raises(NotServedError) as caught:
+    with pytest.raises(NotServedError, match="has failed here with KeyError") as caught:
         await pay(leader, BAD)
     assert caught.value.may_still_happen
     return away, [leader, other]
@@ -121,7 +121,7 @@ def test_it_waits_for_a_member_that_is_down_and_says_so(restarts, caplog):
             assert node.failure is None
             assert f"once it has failed on the members [{away.id}]" in node.node.group.status().why_waiting
             assert f"[{away.id}]" in node.node.group.why_unfit()
-            with pytest.raises(NotServedError):
+            with pytest.raises(NotServedError, match="has failed here with KeyError"):
                 await totals([node])
         await away.restart()
         assert await totals(nodes) == [1, 1, 1]

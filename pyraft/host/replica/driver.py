@@ -232,7 +232,7 @@ class Driver(Duties):
         for question in self.elections.on_ticks(missed, count, due, is_crowded):
             with suppress(StepError):
                 self.step(question)
-        self.requests.on_ticks(missed, count)
+        self.requests.on_ticks(missed, count, self.applier.why_waiting)
         self.sender.on_tick()
         self.transfers.on_ticks(count)
         self.sender.announce_own(ENTRY_REQUESTS, self.applier.pace.level())

@@ -289,7 +289,7 @@ class Outbox:
         self._unsent = self._leaving + self._unsent
         self._leaving = []
 
-    def give_up_late(self, ticks: int) -> None:
+    def give_up_late(self, ticks: int, cause: str = "") -> None:
         """Time passed: give up the requests that have waited too long, and let go of those that were forgotten."""
         self._clock += ticks
         late = []
@@ -301,7 +301,7 @@ class Outbox:
         for pending in late:
             self.timeouts += pending.is_sent and not pending.done.done()
             reason = "it was not committed in time" if pending.is_sent else self.why_waiting
-            self._fail(pending, NotServedError(reason, may_still_happen=pending.is_sent))
+            self._fail(pending, NotServedError(cause or reason, may_still_happen=pending.is_sent))
         waiting = self._waiting  # without a leader, others come and go behind one that stays
         if len(self._unsent) > len(waiting):
             self._unsent = [pending for pending in self._unsent if pending.item.number in waiting]

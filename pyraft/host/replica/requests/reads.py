@@ -131,7 +131,7 @@ class Reads:
         """Let `ask` put another question at once. The answers to earlier ones still count."""
         self._asks_again = bool(self._asked)
 
-    def on_ticks(self, ticks: int, timeout: int) -> None:
+    def on_ticks(self, ticks: int, timeout: int, cause: str = "") -> None:
         """Time passed: ask again after the back-off, which begins with `timeout` ticks, and let readers give up who
         have waited too long.
         """
@@ -149,7 +149,7 @@ class Reads:
         while self._deadlines and (self._deadlines[0][0] <= self._clock or self._deadlines[0][1].done()):
             reader = self._deadlines.popleft()[1]
             if not reader.done():
-                reader.set_exception(NotServedError(self.why_waiting, may_still_happen=False))
+                reader.set_exception(NotServedError(cause or self.why_waiting, may_still_happen=False))
 
     def fail_all(self, reason: str, cause: BaseException | None = None) -> None:
         """Give an error to everybody who waits."""

@@ -131,14 +131,16 @@ class Requests:
 
     # -- time and news
 
-    def on_ticks(self, missed: int, count: int) -> None:
-        """Time passed: requests time out by all that were `missed`; `count` of them count for retries."""
+    def on_ticks(self, missed: int, count: int, cause: str = "") -> None:
+        """Time passed: requests time out by all that were `missed`; `count` of them count for retries. `cause`: why
+        nothing is applied, if that is known; it is the reason in their errors.
+        """
         replica = self._replica
-        self.outbox.give_up_late(missed)
+        self.outbox.give_up_late(missed, cause)
         self._overload.on_ticks(missed)
         if not replica.leads:
             self.retries.on_ticks(count, replica.state.index)
-        self.reads.on_ticks(count, replica.options.election_ticks)
+        self.reads.on_ticks(count, replica.options.election_ticks, cause)
 
     def time_out(self, ticks: int) -> None:
         """So many ticks passed for the requests and reads that wait, and none for the core."""

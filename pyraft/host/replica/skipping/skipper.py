@@ -60,6 +60,8 @@ class Skipper:
         self._announce = announce
         self._rules = Rules((key for key in marks if index_of(key) > state.index), storage.last_index())
         self._skipped: set[int] = set()
+        self._cause = ""
+        """The class of the exception that is waited about, for people. Its text may have the user's data."""
         self._proposed: dict[Verdict, float] = {}
         """When each was proposed last."""
         self._clock = asyncio.get_running_loop().time
@@ -74,11 +76,12 @@ class Skipper:
             return ""
         if not rules.waits_for:
             return "a request has failed, and is being undone"
-        what = f"the request at index {index_of(rules.waits_for)} has failed here"
+        what = f"the request at index {index_of(rules.waits_for)} has failed here{self._cause}"
         if rules.announcement and (lacking := rules.lacking(self._others())):
             return (
-                f"{what}, and is skipped once it has failed on the members {lacking} too: start them, or start any "
-                "member with a corrected program"
+                f"{what}, and is skipped once it has failed on the members {lacking} too: start them with the "
+                "program that they had. If they are lost, correct the program on all others; a member stops if it "
+                "still fails at a request that another has run"
             )
         return f"{what}; a quorum has to log whether it is skipped"
 
@@ -135,7 +138,8 @@ class Skipper:
         elif (known := next(verdicts)) is not None:
             self._rules.end(key)
             return known.skips
-        fails = error is not None or await self._fails_again(call)
+        error = await self._try_again(call) if error is None else error
+        fails, self._cause = error is not None, "" if error is None else f" with {type(error).__name__}"
         # Also a mark that was found: its process may have ended before it was synced.
         mark = partial(self._store.marks.add, replica.group, key, key_of(replica.storage.first_index()))
         await replica.life.scope.run("marking a request that has failed", mark)
@@ -178,10 +182,10 @@ class Skipper:
         text = "group %s: the request at index %d has failed, and is skipped if it fails on every member"
         logger.error(text, replica.name, index, exc_info=error)
 
-    async def _fails_again(self, call: Unfinished) -> bool:
+    async def _try_again(self, call: Unfinished) -> Exception | None:
         """Try a request that an earlier process has marked: the program may have been corrected."""
         twin = await make_twin(self._replica, self._store, self._machine, call, self._skipped)
-        return _run(twin, call.requests[len(call.replies)], []) is not None
+        return _run(twin, call.requests[len(call.replies)], [])
 
     def _verdicts(self, key: int) -> Iterator[Verdict | None]:
         """Yield None each time that the committed entries are read to their end, and at last the first verdict."""
