@@ -119,7 +119,7 @@ class AdminServer:
         tls: TlsFiles | None,
         collectors: Iterable[Collector],
         operations: Operations,
-        data: ServiceData | None,
+        data: ServiceData | None = None,
     ) -> None:
         """Use `serve_admin`."""
         self.address = address
