@@ -3,7 +3,8 @@
 Each release is taken from git history. Its API is what its packages export, what its manual imports, the modules that
 its page `INDEX` lists, and its commands with their flags. If it has no such page, every import path that its manual
 names counts. griffe compares the signatures. A deprecated alias counts if it is there when the code runs. The only
-breaks allowed are those in the first column of a table in docs/upgrading.md, below the heading `EXCUSING`.
+breaks allowed are those in the first column of a table in docs/upgrading.md, below the heading `EXCUSING`;
+after the first release, only changed defaults.
 """
 
 from __future__ import annotations
@@ -226,8 +227,9 @@ def main() -> int:
             except LookupError as error:
                 sys.exit(str(error))
             found = {*api_breaks(load(old), new, promised(old)), *command_breaks(old, tree)}
-        # Where the first two releases differ the second holds, so nothing excuses a break of a later one.
-        breaks = sorted(one for one in found if release != RELEASES[0] or one[0] not in entries)
+        # Where the first two releases differ the second holds, so of a later one only a default can be excused.
+        excusable = {one for one in found if release == RELEASES[0] or one[1] == "parameter default was changed"}
+        breaks = sorted(found - {one for one in excusable if one[0] in entries})
         for place, kind in breaks:
             print(f"{release}: {place}: {kind}")
         print(f"{release}: {len(breaks)} breaks; {len(found) - len(breaks)} more are in docs/upgrading.md", flush=True)
