@@ -13,6 +13,8 @@ SIM_MINUTES ?= 5
 PROFILE ?= fast
 LONG_fast := long or histories or hypothesis
 LONG_sample := long
+# The search for each planted bug of the service takes minutes in all; .ci/extended does it.
+LEFT_OUT_sample := --deselect tests/service/test_parts_laws.py::test_a_law_fails_for_a_planted_bug
 JOBS ?= $(shell nproc 2>/dev/null || echo 1)
 # Many tests wait for processes and timers, so there is one process more than processors. The tests of a file stay together,
 # because they share what it sets up; tests/conftest.py has the order.
@@ -50,7 +52,7 @@ test: $(VENV)/.ready  ## the quick tests of every part, in about three minutes
 	@$(PY) -m pytest $(PARALLEL) --hypothesis-profile=sample -m 'not long'
 
 test-long: $(VENV)/.ready  ## the long tests, all random histories, and each simulator for SIM_MINUTES
-	@$(PY) -m pytest $(PARALLEL) --hypothesis-profile=$(PROFILE) -m '$(LONG_$(PROFILE))'
+	@$(PY) -m pytest $(PARALLEL) --hypothesis-profile=$(PROFILE) -m '$(LONG_$(PROFILE))' $(LEFT_OUT_$(PROFILE))
 	@$(PY) -m rafttest sim --minutes $(SIM_MINUTES) --jobs $(JOBS)
 	@$(PY) -m rafttest sim-host --minutes $(SIM_MINUTES) --jobs $(JOBS)
 	@$(PY) -m rafttest sim-host --parts --minutes $(SIM_MINUTES) --jobs $(JOBS)
