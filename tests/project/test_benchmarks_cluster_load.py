@@ -14,6 +14,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
+from compiled import skip_if_all_is_compiled
 from virtual_time import run
 
 import benchmarks.cluster_load.__main__ as command
@@ -131,6 +132,8 @@ class TestLatencies:
 
 
 def test_clients_of_the_stream_check_their_answers() -> None:
+    skip_if_all_is_compiled()
+
     class Values:
         """A store that forgets what is written last."""
 

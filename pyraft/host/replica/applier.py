@@ -119,7 +119,7 @@ class Applier:
         turn once that has taken long.
         """
         applying, state = self._turns.applying, self._state
-        if state.unfinished is not None:  # the leader's snapshot is about to replace the state
+        if self._is_unfinished():  # the leader's snapshot is about to replace the state
             return
         while entries:
             is_spent = applying.seconds >= CALL_SECONDS
@@ -128,11 +128,15 @@ class Applier:
                 break
             first = entries[0].index
             applying.spend(self._apply_requests(entries[: EVERY - (first - 1) % EVERY]))
-            if state.unfinished is not None:
+            if self._is_unfinished():
                 self._driven.stop_applying_at(state.index)
                 return
             entries = entries[state.index - first + 1 :]
         self._go_on()
+
+    def _is_unfinished(self) -> bool:
+        """A call, since mypyc would take an attribute that it has once seen to be None for None."""
+        return self._state.unfinished is not None
 
     def _go_on(self) -> None:
         self.note_replayed()
