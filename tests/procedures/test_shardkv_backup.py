@@ -64,7 +64,7 @@ def test_a_slot_that_moves_while_it_is_read_is_restored_once(tmp_path):
 
     async def scenario(cluster):
         await cluster.begin(3, "1,2,3", "1,2")
-        async with Routes([cluster.server(1)]) as routes:
+        async with Routes([cluster.server(1)], seconds=10) as routes:
             await routes.refresh()
             client, slot = ShardClient(routes), slot_of(KEYS[0])
             for key in LARGE:
