@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from pyraft.admin.server import AdminServer, serve_admin
     from pyraft.admin.state import Changed, Upgraded
     from pyraft.admin.status import ClusterStatus, GroupSummary, NodeSummary, Replica
-    from pyraft.admin.tokens import Caller, Role, Tokens
+    from pyraft.admin.tokens import Caller, Role, TokenFile, Tokens
 
 __all__ = [
     "Access",
@@ -64,6 +64,7 @@ __all__ = [
     "RefusedError",
     "Replica",
     "Role",
+    "TokenFile",
     "Tokens",
     "TurnRow",
     "UnavailableError",
@@ -93,7 +94,7 @@ _MODULES: Final = {
     "server": ("AdminServer", "serve_admin"),
     "state": ("Changed", "Upgraded"),
     "status": ("ClusterStatus", "GroupSummary", "NodeSummary", "Replica"),
-    "tokens": ("Caller", "Role", "Tokens"),
+    "tokens": ("Caller", "Role", "TokenFile", "Tokens"),
 }
 
 if not TYPE_CHECKING:

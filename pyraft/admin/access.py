@@ -15,7 +15,7 @@ from http import HTTPStatus
 from typing import Final
 from urllib.parse import urlsplit
 
-from pyraft.admin.tokens import Caller, Role, Tokens
+from pyraft.admin.tokens import Caller, Role, TokenFile, Tokens
 from raftpb.errors import reduce_error
 
 
@@ -37,7 +37,7 @@ class Access:
     """The guard of an HTTP port. `tokens` None: whoever reaches the port may do everything."""
 
     def __init__(
-        self, tokens: Tokens | None, client_url: str, *, is_public: bool, option: str = "--client-url"
+        self, tokens: Tokens | TokenFile | None, client_url: str, *, is_public: bool, option: str = "--client-url"
     ) -> None:
         """Take requests under any name if `is_public`: the port is open to a network on purpose. `option`: the setting
         that `client_url` comes from, for messages; empty if there is none.

@@ -16,9 +16,9 @@ from aiohttp import web
 
 from pyraft.admin.access import Access, AccessRefusedError, check_origin
 from pyraft.admin.addresses import certificate_names, names_a_node
-from pyraft.admin.tokens import Caller, Role, Tokens
+from pyraft.admin.tokens import Caller, Role, TokenFile, Tokens
 from pyraft.host import TlsFiles
-from pyraft.pem_files import Reloading, renewing_context
+from pyraft.pem_files import renewing_context
 from pyraft.user_input import StrPath, as_path
 
 
@@ -26,19 +26,27 @@ class PortGuard:
     """The credentials of one port. Raises ValueError, TypeError, OSError if they cannot be used."""
 
     def __init__(
-        self, token: str | None, tokens: StrPath | None, tls: TlsFiles | None, administrators: Collection[str]
+        self,
+        token: str | None,
+        tokens: StrPath | None,
+        tls: TlsFiles | None,
+        administrators: Collection[str],
+        token_file: StrPath | None = None,
     ) -> None:
-        if token is not None and tokens is not None:
-            raise ValueError("token and tokens are both given; put the token into the file of tokens")
+        ways = {"token": token, "token_file": token_file, "tokens": tokens}
+        given = [name for name, value in ways.items() if value is not None]
+        if len(given) > 1:
+            way_out = "put the token into the file of tokens" if tokens is not None else "give only one"
+            raise ValueError(f"{given[0]} and {given[-1]} are both given; {way_out}")
         if tls is not None and not isinstance(tls, TlsFiles):
             raise TypeError(f"expected tls as TlsFiles, got {type(tls).__name__}")
-        self._tokens: Reloading[Tokens] | None = None
+        self._tokens: Tokens | TokenFile | None = None
         if token is not None:
-            self._tokens = Reloading(partial(Tokens.of_administrator, token))
+            self._tokens = Tokens.of_administrator(token)
+        elif token_file is not None:
+            self._tokens = TokenFile(as_path(token_file, "token_file"), is_single=True)
         elif tokens is not None:
-            path = as_path(tokens, "tokens")
-            # Deleting the last line revokes its token, but a port does not begin without any.
-            self._tokens = Reloading(lambda: Tokens.read(path, may_be_empty=self._tokens is not None), path)
+            self._tokens = TokenFile(as_path(tokens, "tokens"))
         names = [administrators] if isinstance(administrators, str) else administrators
         self._administrators = {name.lower() for name in names}
         self._node_name = tls.node_name if tls is not None else ""
@@ -50,8 +58,7 @@ class PortGuard:
     def check(self, request: web.Request, needed: Role, url: str) -> Caller:
         """Return who has sent `request` to the port at `url`. Raises AccessRefusedError."""
         if self.context is None or (self._tokens is not None and "Authorization" in request.headers):
-            tokens = self._tokens.current() if self._tokens else None
-            return Access(tokens, url, is_public=False, option="").check(request.headers, needed)
+            return Access(self._tokens, url, is_public=False, option="").check(request.headers, needed)
         if needed is Role.NOBODY:
             return Caller("nobody", Role.NOBODY)
         check_origin(request.headers)  # a browser shows its certificate whichever page has asked

@@ -48,6 +48,7 @@ async def serve_admin(
     address: str,
     *,
     token: str | None = None,
+    token_file: StrPath | None = None,
     tokens: StrPath | None = None,
     tls: TlsFiles | None = None,
     administrators: Collection[str] = ("admin",),
@@ -60,9 +61,10 @@ async def serve_admin(
     metrics, health and the dashboard, for all groups, also those that are opened later. Close it before the host.
 
     Beyond loopback it needs credentials; once there are any, they are demanded on loopback too. `token`: an
-    administrator's. `tokens`: a file with a line `NAME ROLE TOKEN` for each; the role `read` may look, `admin` may
-    change and take backups. `tls`: serve https, and take certificates of `tls.authority` that have one of the DNS names
-    in `administrators`, and no node's name. Files that change are read again. `collectors`: more metrics.
+    administrator's. `token_file`: a file with only that token. `tokens`: a file with a line `NAME ROLE TOKEN` for each;
+    the role `read` may look, `admin` may change and take backups. `tls`: serve https, and take certificates of its
+    authority that have one of the DNS names in `administrators`, and no node's name. Files that change are read again;
+    a token that is no longer in its file does not count, also if the file is gone. `collectors`: more metrics.
     `refuse_changes`: for an application that manages the members itself, the text with which changes are refused.
     `problem`: returns what keeps the application from serving, or ""; the node is then not ready, and `status` says so.
     `data`: by this a node of `pyraft.service` shows its keys, locks and jobs.
@@ -75,7 +77,7 @@ async def serve_admin(
     scheme, name, port = split(address)
     if scheme and (scheme == "https") != (tls is not None):
         raise ValueError(f"the address begins with {scheme}://, but tls is {'given' if tls else 'not given'}")
-    guard = PortGuard(token, tokens, tls, administrators)
+    guard = PortGuard(token, tokens, tls, administrators, token_file)
     listening = await _listen(name, port, guard)
     try:
         bound = join_address(name, listening.getsockname()[1])

@@ -10,14 +10,18 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+import logging
 import re
+import time
 from dataclasses import dataclass, field
 from enum import IntEnum
 from pathlib import Path
 from typing import Final
 
-from pyraft.admin.secret_files import read_secret
-from pyraft.user_input import typed_text
+from pyraft.secret_files import read_secret
+from pyraft.user_input import printable, typed_text
+
+logger = logging.getLogger("pyraft.admin")
 
 LEAST_CHARACTERS: Final = 16
 
@@ -93,6 +97,70 @@ class Tokens:
             if hmac.compare_digest(known.digest, digest):
                 found = known.caller
         return found
+
+
+class TokenFile:
+    """The tokens that a file has now. What is not in the file does not count, whatever has happened to it: if it is
+    emptied, deleted or unreadable no token counts, and a line that cannot be read is left out. Each is logged once.
+    """
+
+    def __init__(self, path: Path, *, is_single: bool = False, seconds: float = 0.0) -> None:
+        """Read `path`, and again when it is needed after `seconds`. `is_single`: it has only an administrator's token.
+
+        Raises OSError, ValueError: a port does not begin with a file that cannot be used.
+        """
+        self._path = path
+        self._is_single = is_single
+        self._seconds = seconds
+        self._due = time.monotonic() + seconds
+        self._is_pipe = not path.is_file()  # can be read only once
+        text = read_secret(path)
+        self._version: bytes | str = _digest(text)
+        """The digest of the file, or why it cannot be read."""
+        self._tokens = self._parse(text)
+
+    def caller(self, token: str) -> Caller | None:
+        """Return whose token it is."""
+        if not self._is_pipe and (now := time.monotonic()) >= self._due:
+            self._due = now + self._seconds
+            self._read_again()
+        return self._tokens.caller(token)
+
+    def _parse(self, text: str) -> Tokens:
+        if not self._is_single:
+            return Tokens(text.splitlines(), str(self._path))
+        try:
+            return Tokens.of_administrator(text)
+        except ValueError as error:
+            raise ValueError(f"{self._path}: {error}") from None
+
+    def _read_again(self) -> None:
+        text = ""
+        try:
+            text = read_secret(self._path)
+            version: bytes | str = _digest(text)
+        except (OSError, ValueError) as error:
+            version = str(error)
+        if version == self._version:
+            return
+        self._version = version
+        try:
+            self._tokens = self._parse(text)
+            logger.info("using the new %s", printable(str(self._path)))
+        except ValueError as error:
+            lines = [] if self._is_single else list(filter(_has_token, text.splitlines()))
+            self._tokens = Tokens(lines, "", may_be_empty=True)
+            effect = "only the lines that can be read count" if lines else "no token counts"
+            cause = version if isinstance(version, str) else str(error)
+            logger.warning("%s until the file is mended: %s", effect, printable(cause))
+
+
+def _has_token(line: str) -> bool:
+    try:
+        Tokens([line], "")
+    except ValueError:
+        return False
+    return True
 
 
 def _digest(token: str) -> bytes:

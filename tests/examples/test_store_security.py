@@ -328,9 +328,9 @@ def test_a_token_may_have_a_hash_sign_within() -> None:
     assert [tokens.caller(token) is not None for token in ("0123456789#abcdef", "0123456789")] == [True, False]
 
 
-@pytest.mark.parametrize(("mode", "is_secret"), [(0o600, True), (0o400, True), (0o644, False), (0o620, False)])
+@pytest.mark.parametrize(("mode", "is_secret"), [(0o600, True), (0o400, True), (0o644, True), (0o666, False)])
 @pytest.mark.parametrize("name", ["tokens", "node-1.key"])
-def test_secrets_that_others_may_read_are_refused(
+def test_secrets_that_anybody_may_change_are_refused(
     folder: Path, tmp_path: Path, name: str, mode: int, is_secret: bool
 ) -> None:
     shutil.copytree(folder / "certs", tmp_path / "certs")

@@ -33,6 +33,7 @@ NOT_COMPILED = {
     "command": "only commands need it",
     "serve_command": "only commands need it",
     "pem_files": "only TLS needs it",
+    "secret_files": "only tokens and keys need it",
     "user_input": "only commands and options need it",
     "signatures": "only the checks of a user's functions need it",
     "pb": "converts to and from protobuf's own objects",

@@ -20,7 +20,14 @@ ROOT: Final = Path(__file__).parents[2]
 OUTER: Final = ("pyraft.aio", "pyraft.host", "pyraft.blocks", "pyraft.admin", "pyraft.service")
 """Packages above the core, from the lowest up. Each may import those before it, by their public names."""
 
-BESIDE: Final = ("pyraft.command", "pyraft.user_input", "pyraft.pem_files", "pyraft.processes", "pyraft.signatures")
+BESIDE: Final = (
+    "pyraft.command",
+    "pyraft.user_input",
+    "pyraft.pem_files",
+    "pyraft.secret_files",
+    "pyraft.processes",
+    "pyraft.signatures",
+)
 """For commands and their input. The core knows nothing of them; what is above it may use them."""
 
 RUN: Final = ("pyraft.__main__", "pyraft.serve_command", "pyraft.examples")

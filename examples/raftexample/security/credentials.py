@@ -1,5 +1,5 @@
 """Credentials of a node: its certificates and its clients' tokens, read before anything is opened. Renewed
-certificates are read again.
+certificates and changed tokens are read again.
 """
 
 from __future__ import annotations
@@ -9,12 +9,16 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from typing import Final
 
-from pyraft.admin import Tokens, check_secret
+from pyraft.admin import TokenFile, check_secret
 from pyraft.host import TlsFiles
 from pyraft.pem_files import Reloading, client_context, load_certificate, read_pem, renewing_context
 
 from ..settings import Settings
+
+_TOKENS_SECONDS: Final = 0.5
+"""The file of tokens is read so often at most: for each request that would take too long."""
 
 
 @dataclass(frozen=True)
@@ -23,7 +27,7 @@ class Credentials:
 
     clients: ssl.SSLContext | None
     """TLS for clients."""
-    tokens: Tokens | None
+    tokens: TokenFile | None
     """Those that clients need."""
     peers: TlsFiles | None
     stream: TlsFiles | None
@@ -42,7 +46,7 @@ def read_credentials(settings: Settings) -> Credentials:
     trusted = settings.trusted_ca_file
     clients, ends = None, {}
     try:
-        tokens = Tokens.read(settings.tokens_file) if settings.tokens_file else None
+        tokens = TokenFile(settings.tokens_file, seconds=_TOKENS_SECONDS) if settings.tokens_file else None
         others = renewing_context(partial(client_context, trusted), trusted) if trusted else client_context()
         if certificate and key:
             make = partial(_for_clients, certificate, key)
@@ -63,7 +67,7 @@ def read_credentials(settings: Settings) -> Credentials:
 
 
 def _for_clients(certificate: Path, key: Path) -> ssl.SSLContext:
-    """Raises OSError; ValueError if others may read the key."""
+    """Raises OSError; ValueError if anybody may change the key."""
     check_secret(key)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
