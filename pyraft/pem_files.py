@@ -25,7 +25,16 @@ from typing import Any, Final, Generic, TypeVar
 
 from pyraft.user_input import InputError, StrPath, decode_text, printable
 
-__all__ = ["Reloading", "client_context", "load_authority", "load_certificate", "read_pem", "renewing_context"]
+__all__ = [
+    "Reloading",
+    "client_context",
+    "load_authority",
+    "load_certificate",
+    "load_pem",
+    "read_pem",
+    "renewing_context",
+    "split_pem",
+]
 
 T = TypeVar("T")
 
@@ -92,6 +101,25 @@ def _warn_if_expired(name: str, pem: str) -> None:
 def read_pem(path: StrPath, kind: str) -> bytes:
     """Return the blocks of a file in the strict form of PEM. One must be of `kind`: CERTIFICATE or PRIVATE KEY."""
     return _clean(Path(path).read_bytes(), path, kind)
+
+
+def split_pem(text: str, name: str) -> tuple[bytes, bytes, bytes]:
+    """Return the first certificate of `text`, its key, and the other certificates. `name`: of its source, for errors."""
+    clean = _clean(text.encode(errors="replace"), name, "PRIVATE KEY").decode()
+    blocks = [f"{found[0]}\n".encode() for found in _BLOCK.finditer(clean)]
+    certificates = [block for block in blocks if block.startswith(b"-----BEGIN CERTIFICATE-")]
+    keys = [block for block in blocks if block.endswith(b"PRIVATE KEY-----\n")]
+    if len(certificates) < 2 or len(keys) != 1:
+        raise _refusal(name, "expected a certificate, one key, and the certificate of an authority; is it cut off?")
+    return certificates[0], keys[0], b"".join(certificates[1:])
+
+
+def load_pem(context: ssl.SSLContext, certificate: bytes, key: bytes, authority: bytes) -> None:
+    """As `load_authority` and `load_certificate`, from strict PEM in memory. Nothing is written to a disk."""
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    context.load_verify_locations(cadata=authority.decode("latin-1"))
+    with _unnamed_file(certificate) as chain_file, _unnamed_file(key) as key_file:
+        context.load_cert_chain(chain_file, key_file, password=b"")
 
 
 class Reloading(Generic[T]):
@@ -192,15 +220,37 @@ def _clean_file(path: StrPath, kind: str) -> Iterator[StrPath]:
     clean = _clean(data, path, kind)
     if clean == data and Path(path).is_file():
         yield path
-    elif sys.platform == "linux" and hasattr(os, "memfd_create") and os.path.isdir("/proc/self/fd"):
-        with open(os.memfd_create("pem"), "wb") as file:
-            file.write(clean)
-            file.flush()
-            yield f"/proc/self/fd/{file.fileno()}"
+    elif _has_memory_files():
+        with _unnamed_file(clean) as file:
+            yield file
     else:
         with tempfile.TemporaryDirectory() as folder:  # only its owner may enter it
             Path(folder, "pem").write_bytes(clean)
             yield Path(folder, "pem")
+
+
+def _has_memory_files() -> bool:
+    return hasattr(os, "memfd_create") and os.path.isdir("/proc/self/fd")
+
+
+@contextmanager
+def _unnamed_file(data: bytes) -> Iterator[str]:
+    """Yield a path from which `data` can be read once. A pipe is the second choice: it holds little, and a fork in
+    another thread could keep its writing end open.
+    """
+    if sys.platform == "linux" and _has_memory_files():
+        with open(os.memfd_create("pem"), "wb") as file:
+            file.write(data)
+            file.flush()
+            yield f"/proc/self/fd/{file.fileno()}"
+    else:
+        reading, writing = os.pipe()
+        with open(reading, "rb"):
+            with open(writing, "wb", buffering=0) as pipe:
+                os.set_blocking(writing, False)
+                if pipe.write(data) != len(data):
+                    raise _refusal("PEM", f"{len(data)} bytes are too many for a pipe; give them as files")
+            yield f"/dev/fd/{reading}"
 
 
 def _refusal(path: StrPath, cause: str, error: ssl.SSLError | None = None) -> ssl.SSLError:

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from pyraft.host.net.nodes import PeerRefusedError, Refusal
-from pyraft.pem_files import load_authority, load_certificate, renewing_context
+from pyraft.pem_files import load_authority, load_certificate, read_pem, renewing_context
 from pyraft.user_input import StrPath, as_path
 
 _NO_TLS: Final = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "UNKNOWN_PROTOCOL", "UNSUPPORTED_PROTOCOL")
@@ -40,21 +40,44 @@ class TlsFiles:
             object.__setattr__(self, name, as_path(path, name))
         object.__setattr__(self, "node_name", node_name)
 
+    @property
+    def paths(self) -> tuple[Path, ...]:
+        """The files to watch for a renewal. A `Secret` or a `Credential` has one, or none."""
+        return self.certificate, self.key, self.authority
+
+    def pem(self) -> tuple[bytes, bytes, bytes]:
+        """Return the certificate, the key and the authority as they are now, for libraries that take PEM. Raises
+        OSError.
+        """
+        certificate, authority = (read_pem(path, "CERTIFICATE") for path in (self.certificate, self.authority))
+        return certificate, read_pem(self.key, "PRIVATE KEY"), authority
+
     def context(self, is_server: bool) -> ssl.SSLContext:
         """Read the files. Raises OSError, of which SSLError is a kind, if they are missing or do not fit together."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.check_hostname = False  # nodes move, and are known by their ids
         context.verify_mode = ssl.CERT_REQUIRED
-        load_authority(context, self.authority)
-        load_certificate(context, self.certificate, self.key)
+        self._load(context)
         return context
 
-    def renewing_context(self, is_server: bool) -> ssl.SSLContext:
+    def _load(self, context: ssl.SSLContext) -> None:
+        load_authority(context, self.authority)
+        load_certificate(context, self.certificate, self.key)
+
+    def renewing_context(self, is_server: bool, *, needs_certificate: bool = True) -> ssl.SSLContext:
         """As `context`, but each new connection uses the files as they are then. Files that are half-written or do not
-        fit together leave the old ones in use, with one warning.
+        fit together leave the old ones in use, with one warning. Without `needs_certificate`, a server also lets in
+        clients that show none.
         """
-        return renewing_context(lambda: self.context(is_server), self.certificate, self.key, self.authority)
+
+        def make() -> ssl.SSLContext:
+            context = self.context(is_server)
+            if is_server and not needs_certificate:
+                context.verify_mode = ssl.CERT_OPTIONAL
+            return context
+
+        return renewing_context(make, *self.paths)
 
     def check_names(self, names: Collection[str], id: int) -> None:
         """Raise PeerRefusedError unless a certificate with the DNS names `names` is that of node `id`."""
