@@ -70,6 +70,7 @@ from pyraft.host.machine import (
 from pyraft.host.membership import Members
 from pyraft.host.moved import keep_old_paths
 from pyraft.host.net.limits import Limits
+from pyraft.host.net.secret import Credential, Secret
 from pyraft.host.net.streams import Streams, StreamServer, run_stream
 from pyraft.host.net.tcp import TcpStreams
 from pyraft.host.net.tls import TlsFiles
@@ -94,6 +95,7 @@ __all__ = [
     "ClientLimits",
     "ClientNumber",
     "ClientServer",
+    "Credential",
     "DataDirectoryError",
     "DirectoryLockedError",
     "DiskFiles",
@@ -127,6 +129,7 @@ __all__ = [
     "RemovedError",
     "Request",
     "RequestRefusedError",
+    "Secret",
     "SessionExpiredError",
     "SnapshotDamagedError",
     "SnapshotReader",

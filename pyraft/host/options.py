@@ -13,7 +13,8 @@ from pyraft.host.identity import MAX_ADDRESS_BYTES, MAX_ID, normalize_address
 from pyraft.host.log.directory import DATA
 from pyraft.host.net.limits import Limits
 from pyraft.host.net.nodes import MAX_NAME_BYTES
-from pyraft.host.net.tls import TlsFiles
+from pyraft.host.net.secret import tls_of_node
+from pyraft.host.net.tls import TlsFiles, check_tls
 from pyraft.user_input import StrPath, as_path, typed_list, typed_text
 
 _LONGEST_SECONDS: Final = 365 * 86400
@@ -98,7 +99,8 @@ class HostOptions:
     leads."""
 
     tls: TlsFiles | None = None
-    """Certificates for connections between nodes. None: plain TCP, only for trusted networks."""
+    """Certificates for connections between nodes, or a `Secret`, which is stored as this node's certificates. None:
+    plain TCP, only for trusted networks."""
 
     tick_seconds: float = 0.1
     """Seconds between two ticks. A leader sends a heartbeat at each tick."""
@@ -149,6 +151,8 @@ class HostOptions:
                 raise ValueError(f"founders {other} and {id} have the same address {address}")
         if not self.own_address():
             raise ValueError("no address for this node: give founders, advertise or listen")
+        if self.tls is not None:
+            object.__setattr__(self, "tls", tls_of_node(self.tls, self.node))
         convert_to_declared_types(self)
 
     def _check_types(self) -> None:
@@ -158,8 +162,7 @@ class HostOptions:
         check_by_id("founders", self.founders)
         check_type("balance_leaders", self.balance_leaders, int, "True or False")
         check_type("limits", self.limits, Limits)
-        if self.tls is not None:
-            check_type("tls", self.tls, TlsFiles)
+        check_tls(self.tls)
         _check_numbers(self, "tick_seconds", "close_seconds")
 
     def own_address(self) -> str:

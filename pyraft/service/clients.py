@@ -18,11 +18,12 @@ from typing import Any, Concatenate, Final
 
 from pyraft.host import Client, NotServedError, TlsFiles
 from pyraft.service.callers import P, R, S
+from pyraft.service.credentials import client_tls_from_env
 from pyraft.service.parts import STATES, AsyncParts, BlockingParts
 from pyraft.service.parts.contention import Queues
 from pyraft.service.port import error_of
 from pyraft.service.schema import GROUP, Schema
-from pyraft.service.settings import addresses_from_env, tls_from_env
+from pyraft.service.settings import addresses_from_env
 from pyraft.service.state import State
 from pyraft.service.threads import Signal, new_selector, real_ident, real_lock, start_thread
 
@@ -34,7 +35,7 @@ _RELEASES: Final = ("parts.release", "parts.end_turn")
 class AsyncClient(AsyncParts):
     """A client for asyncio. `state`: the service's class, if more than the ready-made parts are used. `addresses`: the
     client ports of its nodes; by default PYRAFT_ADDRESSES, or else the one local node. `seconds`: the time for which a
-    call is tried. `tls`: by default PYRAFT_TLS_*.
+    call is tried. `tls`: by default PYRAFT_CREDENTIAL, PYRAFT_SECRET (each also with _FILE) or PYRAFT_TLS_*.
 
     Any event loop of any thread may use it; each gets a connection of its own. Raises TypeError, ValueError; OSError if
     the certificates cannot be read.
@@ -52,7 +53,8 @@ class AsyncClient(AsyncParts):
         self._find = Schema(state, STATES).find
         self._seconds = seconds
         addresses = addresses_from_env() if addresses is None else addresses
-        self._make = partial(Client, addresses, group=GROUP, seconds=seconds, tls=tls or tls_from_env(), random=random)
+        tls = client_tls_from_env() if tls is None else tls
+        self._make = partial(Client, addresses, group=GROUP, seconds=seconds, tls=tls, random=random)
         self._make()  # raises for what cannot work
         self._clients: dict[tuple[int, asyncio.AbstractEventLoop], Client] = {}
         """By process and loop. It has no lock, which a fork could copy while it is held."""

@@ -43,6 +43,7 @@ EXTRAS: Final = {
     "pyraft.admin": {"aiohttp", "msgspec", "prometheus_client"},
     "pyraft.blocks.keyspace": {"sortedcontainers"},
     "pyraft.blocks.leases": {"sortedcontainers"},
+    "pyraft.host.net.authority": {"cryptography"},
     "pyraft.host.log.rocksdb": {"rocksdict"},
     "pyraft.host.durable_rocksdb": {"rocksdict"},
     "pyraft.service": {"msgspec"},

@@ -88,6 +88,12 @@ class TlsFiles:
             raise PeerRefusedError(Refusal.OTHER_CERTIFICATE, text)
 
 
+def check_tls(tls: object) -> None:
+    """Raise TypeError unless `tls` is None or TlsFiles. The value is not shown: it may be the text of a secret."""
+    if tls is not None and not isinstance(tls, TlsFiles):
+        raise TypeError(f"tls is a {type(tls).__name__}; expected TlsFiles, a Secret or a Credential")
+
+
 def explain(error: OSError, uses_tls: bool) -> OSError:
     """Return the failure of a handshake in words that say what to do, if `error` is one that TLS may have caused."""
     if isinstance(error, ssl.SSLCertVerificationError):

@@ -1,0 +1,273 @@
+"""Secret and Credential: TLS without files of certificates. Both are taken wherever `TlsFiles` is.
+
+who             names in its certificate    may be a server
+a node          node-ID, pyraft             yes
+the commands    admin                       no
+a worker        client                      no
+"""
+
+from __future__ import annotations
+
+import importlib
+import logging
+import os
+import re
+import secrets
+import ssl
+from collections.abc import Callable
+from itertools import pairwise
+from pathlib import Path
+from typing import Any, Final, Self
+
+from pyraft.command import what_is_missing
+from pyraft.host.base.arguments import check_id
+from pyraft.host.identity import MAX_ID
+from pyraft.host.net.tls import TlsFiles
+from pyraft.pem_files import load_pem, split_pem
+from pyraft.secret_files import read_secret
+from pyraft.user_input import StrPath, as_path, printable, typed_list, typed_text
+
+logger = logging.getLogger(__name__)
+
+_Pem = tuple[bytes, bytes, bytes]
+
+_NO_FILE: Final = "<in memory; see TlsFiles.pem>"
+_WAY_OUT: Final = "make one with `pyraft secret`"
+_MOST_SECRETS: Final = 8
+
+
+class _InMemory(TlsFiles):
+    """Certificates that `pem` alone gives. No `repr` shows them."""
+
+    __setattr__ = object.__setattr__  # TlsFiles is frozen, and these follow a file
+
+    def __init__(self) -> None:
+        super().__init__(_NO_FILE, _NO_FILE, _NO_FILE)
+
+    def _load(self, context: ssl.SSLContext) -> None:
+        load_pem(context, *self.pem())
+
+    def _made_of(self) -> tuple[Callable[..., Any], tuple[object, ...]]:
+        """Return a call that makes an equal object."""
+        raise NotImplementedError
+
+    def __reduce__(self) -> tuple[Callable[..., Any], tuple[object, ...]]:
+        return self._made_of()
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, _InMemory) and self._made_of() == other._made_of()
+
+    def __hash__(self) -> int:
+        return hash(self._made_of())
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__}{''.join(f' from {path}' for path in self.paths)}>"
+
+
+class _OfText(_InMemory):
+    """What a client makes its certificates of: a text, which may be that of a file."""
+
+    def __init__(self, text: str) -> None:
+        if not isinstance(text, str):
+            raise TypeError(f"expected a str, got {type(text).__name__}; for a file, use from_file")
+        super().__init__()
+        self._text = text
+        self._path: Path | None = None
+
+    @classmethod
+    def from_file(cls, path: StrPath) -> Self:
+        """Read the text from a file. When that changes, new connections use the new text. Raises ValueError, OSError."""
+        path = as_path(path)
+        if re.search("[0-9a-fA-F]{60}|-----BEGIN", str(path)) and not os.path.exists(path):  # an OSError would show it
+            raise ValueError(f"there is no such file; was the {cls.__name__.lower()} itself given in place of a path?")
+        text = read_secret(path)
+        try:
+            made = cls(text)
+        except ValueError as error:
+            raise ValueError(printable(f"{path}: {error}")) from None
+        made._path = path.absolute() if path.is_file() else None  # a pipe can be read only once
+        return made
+
+    @property
+    def paths(self) -> tuple[Path, ...]:
+        """See TlsFiles."""
+        return () if self._path is None else (self._path,)
+
+    def _refresh(self) -> None:
+        """Take up a changed file. Raises ValueError, OSError."""
+        if self._path is not None and read_secret(self._path) != self._text:
+            self._take(self.from_file(self._path))
+
+    def _take(self, newer: Self) -> None:
+        vars(self).update(vars(newer))
+
+    def _made_of(self) -> tuple[Callable[..., Any], tuple[object, ...]]:
+        return (type(self), (self._text,)) if self._path is None else (type(self).from_file, (self._path,))
+
+
+class Credential(_OfText):
+    """What `pyraft credential` has printed, as `tls=` of a client: it can call, and can neither join nor administer.
+    It needs no extra. Raises ValueError for another text.
+    """
+
+    def __init__(self, text: str) -> None:
+        super().__init__(text)
+        try:
+            self._pem = split_pem(typed_text(text), "not the output of `pyraft credential`")
+        except ssl.SSLError as error:
+            raise ValueError(error.strerror) from None
+        try:
+            self.context(is_server=False)
+        except (ssl.SSLError, ValueError):
+            raise ValueError("the credential is damaged; make a new one with `pyraft credential`") from None
+
+    def pem(self) -> _Pem:
+        """See TlsFiles."""
+        self._refresh()
+        return self._pem
+
+    def context(self, is_server: bool) -> ssl.SSLContext:
+        """See TlsFiles. Raises ValueError for a server."""
+        if is_server:
+            raise ValueError("a worker's credential opens no port: give a node the secret")
+        return super().context(is_server)
+
+
+class Secret(_OfText):
+    """The secret of a cluster: 64 hexadecimal digits. Its holder can be any node, and the administrator. During a
+    rotation `text` has several, with commas between them: the first signs, and all are trusted.
+
+    As `HostOptions.tls` it stands for `for_node(node)`, and as `tls=` of a client for `for_client()`. Raises ValueError
+    for a text that is empty, of another form or plainly not random; ModuleNotFoundError without the extra `admin` or
+    `service`.
+    """
+
+    def __init__(self, text: str) -> None:
+        super().__init__(text)
+        self._keys = _read_keys(text)
+        self._issued: dict[tuple[tuple[bytes, ...], str], _Pem] = {}
+        _authority(self._keys[0])
+
+    @staticmethod
+    def generate() -> str:
+        """Return the text of a new secret."""
+        return secrets.token_hex(32)
+
+    def for_node(self, id: int) -> TlsFiles:
+        """Return the certificates of node `id`, for all its ports."""
+        check_id("id", id)
+        if not 0 < id <= MAX_ID:
+            raise ValueError(f"id is {id}; expected a number from 1 to 2^63 - 1")
+        return _Issued(self, f"node-{int(id)}")
+
+    def for_admin(self) -> TlsFiles:
+        """Return the certificates of an administrator, for `AdminClient`."""
+        return _Issued(self, "admin")
+
+    def for_client(self) -> TlsFiles:
+        """Return the certificates of a client, which can only call."""
+        return _Issued(self, "client")
+
+    def credential(self) -> str:
+        """Return the text of a new `Credential`: a client's certificate, its key, and the authorities."""
+        self._refresh()
+        return b"".join(_issue(self._keys, "client")).decode()
+
+    def authority(self) -> str:
+        """Return the certificates of the authorities as PEM, for programs such as Prometheus. They are no secret."""
+        return self.pem()[2].decode()
+
+    def pem(self) -> _Pem:
+        """See TlsFiles. They are a client's."""
+        return self._pem_of("client")
+
+    def context(self, is_server: bool) -> ssl.SSLContext:
+        """See TlsFiles. Raises ValueError for a server."""
+        if is_server:
+            raise ValueError(
+                "a port needs the certificate of its node: give it host.options.tls or secret.for_node(id)"
+            )
+        return super().context(is_server)
+
+    def _pem_of(self, name: str) -> _Pem:
+        self._refresh()
+        keys, issued = self._keys, self._issued
+        return issued.get((keys, name)) or issued.setdefault((keys, name), _issue(keys, name))
+
+    def _take(self, newer: Self) -> None:
+        if not set(self._keys) <= set(newer._keys):
+            text = "a secret was taken out of %s: new connections refuse it, but open ones stay until a restart"
+            logger.warning(text, printable(str(self._path)))
+        super()._take(newer)
+
+
+class _Issued(_InMemory):
+    """The certificates that `secret` gives to `name`."""
+
+    def __init__(self, secret: Secret, name: str) -> None:
+        super().__init__()
+        self.secret = secret
+        self._name = name
+
+    @property
+    def paths(self) -> tuple[Path, ...]:
+        return self.secret.paths
+
+    def pem(self) -> _Pem:
+        return self.secret._pem_of(self._name)
+
+    def _made_of(self) -> tuple[Callable[..., Any], tuple[object, ...]]:
+        return type(self), (self.secret, self._name)
+
+    def __repr__(self) -> str:
+        return f"<{self._name} of {self.secret!r}>"
+
+
+class _OfHost(_Issued):
+    """What `HostOptions` has made of a secret. A copy of the options with another id gets that node's certificate."""
+
+
+def tls_of_node(tls: TlsFiles, id: int) -> TlsFiles:
+    """Return what node `id` uses if it was given `tls`."""
+    secret = tls.secret if isinstance(tls, _OfHost) else tls
+    return _OfHost(secret, f"node-{int(id)}") if isinstance(secret, Secret) else tls
+
+
+def _issue(keys: tuple[bytes, ...], name: str) -> _Pem:
+    authorities = [_authority(key) for key in keys]
+    is_node = name.startswith("node-")
+    certificate, key = authorities[0].issue([name, "pyraft"] if is_node else [name], may_serve=is_node)
+    return certificate, key, b"".join(authority.certificate() for authority in authorities)
+
+
+def _authority(key: bytes) -> Any:
+    try:
+        return importlib.import_module("pyraft.host.net.authority").Authority(key)
+    except ModuleNotFoundError as error:
+        raise ModuleNotFoundError(f"a secret {what_is_missing(error, 'service')}", name=error.name) from None
+
+
+def _read_keys(text: str) -> tuple[bytes, ...]:
+    """No error shows any part of `text`: a secret with a typo is nearly the secret."""
+    items = [word for item in typed_list(text) for word in item.lower().split()]
+    if not items:
+        raise ValueError(f"the secret is empty; {_WAY_OUT}")
+    if "-----begin" in text.lower():
+        raise ValueError("expected a secret, got PEM; a worker's credential belongs in PYRAFT_CREDENTIAL")
+    for place, item in enumerate(items, 1):
+        which = "the secret" if len(items) == 1 else f"secret {place} of {len(items)}"
+        if not re.fullmatch("[0-9a-f]{64}", item):
+            found = f"{len(item)} characters" if len(item) != 64 else "other characters"
+            raise ValueError(f"{which} has {found}; expected 64 hexadecimal digits: {_WAY_OUT}")
+        if _is_weak(item):
+            raise ValueError(f"{which} repeats or counts, so it can be guessed; {_WAY_OUT}")
+    if len(items) > _MOST_SECRETS:
+        raise ValueError(f"expected at most {_MOST_SECRETS} secrets, got {len(items)}; a rotation needs two")
+    return tuple(dict.fromkeys(map(bytes.fromhex, items)))
+
+
+def _is_weak(digits: str) -> bool:
+    """Fewer than one of 10^15 random secrets is taken for weak."""
+    steps = {(after - before) % 256 for before, after in pairwise(bytes.fromhex(digits))}
+    repeats = any(digits[period:] == digits[:-period] for period in range(1, 33))
+    return repeats or len(set(digits)) < 8 or len(steps) <= 14
