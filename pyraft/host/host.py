@@ -288,6 +288,11 @@ class Host:
         """The open groups, by name."""
         return self._table.handles()
 
+    @property
+    def open_ports(self) -> list[tuple[str, str]]:
+        """The ports beyond loopback that have no TLS, each as its kind, "node" or "client", and its address."""
+        return self._transport.open_ports(self.groups.values())
+
     def peers(self) -> dict[int, PeerStatus]:
         """Return the state of the connections to the other nodes, by id."""
         return self._transport.peers()

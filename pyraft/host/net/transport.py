@@ -30,6 +30,7 @@ from pyraft.host.net.limits import Limits
 from pyraft.host.net.link import Link
 from pyraft.host.net.listener import Listener
 from pyraft.host.net.nodes import NodeTable, Refusal
+from pyraft.host.net.open_ports import NODE, OpenPort, note_port_without_tls, open_ports_of
 from pyraft.host.net.problems import report_crash
 from pyraft.host.net.quiet_log import QuietLog
 from pyraft.host.net.reports import Reports
@@ -161,6 +162,7 @@ class Transport:
         self._tasks: set[asyncio.Task[None]] = set()
         self._shared: Collaborators | None = None
         self._members: list[str] = []
+        self._open_port: OpenPort | None = None
         self._introduction: asyncio.Task[None] | None = None
         nodes.watch_addresses(self._note_move)
 
@@ -182,6 +184,8 @@ class Transport:
         except ValueError:
             await self._listener.close()
             raise
+        if self._tls is None and not getattr(streams, "is_authenticated", False):
+            self._open_port = note_port_without_tls(NODE, address, lambda: [self], self._system, logger)
         self._shared = Collaborators(
             self._nodes,
             dialer,
@@ -202,6 +206,8 @@ class Transport:
     async def close(self) -> None:
         """Hang up and stop listening. Snapshots that are still on their way are reported as failed."""
         self._shared = None
+        if self._open_port is not None:
+            self._open_port.close()
         await self._listener.close()  # first: peers that are hung up on call again at once
         links = list(self._links.values())
         self._links.clear()
@@ -215,6 +221,10 @@ class Transport:
         await asyncio.gather(*ended)
         await self._workers.join()  # they may be writing a snapshot that was arriving
         await asyncio.sleep(0)  # the last reports
+
+    def open_ports(self, groups: Iterable[object]) -> list[tuple[str, str]]:
+        """Return the kind and the address of this port and of those for the clients of `groups`, if they are open."""
+        return open_ports_of(self, *groups)
 
     # -- peers
 

@@ -1,0 +1,87 @@
+"""Open ports: those beyond loopback that ask for no certificate. They work, but are logged and listed in `status`.
+
+A port for clients is opened without its host, and knows only its groups. So the ports of a process are kept here, and
+a host finds its own among them.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import logging
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from threading import Lock
+from typing import Final
+from weakref import WeakSet
+
+from pyraft.host.base.system import System
+
+NODE: Final = "node"
+CLIENT: Final = "client"
+
+_WAY_OUT: Final = (
+    "For a service, run `pyraft secret` and set PYRAFT_SECRET on all nodes; for a host, set up TLS on each of its "
+    "ports. `pyraft status` lists the open ones"
+)
+_RISKS: Final = {
+    NODE: "join the cluster or pose as a member, and so read and change all data",
+    CLIENT: "read and write as any client",
+}
+
+_ports: Final[WeakSet[OpenPort]] = WeakSet()
+_lock: Final = Lock()
+"""Hosts may run in several threads."""
+
+
+@dataclass(frozen=True, eq=False)
+class OpenPort:
+    """`owners` returns what the port belongs to: a transport, or groups. It is listed while its opener keeps it."""
+
+    kind: str
+    address: str
+    owners: Callable[[], Iterable[object]]
+
+    def close(self) -> None:
+        """List it no more."""
+        with _lock:
+            _ports.discard(self)
+
+
+def note_port_without_tls(
+    kind: str, address: str, owners: Callable[[], Iterable[object]], system: System | None, logger: logging.Logger
+) -> OpenPort | None:
+    """List a port and warn of it; return None if it is on loopback or simulated. A node warns once: a port for clients
+    is not logged beside an open port for nodes, by which a stranger can do more.
+    """
+    if _is_loopback(address) or (system is not None and system.make_socket is not System().make_socket):
+        return None
+    port = OpenPort(kind, address, owners)
+    with _lock:
+        is_said = kind == CLIENT and any(one.kind == NODE for one in _ports)
+        _ports.add(port)
+    if not is_said:
+        logger.warning(
+            "the %s port %s is open: it has no TLS, so whoever reaches it can %s. %s",
+            kind,
+            address,
+            _RISKS[kind],
+            _WAY_OUT,
+        )
+    return port
+
+
+def open_ports_of(*owners: object) -> list[tuple[str, str]]:
+    """Return the kind and the address of each open port that belongs to one of `owners`."""
+    with _lock:
+        ports = list(_ports)
+    own = set(map(id, owners))
+    found = [(port.kind, port.address) for port in ports if not own.isdisjoint(map(id, port.owners()))]
+    return sorted(found, key=lambda port: (port[0] != NODE, port[1]))
+
+
+def _is_loopback(address: str) -> bool:
+    name = address.rpartition(":")[0].strip("[]")
+    try:
+        return ipaddress.ip_address(name).is_loopback
+    except ValueError:
+        return name.lower() == "localhost"
