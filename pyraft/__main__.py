@@ -10,7 +10,7 @@ from typing import Final
 import pyraft
 from pyraft.command import run_command
 
-COMMANDS: Final[tuple[str, ...]] = ("pyraft.admin.commands", "pyraft.serve_command")
+COMMANDS: Final[tuple[str, ...]] = ("pyraft.admin.commands", "pyraft.admin.secret_commands", "pyraft.serve_command")
 """Modules with a function `add_commands(subparsers)`. They must load without any extra."""
 
 

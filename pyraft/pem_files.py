@@ -10,6 +10,7 @@ whose text names the file and the cause. Nothing asks for a passphrase.
 from __future__ import annotations
 
 import base64
+import ipaddress
 import logging
 import os
 import re
@@ -18,7 +19,7 @@ import stat
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final, Generic, TypeVar
@@ -27,13 +28,16 @@ from pyraft.user_input import InputError, StrPath, decode_text, printable
 
 __all__ = [
     "Reloading",
+    "certificate_names",
     "client_context",
     "load_authority",
     "load_certificate",
     "load_pem",
+    "names_a_node",
     "read_pem",
     "renewing_context",
     "split_pem",
+    "why_not_trusted",
 ]
 
 T = TypeVar("T")
@@ -98,13 +102,41 @@ def _warn_if_expired(name: str, pem: str) -> None:
             logger.warning("the certificate %s has expired on %s, so others refuse it: renew it", printable(name), day)
 
 
+def certificate_names(certificate: Mapping[str, Any] | None) -> set[str]:
+    """Return the DNS names and IP addresses among the subjectAltNames of what `getpeercert` has returned."""
+    names = (certificate or {}).get("subjectAltName", ())
+    addresses = {str(ipaddress.ip_address(name.strip())) for kind, name in names if kind == "IP Address"}
+    return addresses | {name.lower() for kind, name in names if kind == "DNS"}
+
+
+def names_a_node(names: set[str], node_name: str) -> bool:
+    """Return True if one of `names` is a node's, by the pattern of `TlsFiles.node_name`."""
+    pattern = r"\d+".join(map(re.escape, node_name.lower().split("{id}")))
+    return bool(node_name) and any(re.fullmatch(pattern, name) for name in names)
+
+
+def why_not_trusted(certificate: Mapping[str, Any] | None, host: str, node_name: str) -> str:
+    """Return why the server that was asked for at `host` may be any holder of a certificate of the authority, such as a
+    worker; empty if its certificate is a node's, or is for that host.
+    """
+    names, host = certificate_names(certificate), host.lower().rstrip(".")
+    try:
+        fitting = {str(ipaddress.ip_address(host))}
+    except ValueError:
+        fitting = {host, f"*.{host.partition('.')[2]}"}
+    if names & fitting or names_a_node(names, node_name):
+        return ""
+    said = printable(", ".join(sorted(names))[:200]) or "no name"
+    return f"expected a certificate for {host} or for a node, got one for {said}"
+
+
 def read_pem(path: StrPath, kind: str) -> bytes:
     """Return the blocks of a file in the strict form of PEM. One must be of `kind`: CERTIFICATE or PRIVATE KEY."""
     return _clean(Path(path).read_bytes(), path, kind)
 
 
 def split_pem(text: str, name: str) -> tuple[bytes, bytes, bytes]:
-    """Return the first certificate of `text`, its key, and the other certificates. `name`: of its source, for errors."""
+    """Return the first certificate of `text`, its key, and the other certificates. Errors begin with `name`."""
     clean = _clean(text.encode(errors="replace"), name, "PRIVATE KEY").decode()
     blocks = [f"{found[0]}\n".encode() for found in _BLOCK.finditer(clean)]
     certificates = [block for block in blocks if block.startswith(b"-----BEGIN CERTIFICATE-")]

@@ -11,9 +11,9 @@ from typing import Any, Final, TypeVar
 import aiohttp
 import msgspec
 
-from pyraft.admin.addresses import certificate_names, names_a_node
 from pyraft.admin.errors import AdminError, RefusedError, UnavailableError, UnknownOutcomeError
-from pyraft.pem_files import client_context, load_certificate, renewing_context
+from pyraft.host import TlsFiles
+from pyraft.pem_files import client_context, load_certificate, renewing_context, why_not_trusted
 from pyraft.user_input import StrPath
 
 T = TypeVar("T")
@@ -43,18 +43,31 @@ class NodeConnector(aiohttp.TCPConnector):
         connection = await super().connect(req, *more, **named)
         if req.is_ssl() and self._checks_names:
             transport = connection.transport
-            names = certificate_names(transport.get_extra_info("peercert") if transport else None)
-            host = req.url.raw_host or ""
-            if not names & {host, f"*.{host.partition('.')[2]}"} and not names_a_node(names, self._node_name):
+            certificate = transport.get_extra_info("peercert") if transport else None
+            if reason := why_not_trusted(certificate, req.url.raw_host or "", self._node_name):
                 connection.close()
-                said = ", ".join(sorted(names))[:200] or "no name"
-                raise RefusedError(f"expected a certificate for {host} or for a node, got one for {said}", "tls")
+                raise RefusedError(reason, "tls")
         return connection
 
 
 def make_context(authority: StrPath | None, pair: tuple[StrPath, StrPath] | None = None) -> ssl.SSLContext:
     """Return the context for a NodeConnector. `pair`: the certificate to show, and its key. Raises OSError."""
     return renewing_context(partial(_context, authority, pair), *filter(None, (authority, *(pair or ()))))
+
+
+def trusting_context(tls: TlsFiles) -> ssl.SSLContext:
+    """Return the context for a NodeConnector that trusts the authority of `tls`, and shows no certificate."""
+    if type(tls) is TlsFiles:  # a file may have forms that `cadata` does not take
+        return make_context(tls.authority)
+
+    def make() -> ssl.SSLContext:
+        context = no_context()
+        context.check_hostname = False
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+        context.load_verify_locations(cadata=tls.pem()[2].decode("latin-1"))
+        return context
+
+    return renewing_context(make, *tls.paths)
 
 
 def no_context() -> ssl.SSLContext:

@@ -21,6 +21,7 @@ from pyraft.admin.errors import AdminError, RefusedError, UnavailableError
 from pyraft.admin.paging import DEFAULT_ROWS
 from pyraft.admin.state import Change, Changed, NodeState, Upgraded
 from pyraft.admin.status import ClusterStatus, GroupSummary, NodeSummary, name_groups, summarize
+from pyraft.host import Secret, TlsFiles
 from pyraft.host.backup import ArchiveError, Backup, SetWriter, save_archive
 from pyraft.user_input import StrPath, as_path, quoted, typed_list, typed_text
 
@@ -54,10 +55,12 @@ class AdminClient:
         key: StrPath | None = None,
         node_name: str = "node-{id}",
         seconds: float = 60.0,
+        tls: TlsFiles | None = None,
     ) -> None:
         """`addresses`: of one or more admin ports, as host:port or URL. `authority`: has signed their certificates,
         which are for their hosts or are nodes' (`TlsFiles.node_name`). `certificate` and `key`: an administrator's.
-        With any of these files, host:port means https. `seconds`: how long a node waits for an operation.
+        `tls`: in place of these and `node_name`; a `Secret` stands for its administrator. With any of them, host:port
+        means https. `seconds`: how long a node waits for an operation.
 
         Raises ValueError; OSError if a file cannot be used.
         """
@@ -65,16 +68,25 @@ class AdminClient:
             raise ValueError(f"seconds is {seconds}; expected more than 0, up to a year")
         if key is not None and certificate is None:
             raise ValueError("a key is given without its certificate")
+        if tls is not None and not isinstance(tls, TlsFiles):
+            raise TypeError(f"expected tls as TlsFiles or a Secret, got {type(tls).__name__}")
+        if tls is not None and (authority is not None or certificate is not None):
+            raise ValueError("a secret and files of certificates are both given; use one of the two")
         if token is not None and not (token := typed_text(token)).isprintable():
             raise ValueError("expected a token of one line")
         authority = None if authority is None else as_path(authority, "authority")
         pair = None if certificate is None else (as_path(certificate, "certificate"), as_path(key or certificate))
         texts = typed_list(addresses) if isinstance(addresses, str) else addresses
-        self._urls = list(dict.fromkeys(_url(text, bool(authority or pair)) for text in texts))
+        self._urls = list(dict.fromkeys(_url(text, bool(authority or pair or tls)) for text in texts))
         if not self._urls:
             raise ValueError("expected the address of an admin port, got none")
         uses_tls = any(url.startswith("https:") for url in self._urls)
-        self._channel = AdminChannel(token, make_context(authority, pair) if uses_tls else no_context(), node_name)
+        if tls is not None:
+            tls = tls.for_admin() if isinstance(tls, Secret) else tls
+            context, node_name = tls.renewing_context(is_server=False), tls.node_name
+        else:
+            context = make_context(authority, pair) if uses_tls else no_context()
+        self._channel = AdminChannel(token, context, node_name)
         self._seconds = seconds
 
     async def __aenter__(self) -> AdminClient:
@@ -392,7 +404,7 @@ def _without_quorum(group: GroupSummary, error: UnavailableError) -> Unavailable
 def _url(address: str, uses_tls: bool) -> str:
     scheme, host, port = split(address)
     if scheme == "http" and uses_tls:
-        raise ValueError(f"{address} is not at https, but certificates are given")
+        raise ValueError(f"{address} is not at https, but certificates are given, or a secret")
     if is_wildcard(host):  # as a node's own setting has it
         host = "::1" if ":" in host else "127.0.0.1"
     return f"{scheme or ('https' if uses_tls else 'http')}://{join_address(host, port)}"

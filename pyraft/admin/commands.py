@@ -10,11 +10,13 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from pyraft.admin.paging import DEFAULT_ROWS, MOST_ROWS
+from pyraft.admin.secret_commands import add_secret_file
 from pyraft.command import what_is_missing
 from pyraft.host import normalize_address
 from pyraft.user_input import argument, quoted, typed_list, typed_members, typed_path, typed_text
 
-_EXIT_CODES: Final = (
+_EPILOG: Final = (
+    "A NODE is an id, or the address HOST:PORT that `status` shows for it. "
     "Exit codes: 0 done; 1 refused; 2 wrong usage; 3 no node or no quorum answers, and nothing was changed; "
     "4 the outcome is unknown: run the same command again."
 )
@@ -22,10 +24,10 @@ _EXIT_CODES: Final = (
 
 def add_commands(commands: Any) -> None:
     """Add the commands to the subparsers of `pyraft`."""
-    path, id = argument(typed_path), argument(_number, "the id of a node", 1)
+    path, id = argument(typed_path), argument(_node)
 
     def command(name: str, text: str, *, has_groups: bool = True) -> Callable[..., argparse.Action]:
-        one = commands.add_parser(name, help=text, description=f"{text[0].upper()}{text[1:]}.", epilog=_EXIT_CODES)
+        one = commands.add_parser(name, help=text, description=f"{text[0].upper()}{text[1:]}.", epilog=_EPILOG)
         one.set_defaults(run=_run, parser=one, groups=None, all=False)
         one.add_argument("--json", action="store_true", help="print one JSON object, also for an error")
         _add_connection(one.add_argument_group("connection").add_argument)
@@ -44,21 +46,21 @@ def add_commands(commands: Any) -> None:
     _add_listing(command("locks", "list the locks of a service, with holders and waiters", has_groups=False))
     _add_listing(command("jobs", "list the jobs of a service, with the last turn and error", has_groups=False))
     add = command("add", "add members to a running group, or change their roles and priorities")
-    add("nodes", nargs="+", type=argument(_nodes), metavar="ID=HOST:PORT", help="for a member the id is enough")
+    add("nodes", nargs="+", type=argument(_nodes), metavar="ID=HOST:PORT", help="for a member, ID or HOST:PORT")
     add("--learner", action="store_true", help="as learners, which get the log but have no vote")
     add("--priority", type=int, metavar="N", help="of the voters that keep up, one with the highest leads (at first 0)")
-    add("--replace", type=id, action="append", default=[], metavar="ID", help="remove this member in the same change")
+    add("--replace", type=id, action="append", default=[], metavar="NODE", help="remove this member in the same change")
     _add_change(add)
     add = command("remove", "remove members from a running group for ever")
-    add("ids", nargs="+", type=argument(_ids), metavar="ID")
+    add("ids", nargs="+", type=argument(_ids), metavar="NODE")
     _add_change(add)
     add = command("transfer", "let another voter lead")
-    add("to", nargs="?", type=id, default=0, metavar="ID", help="default: the one with the longest log")
+    add("to", nargs="?", type=id, default=0, metavar="NODE", help="default: the one with the longest log")
     add = command("drain", "hand over all leaderships of a node, before it is stopped", has_groups=False)
-    add("node", nargs="?", type=id, default=0, metavar="ID", help="default: the node at --admin")
+    add("node", nargs="?", type=id, default=0, metavar="NODE", help="default: the node at --admin")
     add("--end", action="store_true", help="let it lead again, as a restart does")
     add = command("snapshot", "write a snapshot on a running node, and compact its log")
-    add("--node", type=id, default=0, metavar="ID", help="default: the node at --admin")
+    add("--node", type=id, default=0, metavar="NODE", help="default: the node at --admin")
     add = command("backup", "write a backup of a running group to a file here")
     add("file", type=path, help="with --all or several groups: a directory, which gets a file for each")
     add("--stale", action="store_true", help="take what one node has: needs no quorum, may lack acknowledged writes")
@@ -70,6 +72,7 @@ def add_commands(commands: Any) -> None:
 def _add_connection(add: Callable[..., argparse.Action]) -> None:
     path = argument(typed_path)
     add("--admin", action="append", metavar="HOST:PORT", help="the admin port of any node, or several ($PYRAFT_ADMIN)")
+    add_secret_file(add)
     add("--token-file", type=path, metavar="FILE", help="has the token ($PYRAFT_ADMIN_TOKEN_FILE, $PYRAFT_ADMIN_TOKEN)")
     add("--ca-file", type=path, metavar="FILE", help="the authority of the nodes' certificates ($PYRAFT_ADMIN_CA)")
     add("--cert-file", type=path, metavar="FILE", help="an administrator's certificate ($PYRAFT_ADMIN_CERT)")
@@ -120,16 +123,24 @@ def _prefix(text: str) -> str:
     return text
 
 
-def _ids(text: str) -> list[int]:
-    return [_number(item, "the id of a node", 1) for item in typed_list(text) or [text]]
+def _node(text: str) -> int | str:
+    """Read an id, or the address at which nodes reach a member."""
+    return normalize_address(typed_text(text)) if ":" in text else _number(text, "the id of a node", 1)
 
 
-def _nodes(text: str) -> list[tuple[int, str]]:
-    """Read ID=HOST:PORT or ID, with commas between several."""
-    nodes = []
+def _ids(text: str) -> list[int | str]:
+    return [_node(item) for item in typed_list(text) or [text]]
+
+
+def _nodes(text: str) -> list[tuple[int | str, str]]:
+    """Read ID=HOST:PORT, ID or HOST:PORT, with commas between several."""
+    nodes: list[tuple[int | str, str]] = []
     for item in typed_list(text) or [text]:
-        ((id, address),) = [(item, "")] if item.isdecimal() else typed_members(item).items()
-        nodes.append((_number(str(id), "the id of a node", 1), address and normalize_address(address)))
+        if item.isdecimal() or (":" in item and "=" not in item):
+            nodes.append((_node(item), ""))
+        else:
+            ((id, address),) = typed_members(item).items()
+            nodes.append((_number(str(id), "the id of a node", 1), normalize_address(address)))
     return nodes
 
 

@@ -19,7 +19,7 @@ from aiohttp import web
 
 from pyraft import __version__
 from pyraft.admin.answers import answer_json
-from pyraft.admin.channel import NodeConnector, make_context, no_context
+from pyraft.admin.channel import NodeConnector, no_context, trusting_context
 from pyraft.admin.directory import admin_urls
 from pyraft.admin.state import lags_of, role_of
 from pyraft.host import Group, Host, NotServedError, TlsFiles
@@ -151,7 +151,7 @@ class AdminOverview(Overview):
     """
 
     def __init__(self, host: Host, tls: TlsFiles | None) -> None:
-        super().__init__(host, make_context(tls.authority) if tls else no_context())
+        super().__init__(host, trusting_context(tls) if tls else no_context())
         self._node_name = tls.node_name if tls else ""
 
     def _members(self, group: Group) -> list[dict[str, Any]]:

@@ -17,8 +17,10 @@ import msgspec
 from pyraft.admin.client import AdminClient, only_group
 from pyraft.admin.data_report import print_listing
 from pyraft.admin.errors import AdminError, RefusedError, UnavailableError, UnknownOutcomeError
+from pyraft.admin.named_nodes import resolve_addresses
 from pyraft.admin.report import GroupProgress, Result, complain, print_json, print_results, print_status
 from pyraft.admin.secret_files import read_secret
+from pyraft.admin.secret_commands import find_secret
 from pyraft.admin.status import ClusterStatus, GroupSummary, name_groups
 from pyraft.host.backup import ArchiveError, SetWriter
 from pyraft.user_input import typed_list, typed_path, typed_text
@@ -31,9 +33,9 @@ _MOST_AT_ONCE: Final = 32
 """Groups that are worked on at a time."""
 
 _HINTS: Final = {
-    "unauthorized": "see --token-file, --cert-file and $PYRAFT_ADMIN_TOKEN",
-    "tls": "see --ca-file",
-    "disconnected": "is it the admin port, does it need TLS (--ca-file), and does it trust the certificate?",
+    "unauthorized": "see --secret-file, --token-file, --cert-file and $PYRAFT_ADMIN_TOKEN",
+    "tls": "see --ca-file, or --secret-file and $PYRAFT_SECRET",
+    "disconnected": "is it the admin port, does it need TLS (--ca-file, --secret-file), and does it trust the certificate?",
 }
 
 
@@ -68,12 +70,17 @@ def _client(options: Namespace) -> AdminClient:
     if not addresses:
         options.parser.error("name the admin port of a node with --admin HOST:PORT, or in $PYRAFT_ADMIN")
     token_file = path(options.token_file, "_TOKEN_FILE")
+    authority, certificate = path(options.ca_file, "_CA"), path(options.cert_file, "_CERT")
+    if options.secret_file is not None:  # options count before variables, and certificates before the secret
+        authority, certificate = options.ca_file, options.cert_file
+    has_files = options.secret_file is None and (authority or certificate)
     return AdminClient(
         addresses,
         token=read_secret(token_file) if token_file else variable("_TOKEN") or None,
-        authority=path(options.ca_file, "_CA"),
-        certificate=path(options.cert_file, "_CERT"),
-        key=path(options.key_file, "_KEY"),
+        authority=authority,
+        certificate=certificate,
+        key=options.key_file if options.secret_file else path(options.key_file, "_KEY"),
+        tls=None if has_files else find_secret(options.secret_file),
         node_name=options.node_name,
         seconds=options.timeout,
     )
@@ -92,12 +99,17 @@ async def _run(client: AdminClient, options: Namespace) -> int:
         if options.command == "status":
             print_status(status, is_json=options.json, lists_all=options.all or bool(names))
             return 1 if options.check and status.problems else 0
-        if options.command == "drain":
+        gone = options.gone = resolve_addresses(options, status)
+        if options.command == "remove" and not _leaving(options):
+            results = [Result(None, "unchanged", f"nothing to do: no member has the address {', '.join(gone)}")]
+        elif options.command == "drain":
             results = [await _drain(client, status, options)]
         elif options.command == "backup" and (options.all or len({*names}) > 1):
             results = await _backup_set(client, status.groups if names else _unnamed(status, options), options)
         else:
             results = await _for_each(client, status.groups if names else _unnamed(status, options), options)
+    if gone and (options.command == "add" or _leaving(options)):
+        complain(f"no member has the address {', '.join(gone)}")
     outcome = next((one for one in _EXIT_CODES if any(result.outcome == one for result in results)), "done")
     print_results(outcome, results, is_json=options.json)
     return _EXIT_CODES.get(outcome, 0)
@@ -118,6 +130,9 @@ def _unnamed(status: ClusterStatus, options: Namespace) -> list[GroupSummary]:
         groups = [group for group in groups if options.to in group.voters]
     elif options.command == "snapshot" and options.node:
         groups = [group for group in groups if options.node in (*group.voters, *group.learners)]
+    elif options.command == "add" and options.gone and not options.replace:  # repeated: the successors are members
+        coming = {id for nodes in options.nodes for id, _ in nodes}
+        groups = [group for group in groups if coming & {*group.voters, *group.learners}]
     elif options.command in ("add", "remove") and (leaving := _leaving(options)):
         groups = [group for group in groups if leaving & {*group.voters, *group.learners, *group.removed}]
     if not groups:

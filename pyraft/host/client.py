@@ -16,6 +16,7 @@ Source: thesis §6.3.
 from __future__ import annotations
 
 import asyncio
+import ssl
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -51,7 +52,8 @@ from pyraft.host.net.nodes import PeerRefusedError
 from pyraft.host.net.problems import describe, report_crash
 from pyraft.host.net.refusals import decode_refused, is_unknown_group
 from pyraft.host.net.resolver import split_address
-from pyraft.host.net.tls import TlsFiles
+from pyraft.host.net.tls import TlsFiles, check_tls, explain
+from pyraft.pem_files import why_not_trusted
 from pyraft.user_input import typed_list, typed_text
 
 _ATTEMPT_SECONDS: Final = 10.0
@@ -109,12 +111,15 @@ class Client:
     ) -> None:
         """Connect with the first request. `group`: its name, if a mistaken address shall be noticed; `seconds`: the
         time for which a request is tried; `random`: a number in [0, 1), so that clients do not ask all at once.
+        `tls`: also a `Secret` or a `Credential`. A port's certificate must be a node's (`TlsFiles.node_name`), or be
+        for the host in its address.
 
         Raises ValueError for addresses that are none, or a `group` or `seconds` that cannot work; OSError if the
         certificates cannot be read.
         """
         check_is_number("seconds", seconds)
         check_type("group", group, str, "the name of a group")
+        check_tls(tls)
         if not seconds > 0:
             raise ValueError(f"seconds is {seconds}; expected more than 0")
         if len(group.encode()) > MAX_GROUP_BYTES:
@@ -131,6 +136,7 @@ class Client:
         self._group = group
         self._seconds = seconds
         self._context = tls.renewing_context(is_server=False) if tls is not None else None
+        self._node_name = tls.node_name if tls is not None else ""
         self._limits = limits or Limits()
         self._random = random
         self._nodes: dict[int, str] = {}
@@ -605,6 +611,17 @@ class Client:
                 return address
         return ""
 
+    async def _connect(self, connection: Connection, host: str, port: int) -> None:
+        """Raises OSError, also for a port that may be another client's, whose certificate the authority signed."""
+        loop = asyncio.get_running_loop()
+        transport, _ = await loop.create_connection(lambda: connection, host, port, ssl=self._context)
+        if not self._node_name:
+            return
+        if transport.is_closing():  # its certificate is gone with it
+            raise ConnectionResetError("hung up")
+        if reason := why_not_trusted(transport.get_extra_info("peercert"), host, self._node_name):
+            raise OSError(f"{reason}; if nodes are not named {self._node_name}, set TlsFiles.node_name")
+
     async def _attempt(self, address: str) -> Exception:
         """Connect to a node and use it until the connection has ended; return the reason."""
         self._nodes = {id: known for id, known in self._nodes.items() if known != address}  # another may be there now
@@ -612,9 +629,7 @@ class Client:
         patience = min(self._limits.handshake_seconds, _SILENT_SHARE * self._attempt_seconds)
         try:
             async with asyncio.timeout(patience):
-                host, port = split_address(address)
-                loop = asyncio.get_running_loop()
-                await connection.open(loop.create_connection(lambda: connection, host, port, ssl=self._context))
+                await connection.open(self._connect(connection, *split_address(address)))
                 connection.write(encode_client_hello(self._group))
                 kind, body = await connection.read()
             if kind == Kind.REFUSED:
@@ -637,6 +652,8 @@ class Client:
             if isinstance(error, ConnectionResetError):
                 guess = "not trust the certificate of this client" if self._context else "expect TLS"
                 return ConnectionResetError(f"it hung up in the handshake: see its log, it may {guess}")
+            if isinstance(error, ssl.SSLCertVerificationError):
+                return explain(error, uses_tls=True)
             if isinstance(error, FrameError) and name_stranger(connection.peek()) == "HTTP":
                 return FrameError("it answers in HTTP, as an admin port does; give a client the port for clients")
             return error

@@ -14,10 +14,10 @@ import os
 import re
 import secrets
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from itertools import pairwise
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import Any, ClassVar, Final, Self
 
 from pyraft.command import what_is_missing
 from pyraft.host.base.arguments import check_id
@@ -25,7 +25,7 @@ from pyraft.host.identity import MAX_ID
 from pyraft.host.net.tls import TlsFiles
 from pyraft.pem_files import load_pem, split_pem
 from pyraft.secret_files import read_secret
-from pyraft.user_input import StrPath, as_path, printable, typed_list, typed_text
+from pyraft.user_input import StrPath, as_path, printable, typed_list, typed_path, typed_text
 
 logger = logging.getLogger(__name__)
 
@@ -67,6 +67,8 @@ class _InMemory(TlsFiles):
 class _OfText(_InMemory):
     """What a client makes its certificates of: a text, which may be that of a file."""
 
+    _KIND: ClassVar[str]
+
     def __init__(self, text: str) -> None:
         if not isinstance(text, str):
             raise TypeError(f"expected a str, got {type(text).__name__}; for a file, use from_file")
@@ -76,10 +78,10 @@ class _OfText(_InMemory):
 
     @classmethod
     def from_file(cls, path: StrPath) -> Self:
-        """Read the text from a file. When that changes, new connections use the new text. Raises ValueError, OSError."""
+        """Read the text from a file. New connections use the file as it is then. Raises ValueError, OSError."""
         path = as_path(path)
         if re.search("[0-9a-fA-F]{60}|-----BEGIN", str(path)) and not os.path.exists(path):  # an OSError would show it
-            raise ValueError(f"there is no such file; was the {cls.__name__.lower()} itself given in place of a path?")
+            raise ValueError(f"there is no such file; was the {cls._KIND} itself given in place of a path?")
         text = read_secret(path)
         try:
             made = cls(text)
@@ -87,6 +89,27 @@ class _OfText(_InMemory):
             raise ValueError(printable(f"{path}: {error}")) from None
         made._path = path.absolute() if path.is_file() else None  # a pipe can be read only once
         return made
+
+    @classmethod
+    def from_env(cls, environ: Mapping[str, str] | None = None) -> Self | None:
+        """Read PYRAFT_SECRET or PYRAFT_SECRET_FILE; for a credential, PYRAFT_CREDENTIAL or PYRAFT_CREDENTIAL_FILE.
+        Return None if neither is set. Raises ValueError, also for an empty one: a template whose value is missing must
+        not give an open cluster.
+        """
+        environ = os.environ if environ is None else environ
+        plain = f"PYRAFT_{cls._KIND.upper()}"
+        names = [name for name in (plain, f"{plain}_FILE") if name in environ]
+        if not names:
+            return None
+        if len(names) > 1:
+            raise ValueError(f"{' and '.join(names)} are both set; unset one")
+        name, text = names[0], environ[names[0]]
+        if not typed_text(text):
+            raise ValueError(f"{name} is set, but empty; `pyraft {cls._KIND}` prints a {cls._KIND}")
+        try:
+            return cls(text) if name == plain else cls.from_file(typed_path(text))
+        except (ValueError, OSError) as error:
+            raise ValueError(f"{name}: {error}") from None
 
     @property
     def paths(self) -> tuple[Path, ...]:
@@ -109,6 +132,8 @@ class Credential(_OfText):
     """What `pyraft credential` has printed, as `tls=` of a client: it can call, and can neither join nor administer.
     It needs no extra. Raises ValueError for another text.
     """
+
+    _KIND = "credential"
 
     def __init__(self, text: str) -> None:
         super().__init__(text)
@@ -141,6 +166,8 @@ class Secret(_OfText):
     for a text that is empty, of another form or plainly not random; ModuleNotFoundError without the extra `admin` or
     `service`.
     """
+
+    _KIND = "secret"
 
     def __init__(self, text: str) -> None:
         super().__init__(text)

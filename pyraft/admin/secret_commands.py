@@ -1,0 +1,49 @@
+"""The subcommands `secret`, `credential` and `authority`. They ask no node. This module loads without the extra."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from pyraft.host import Secret
+from pyraft.user_input import argument, typed_path
+
+
+def add_commands(commands: Any) -> None:
+    """Add the commands to the subparsers of `pyraft`."""
+
+    def command(name: str, make: Callable[[Namespace], str], text: str) -> Callable[..., object]:
+        one = commands.add_parser(name, help=text, description=f"{text[0].upper()}{text[1:]}.")
+        one.set_defaults(run=_print, make=make)
+        add: Callable[..., object] = one.add_argument
+        return add
+
+    command("secret", lambda _: Secret.generate(), "print a new secret for a cluster")
+    text = "print a credential for workers, which can call and can neither join nor administer"
+    add_secret_file(command("credential", lambda options: _needed(options).credential(), text))
+    text = "print the certificate by which Prometheus or curl trusts the nodes that have a secret"
+    add_secret_file(command("authority", lambda options: _needed(options).authority(), text))
+
+
+def add_secret_file(add: Callable[..., object]) -> None:
+    """Add the option --secret-file."""
+    text = "has the cluster's secret ($PYRAFT_SECRET_FILE, $PYRAFT_SECRET)"
+    add("--secret-file", type=argument(typed_path), metavar="FILE", help=text)
+
+
+def find_secret(file: Path | None) -> Secret | None:
+    """Return the secret in `file`, or else that of the environment. Raises ValueError, OSError."""
+    return Secret.from_env() if file is None else Secret.from_file(file)
+
+
+def _needed(options: Namespace) -> Secret:
+    if (secret := find_secret(options.secret_file)) is None:
+        raise ValueError("give the cluster's secret with --secret-file, $PYRAFT_SECRET_FILE or $PYRAFT_SECRET")
+    return secret
+
+
+def _print(options: Namespace) -> int:
+    print(options.make(options).rstrip("\n"))
+    return 0
