@@ -19,8 +19,8 @@ from pyraft.admin.data_report import print_listing
 from pyraft.admin.errors import AdminError, RefusedError, UnavailableError, UnknownOutcomeError
 from pyraft.admin.named_nodes import resolve_addresses
 from pyraft.admin.report import GroupProgress, Result, complain, print_json, print_results, print_status
-from pyraft.admin.secret_files import read_secret
 from pyraft.admin.secret_commands import find_secret
+from pyraft.admin.secret_files import read_secret
 from pyraft.admin.status import ClusterStatus, GroupSummary, name_groups
 from pyraft.host.backup import ArchiveError, SetWriter
 from pyraft.user_input import typed_list, typed_path, typed_text
@@ -35,7 +35,7 @@ _MOST_AT_ONCE: Final = 32
 _HINTS: Final = {
     "unauthorized": "see --secret-file, --token-file, --cert-file and $PYRAFT_ADMIN_TOKEN",
     "tls": "see --ca-file, or --secret-file and $PYRAFT_SECRET",
-    "disconnected": "is it the admin port, does it need TLS (--ca-file, --secret-file), and does it trust the certificate?",
+    "disconnected": "is it the admin port, does it need TLS (--ca-file, --secret-file), and does it trust this client?",
 }
 
 

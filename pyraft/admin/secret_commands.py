@@ -24,7 +24,7 @@ def add_commands(commands: Any) -> None:
     text = "print a credential for workers, which can call and can neither join nor administer"
     add_secret_file(command("credential", lambda options: _needed(options).credential(), text))
     text = "print the certificate by which Prometheus or curl trusts the nodes that have a secret"
-    add_secret_file(command("authority", lambda options: _needed(options).authority(), text))
+    add_secret_file(command("authority", lambda options: _needed(options).authority_pem(), text))
 
 
 def add_secret_file(add: Callable[..., object]) -> None:

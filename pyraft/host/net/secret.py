@@ -200,7 +200,7 @@ class Secret(_OfText):
         self._refresh()
         return b"".join(_issue(self._keys, "client")).decode()
 
-    def authority(self) -> str:
+    def authority_pem(self) -> str:
         """Return the certificates of the authorities as PEM, for programs such as Prometheus. They are no secret."""
         return self.pem()[2].decode()
 
