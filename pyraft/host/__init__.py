@@ -29,7 +29,7 @@ except ModuleNotFoundError:
 
 from pyraft.host.base.requests import ClientNumber
 from pyraft.host.client import Client
-from pyraft.host.clients import ClientServer, serve_clients
+from pyraft.host.clients import CheckByCaller, ClientServer, serve_clients
 from pyraft.host.durable import SqliteStateMachine
 from pyraft.host.errors import (
     ChangeRefusedError,
@@ -91,6 +91,7 @@ __all__ = [
     "Capture",
     "CapturedDict",
     "ChangeRefusedError",
+    "CheckByCaller",
     "Client",
     "ClientLimits",
     "ClientNumber",

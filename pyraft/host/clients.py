@@ -6,8 +6,10 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from types import TracebackType
 from typing import Final
@@ -15,7 +17,7 @@ from typing import Final
 from pyraft.host.base import forks
 from pyraft.host.base.system import System
 from pyraft.host.base.workers import outlive
-from pyraft.host.connected_client import Check, ClientPort, ConnectedClient, Hold, Query, Served
+from pyraft.host.connected_client import Check, ClientPort, ConnectedClient, Hold, Query, Served, logger
 from pyraft.host.group import Group
 from pyraft.host.machine_checks import check_plain
 from pyraft.host.net.acceptor import Acceptor
@@ -25,6 +27,7 @@ from pyraft.host.net.frames import FrameError
 from pyraft.host.net.handshake import name_stranger
 from pyraft.host.net.local_client import Answer, LocalClient
 from pyraft.host.net.nodes import PeerRefusedError, Refusal
+from pyraft.host.net.open_ports import CLIENT, OpenPort, note_port_without_tls
 from pyraft.host.net.refusals import encode_refused
 from pyraft.host.net.tcp import TcpStreams
 from pyraft.host.net.tls import TlsFiles
@@ -34,6 +37,24 @@ _GOODBYE_SECONDS: Final = 1.0
 _LONGEST_QUERY: Final = 64 << 10
 _LONGEST_REDIRECTED: Final = GroupOptions().max_request_bytes
 """The longest request of a client that is redirected, unless a group here takes longer ones."""
+
+
+@dataclass(frozen=True, slots=True)
+class CheckByCaller:
+    """A `check` for a group with requests that only nodes may make. `nodes` checks the requests of callers with a
+    node's certificate, `others` the rest. Without TLS, or with an empty `node_name`, anybody may be a node.
+    """
+
+    nodes: Check
+    others: Check
+
+    def __post_init__(self) -> None:
+        check_plain(self.nodes, "nodes")
+        check_plain(self.others, "others")
+
+    def __call__(self, data: bytes) -> object:
+        """Check the request of a caller that is not known to be a node."""
+        return self.others(data)
 
 
 async def serve_clients(
@@ -80,6 +101,8 @@ class ClientServer(ClientPort):
         self._connections: dict[Connection, None] = {}
         self._closing: asyncio.Task[None] | None = None
         self._system = system
+        self._node_name = ""
+        self._open_port: OpenPort | None = None
         self._acceptor = Acceptor(self._serve, limits=limits.network, log=self.log, open_ones=self._connections)
 
     def add(
@@ -94,7 +117,7 @@ class ClientServer(ClientPort):
         check_plain(query, "query")
         check_plain(check, "check")
         if group.versions is not None:
-            check = partial(_check_no_upgrade, group.versions.prefix, check)
+            check = _without_upgrades(group.versions.prefix, check)
         self.groups[group.name] = Served(group, query, check, hold)
 
     def add_local(self, name: str, query: Query) -> None:
@@ -128,6 +151,12 @@ class ClientServer(ClientPort):
             await outlive(self._closing)
         streams = TcpStreams(tls, self.limits.network, system=self._system, log=self.log)
         self.address = await self._acceptor.start(listen, streams)
+        self._node_name = tls.node_name if tls is not None else ""
+        if tls is None:
+            self._open_port = note_port_without_tls(CLIENT, self.address, self._served_groups, self._system, logger)
+
+    def _served_groups(self) -> list[Group]:
+        return [one.group for one in list(self.groups.values())]
 
     async def _serve(self, connection: Connection, _: str) -> None:
         """Read which group a client wants, and serve it from then on."""
@@ -160,7 +189,7 @@ class ClientServer(ClientPort):
         if not name and len(self.groups) == 1:
             name = next(iter(self.groups))
         if name in self.groups:
-            return partial(ConnectedClient, self, served=self.groups[name])
+            return partial(self._serve_group, self.groups[name])
         if name in self._local:
             return partial(self._serve_locally, partial(self._read_locally, self._local[name]), _LONGEST_QUERY)
         try:
@@ -174,6 +203,15 @@ class ClientServer(ClientPort):
             return partial(self._serve_locally, lambda _kind, _data: answer, longest)
         served = f"group {next(iter(self.groups))}" if len(self.groups) == 1 else f"one of {len(self.groups)} groups"
         raise PeerRefusedError(Refusal.UNKNOWN_GROUP, f"expected a client of {served}, got one of {name[:60]!a}")
+
+    def _serve_group(self, served: Served, connection: Connection) -> None:
+        if isinstance(served.check, CheckByCaller) and self._may_be_node(connection):
+            served = served._replace(check=served.check.nodes)
+        ConnectedClient(self, connection, served)
+
+    def _may_be_node(self, connection: Connection) -> bool:
+        pattern = "[0-9]+".join(map(re.escape, self._node_name.split("{id}")))
+        return not pattern or any(re.fullmatch(pattern, name) for name in connection.certificate_names)
 
     def _serve_locally(self, answer: Answer, longest: int, connection: Connection) -> None:
         self._local_clients.add(connection)
@@ -215,6 +253,8 @@ class ClientServer(ClientPort):
         await outlive(self._closing)
 
     async def _close(self) -> None:
+        if self._open_port is not None:
+            self._open_port.close()
         await self._acceptor.close()
         await asyncio.sleep(0)  # what was answered in this turn leaves
         connections = list(self._connections)
@@ -228,6 +268,12 @@ class ClientServer(ClientPort):
             for connection in connections:
                 connection.end(ConnectionResetError("hung up"))
         await _wait_ended(connections)
+
+
+def _without_upgrades(prefix: bytes, check: Check | None) -> Check:
+    if isinstance(check, CheckByCaller):
+        return CheckByCaller(_without_upgrades(prefix, check.nodes), _without_upgrades(prefix, check.others))
+    return partial(_check_no_upgrade, prefix, check)
 
 
 def _check_no_upgrade(prefix: bytes, check: Check | None, data: bytes) -> None:
