@@ -20,7 +20,6 @@ write. This module saves that for the most frequent requests. Nobody can tell th
 
 from __future__ import annotations
 
-import asyncio
 import time
 from email.utils import formatdate
 from enum import Enum, auto
@@ -32,6 +31,7 @@ from aiohttp import web
 from aiohttp.base_protocol import BaseProtocol
 from aiohttp.http import SERVER_SOFTWARE, HttpRequestParser, HttpVersion11
 
+from pyraft.admin import HttpConnection
 from pyraft.host.support import abort
 
 from .api import HttpApi
@@ -92,13 +92,12 @@ class AnsweringInJson(web.RequestHandler):
         return response
 
 
-class Connection(AnsweringInJson):
+class Connection(AnsweringInJson, HttpConnection):
     """One connection of a client. It belongs to the aiohttp server `manager`."""
 
     __slots__ = (
         "_api",
         "_began",
-        "_clients",
         "_head",
         "_heads",
         "_missing",
@@ -113,9 +112,8 @@ class Connection(AnsweringInJson):
         self, manager: web.Server, api: HttpApi, clients: ClientListener, traffic: Traffic, **options: Any
     ) -> None:
         """Create a connection. `options` are those of `aiohttp.web.RequestHandler`."""
-        super().__init__(manager, loop=asyncio.get_running_loop(), keepalive_timeout=_NO_TIMEOUT, **options)
+        super().__init__(manager, clients, keepalive_timeout=_NO_TIMEOUT, **options)
         self._api = api
-        self._clients = clients
         self._traffic = traffic
         self._reader = self._new_reader()
         self._turn = _FREE
@@ -178,7 +176,7 @@ class Connection(AnsweringInJson):
         if (
             self.transport is None
             or self.transport.get_write_buffer_size()  # aiohttp waits until the client has read its answers
-            or self._clients.is_leaving
+            or self._port.is_leaving
         ):
             return _LENT
         self._began = time.perf_counter()
@@ -189,7 +187,7 @@ class Connection(AnsweringInJson):
         elif not self._api.begin(method, path, headers, data[head_bytes:], self._answer):
             return _LENT
         self._head = head
-        self._clients.begin(self)
+        self._port.begin(self)
         return _GATHERING if self._missing else _HERE
 
     def _parse(self, data: bytes) -> Head | _Turn:
@@ -252,7 +250,7 @@ class Connection(AnsweringInJson):
             return
         pieces = self._pieces
         self._turn, self._head, self._pieces = _LENT, _NO_HEAD, []
-        self._clients.end(self)
+        self._port.end(self)
         try:
             for piece in pieces:  # the parser drops a request if it finds an error behind it in the same piece
                 super().data_received(piece)
@@ -263,20 +261,20 @@ class Connection(AnsweringInJson):
         """Send the answer to the request that is answered here. Never raises: the caller is the host."""
         head, self._head = self._head, _NO_HEAD
         self._traffic.note(head[0], head[1], response.status, time.perf_counter() - self._began)
-        self._clients.end(self)
+        self._port.end(self)
         if self.transport is None:
             return
-        if self._clients.is_leaving:
+        if self._port.is_leaving:
             response = as_response(response)
             response.headers["Connection"] = "close"
         try:
             whole = as_bytes(response)
-            self._clients.note_answer(len(whole))
+            self._port.note_answer(len(whole))
             self.transport.write(whole)
         except Exception as error:
             self._abort(error)
             return
-        if self._clients.is_leaving:
+        if self._port.is_leaving:
             self.transport.close()
         elif self._unread:
             self._loop.call_soon(self._go_on)
@@ -303,17 +301,12 @@ class Connection(AnsweringInJson):
             abort(self.transport)
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        """See `asyncio.Protocol`. If aiohttp only waits for the rest of a body that was refused, it stops: until then
-        this would still count as an open connection.
-        """
+        """See `asyncio.Protocol`."""
         if self._turn is _GATHERING:
             self._turn, self._pieces = _GIVEN, []
-            self._clients.end(self)
+            self._port.end(self)
         self._api.uploads.release(self)
-        task = None if self._clients.is_busy(self) else self._task_handler
         super().connection_lost(exc)
-        if task is not None:
-            task.cancel()
 
     async def finish_response(
         self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
@@ -323,7 +316,7 @@ class Connection(AnsweringInJson):
         """
         self._api.uploads.release(self)
         if isinstance(resp, web.Response) and isinstance(resp.body, bytes):
-            self._clients.note_answer(len(resp.body))
+            self._port.note_answer(len(resp.body))
         response, is_lost = await super().finish_response(request, resp, start_time)
         if self._turn is _LENT:
             is_done = self._missing == 0 and request.content.is_eof()

@@ -159,6 +159,7 @@ class Node:
             more=self.operation.handlers,
         )
         self.api.watches.note_answer = self._clients.note_answer
+        self.api.note_caller = self._clients.admit
         traffic.paths = self.api.paths
         self.operation.sources.watches = lambda: len(self.api.watches)
         application = web.Application(
@@ -190,7 +191,7 @@ class Node:
             max_line_size=MAX_LINE_BYTES,
             max_headers=_MAX_HEADERS,
         )
-        address, self.client_port = await self._clients.start(server, connect, options.bind, options.port)
+        address, self.client_port = await self._clients.start(connect, options.bind, options.port)
         logger.info(
             "node %d serves other nodes at %s and clients at %s:%d",
             options.id,

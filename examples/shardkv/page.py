@@ -5,24 +5,31 @@
     GET /metrics    metrics of the map, of this node and of its host
 
 It shows the map that this node has, which may be a little old. So it also answers when the meta group has no quorum.
+It asks for no credentials. On loopback it refuses web pages of other sites, and host names that are not its own.
 """
 
 from __future__ import annotations
 
 import asyncio
+import errno
+import logging
+import socket
 from collections import Counter
+from collections.abc import Awaitable, Callable
 from html import escape
 from typing import Final
 
 from aiohttp import web
 
-from pyraft.admin import Metrics
+from pyraft.admin import Access, AccessRefusedError, HttpPort, Metrics, Role, is_loopback
 
 from .figures import Figures
 from .meta.cluster_map import ClusterMap, ShardGroup
 from .node import Node
 from .slots import META
 from .survey import Survey, survey
+
+logger = logging.getLogger(__name__)
 
 _ROW: Final = 64
 """Slots in a row of the picture."""
@@ -103,10 +110,42 @@ async def serve(node: Node, listen: str) -> web.AppRunner:
     async def show_map(_: web.Request) -> web.Response:
         return web.Response(body=node.agent.map.encode(), content_type="application/json")
 
-    app = web.Application()
+    @web.middleware
+    async def check(
+        request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
+    ) -> web.StreamResponse:
+        try:
+            access.check(request.headers, Role.READ)
+        except AccessRefusedError as error:
+            return web.Response(status=error.status, text=f"{error}\n")
+        port.admit(request.protocol)
+        return await handler(request)
+
+    host, _, number = listen.rpartition(":")
+    found = await asyncio.get_running_loop().getaddrinfo(
+        host.strip("[]") or None, int(number), type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+    )
+    places = {place: family for family, _, _, _, place in found}
+    is_public = not all(is_loopback(str(place[0])) for place in places)
+    access = Access(None, f"http://{listen}", is_public=is_public, option="--http")
+    port = HttpPort(logger=logger)
+    app = web.Application(middlewares=[check])
     app.add_routes([web.get("/", show), web.get("/map", show_map), web.get("/metrics", metrics.serve)])
-    runner = web.AppRunner(app, access_log=None)
-    await runner.setup()
-    host, _, port = listen.rpartition(":")
-    await web.TCPSite(runner, host, int(port)).start()
+    runner = await port.setup(app)
+    missing = []
+    for place, family in places.items():
+        try:
+            port.listen(family, place)
+        except OSError as error:
+            missing.append(place)  # a machine may have no IPv6, though the name has such an address
+            if error.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL) or len(missing) == len(places):
+                await runner.cleanup()
+                raise OSError(error.errno, f"cannot listen at {listen}: {error.strerror}") from error
+    if is_public:
+        logger.warning(
+            "whoever reaches %s sees the map, the nodes' addresses and the metrics; to prevent that, give --http "
+            "127.0.0.1:%s, and take metrics from --admin",
+            listen,
+            number,
+        )
     return runner

@@ -13,7 +13,7 @@ It uses only the public names of the host.
     client, channel                         AdminClient, and its requests
     commands, running, report               the command line: its arguments, what each command does, what it prints
     health, metrics, overview, dashboard    also for applications with an HTTP server of their own,
-    access, tokens, secret_files            as these are
+    access, tokens, http_port               as these are
 
 The names below are loaded on first use, so that `pyraft --help` works without the extra.
 """
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from pyraft.admin.data import Claimant, JobRow, KeyRow, Listing, LockRow, TurnRow
     from pyraft.admin.errors import AdminError, RefusedError, UnavailableError, UnknownOutcomeError
     from pyraft.admin.health import Health
+    from pyraft.admin.http_port import HttpConnection, HttpPort
     from pyraft.admin.metrics import Metrics, metric_families
     from pyraft.admin.overview import Overview, describe_members
     from pyraft.admin.secret_files import check_secret, read_secret, write_secret
@@ -54,6 +55,8 @@ __all__ = [
     "Dashboard",
     "GroupSummary",
     "Health",
+    "HttpConnection",
+    "HttpPort",
     "JobRow",
     "KeyRow",
     "Listing",
@@ -88,6 +91,7 @@ _MODULES: Final = {
     "data": ("Claimant", "JobRow", "KeyRow", "Listing", "LockRow", "TurnRow"),
     "errors": ("AdminError", "RefusedError", "UnavailableError", "UnknownOutcomeError"),
     "health": ("Health",),
+    "http_port": ("HttpConnection", "HttpPort"),
     "metrics": ("Metrics", "metric_families"),
     "overview": ("Overview", "describe_members"),
     "secret_files": ("check_secret", "read_secret", "write_secret"),

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Collection
-from functools import partial
 from http import HTTPStatus
 
 from aiohttp import web
@@ -18,7 +17,6 @@ from pyraft.admin.access import Access, AccessRefusedError, check_origin
 from pyraft.admin.addresses import certificate_names, names_a_node
 from pyraft.admin.tokens import Caller, Role, TokenFile, Tokens
 from pyraft.host import TlsFiles
-from pyraft.pem_files import renewing_context
 from pyraft.user_input import StrPath, as_path
 
 
@@ -51,8 +49,8 @@ class PortGuard:
         self._administrators = {name.lower() for name in names}
         self._node_name = tls.node_name if tls is not None else ""
         self.context: ssl.SSLContext | None = None
-        if tls is not None:
-            self.context = renewing_context(partial(_context, tls), tls.certificate, tls.key, tls.authority)
+        if tls is not None:  # health checks have no certificate, nor have those with a token
+            self.context = tls.renewing_context(is_server=True, needs_certificate=False)
         self.has_credentials = self._tokens is not None or tls is not None
 
     def check(self, request: web.Request, needed: Role, url: str) -> Caller:
@@ -74,9 +72,3 @@ class PortGuard:
             reason = f"the certificate is for {said}: it needs an administrator's name among its subjectAltNames"
             raise AccessRefusedError(HTTPStatus.FORBIDDEN, reason)
         return Caller(min(names & self._administrators), Role.ADMIN)
-
-
-def _context(tls: TlsFiles) -> ssl.SSLContext:
-    context = tls.context(is_server=True)
-    context.verify_mode = ssl.CERT_OPTIONAL  # health checks have no certificate, nor have those with a token
-    return context

@@ -8,7 +8,7 @@ import socket
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from http import HTTPStatus
 from types import TracebackType
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 from aiohttp import web
@@ -23,10 +23,11 @@ from pyraft.admin.data_operations import DATA_PATHS, DataOperations
 from pyraft.admin.directory import announce
 from pyraft.admin.guard import PortGuard
 from pyraft.admin.health import Health
+from pyraft.admin.http_port import HttpPort
 from pyraft.admin.metrics import Metrics
 from pyraft.admin.operations import Operations, Query
 from pyraft.admin.overview import AdminOverview
-from pyraft.admin.tokens import Role
+from pyraft.admin.tokens import Caller, Role
 from pyraft.host import ChangeRefusedError, Host, NotServedError, RemovedError, TlsFiles
 from pyraft.host.support import outlive
 from pyraft.user_input import StrPath, escape_record
@@ -34,10 +35,6 @@ from pyraft.user_input import StrPath, escape_record
 logger = logging.getLogger("pyraft.admin")
 logger.addFilter(escape_record)
 
-_MOST_CONNECTIONS: Final = 128
-"""Beyond that, the oldest idle ones are closed: the node needs its file descriptors."""
-_HANDSHAKE_SECONDS: Final = 5.0
-_CLOSE_SECONDS: Final = 1.0
 _BODY_BYTES: Final = 1 << 16
 
 _Handler = Callable[[web.Request, Query], Awaitable[web.StreamResponse]]
@@ -78,36 +75,29 @@ async def serve_admin(
     if scheme and (scheme == "https") != (tls is not None):
         raise ValueError(f"the address begins with {scheme}://, but tls is {'given' if tls else 'not given'}")
     guard = PortGuard(token, tokens, tls, administrators, token_file)
-    listening = await _listen(name, port, guard)
     try:
-        bound = join_address(name, listening.getsockname()[1])
-        server = AdminServer(host, bound, guard, tls, collectors, Operations(host, refuse_changes, problem), data)
-        await server._start(listening)
-    except BaseException:
-        listening.close()
-        raise
-    return server
-
-
-async def _listen(name: str, port: int, guard: PortGuard) -> socket.socket:
-    try:
-        places = await asyncio.get_running_loop().getaddrinfo(name, port, type=socket.SOCK_STREAM)
-        family, _, _, _, place = min(places, key=lambda place: place[0] != socket.AF_INET)
-        is_local = is_loopback(str(place[0]))
-        if not is_local and not guard.has_credentials:
-            raise ValueError(
-                f"whoever reaches {join_address(name, port)} could remove members and read all data: give the admin "
-                f"port a token or TLS, or open it at 127.0.0.1:{port}"
-            )
-        if not is_local and guard.context is None:
-            logger.warning(
-                "the admin port %s has no TLS: tokens and backups travel unencrypted", join_address(name, port)
-            )
-        return socket.create_server(place, family=family)
+        family, place = await _resolve(name, port, guard)
+        server = AdminServer(host, address, guard, tls, collectors, Operations(host, refuse_changes, problem), data)
+        await server._start(name, family, place)
     except OSError as error:
         raise OSError(
             error.errno, f"cannot open the admin port at {join_address(name, port)}: {error.strerror}"
         ) from error
+    return server
+
+
+async def _resolve(name: str, port: int, guard: PortGuard) -> tuple[socket.AddressFamily, tuple[Any, ...]]:
+    places = await asyncio.get_running_loop().getaddrinfo(name, port, type=socket.SOCK_STREAM)
+    family, _, _, _, place = min(places, key=lambda place: place[0] != socket.AF_INET)
+    is_local = is_loopback(str(place[0]))
+    if not is_local and not guard.has_credentials:
+        raise ValueError(
+            f"whoever reaches {join_address(name, port)} could remove members and read all data: give the admin "
+            f"port a token or TLS, or open it at 127.0.0.1:{port}"
+        )
+    if not is_local and guard.context is None:
+        logger.warning("the admin port %s has no TLS: tokens and backups travel unencrypted", join_address(name, port))
+    return family, place
 
 
 class AdminServer:
@@ -125,13 +115,12 @@ class AdminServer:
     ) -> None:
         """Use `serve_admin`."""
         self.address = address
-        self.url = f"{'https' if tls else 'http'}://{address}"
         self._host = host
         self._guard = guard
         self._operations = operations
         self._data = DataOperations(host, data)
         self._overview = AdminOverview(host, tls)
-        self._busy: set[object] = set()
+        self._port = HttpPort(tls=guard.context)
         self._closing: asyncio.Task[None] | None = None
         health = Health(host, problem=operations.problem)
         metrics, page = Metrics(host, collectors=collectors), Dashboard(has_data=data is not None)
@@ -158,32 +147,22 @@ class AdminServer:
         }
         """GET needs the role `read`, all else `admin`."""
 
-    async def _start(self, listening: socket.socket) -> None:
+    async def _start(self, name: str, family: socket.AddressFamily, place: tuple[Any, ...]) -> None:
         application = web.Application(client_max_size=_BODY_BYTES)
         application.router.add_route("*", "/{path:(?s:.*)}", self._handle)
-        self._runner = web.AppRunner(
-            application,
-            access_log=None,
-            auto_decompress=False,
-            shutdown_timeout=_CLOSE_SECONDS,
-            logger=_HttpLog(logger),
-        )
-        await self._runner.setup()
-        context = self._guard.context
-        self._port = await asyncio.get_running_loop().create_server(
-            self._connect, sock=listening, ssl=context, ssl_handshake_timeout=_HANDSHAKE_SECONDS if context else None
-        )
+        self._runner = await self._port.setup(application)
+        try:
+            self.address = join_address(name, self._port.listen(family, place)[1])
+        except BaseException:
+            await self._runner.cleanup()
+            raise
         self._announcing = asyncio.create_task(announce(self._host, self.url), name="announcing the admin port")
         logger.info("node %d has its admin port at %s", self._host.node, self.url)
 
-    def _connect(self) -> web.RequestHandler:
-        server = self._runner.server
-        assert server is not None
-        connections = [one for one in server.connections if one.transport is not None]
-        idle = [one for one in connections if one not in self._busy]
-        for one in idle[: max(0, len(connections) + 1 - _MOST_CONNECTIONS)]:
-            one.force_close()
-        return server()
+    @property
+    def url(self) -> str:
+        """The address, after `http://` or `https://`."""
+        return f"{'https' if self._guard.context else 'http'}://{self.address}"
 
     async def close(self) -> None:
         """Close the port. Requests under way have a moment to finish; a change that is in the log goes on."""
@@ -192,8 +171,8 @@ class AdminServer:
         await outlive(self._closing)
 
     async def _close(self) -> None:
-        self._port.close()
         self._announcing.cancel()
+        await self._port.close()
         await asyncio.wait([self._announcing])
         await self._overview.close()
         await self._runner.cleanup()
@@ -207,7 +186,6 @@ class AdminServer:
         await self.close()
 
     async def _handle(self, request: web.Request) -> web.StreamResponse:
-        self._busy.add(request.protocol)
         try:
             return await self._dispatch(request)
         except Exception as error:
@@ -219,16 +197,20 @@ class AdminServer:
             if problem.status == HTTPStatus.UNAUTHORIZED:
                 response.headers["WWW-Authenticate"] = "Bearer"
             return response
-        finally:
-            self._busy.discard(request.protocol)
+
+    def _check(self, request: web.Request, needed: Role) -> Caller:
+        caller = self._guard.check(request, needed, self.url)
+        if caller.role is not Role.NOBODY:
+            self._port.admit(request.protocol)
+        return caller
 
     async def _dispatch(self, request: web.Request) -> web.StreamResponse:
         method, path = "GET" if request.method == "HEAD" else request.method, request.path
         if method == "GET" and path in self._open:
             role, serve = self._open[path]
-            self._guard.check(request, role, self.url)
+            self._check(request, role)
             return await serve(request)
-        caller = self._guard.check(request, Role.READ if method == "GET" else Role.ADMIN, self.url)
+        caller = self._check(request, Role.READ if method == "GET" else Role.ADMIN)
         handler = self._handlers.get((method, path))
         if handler is None and not (method == "GET" and path in DATA_PATHS):
             there_is = ", ".join(
@@ -249,13 +231,6 @@ class AdminServer:
         first = min(self._host.groups, default=None)
         group = self._operations.group(Query(first) if query.group is None else query)
         return await self._overview.serve(request, group, of_all=query.all)
-
-
-class _HttpLog(logging.LoggerAdapter[logging.Logger]):
-    """For aiohttp, which logs a traceback for each stranger who speaks no HTTP."""
-
-    def exception(self, msg: object, *args: object, **more: object) -> None:
-        self.logger.debug("%s: %r", str(msg) % args, more.get("exc_info"))
 
 
 def _problem_of(error: Exception) -> ProblemError:

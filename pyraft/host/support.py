@@ -1,10 +1,11 @@
 """Parts of the host for the code around it: a server of your own, files beside the log, metrics, a proxy for tests.
 
 outlive, report_crash, abort, QuietLog                tasks, transports, and log lines that a client can cause
+TcpServer                                             a listening socket with the guards of the host's own ports
 sync_directory, has_log, kind_of, refuse_traces       files in or beside a data directory
 errno_of, is_of_disk                                  what is behind an error of the system, SQLite or RocksDB
 crc32                                                 zlib's checksum, faster with the extra `fast`
-FailedRequestError                                    how `pyraft.service` has a command skipped; for it alone
+FailedRequestError, open_store                        for `pyraft.service` alone: a skipped command, a directory's id
 LATE_MILLISECONDS                                     the buckets of late ticks in `Host.figures`
 HELLO_BYTES, decode_hello, split_frame, Kind, Lane    what nodes send each other (docs/wire.md)
 """
@@ -18,7 +19,8 @@ from pyraft.host.net.client_frames import MAX_ANSWER_BYTES
 from pyraft.host.net.frames import HELLO_BYTES, Kind, Lane, decode_hello, split_frame
 from pyraft.host.net.problems import report_crash
 from pyraft.host.net.quiet_log import QuietLog
-from pyraft.host.net.tcp import abort
+from pyraft.host.net.tcp import TcpServer, abort
+from pyraft.host.runtime.opening import open_store
 
 __all__ = [
     "HELLO_BYTES",
@@ -28,6 +30,7 @@ __all__ = [
     "Kind",
     "Lane",
     "QuietLog",
+    "TcpServer",
     "abort",
     "crc32",
     "decode_hello",
@@ -35,6 +38,7 @@ __all__ = [
     "has_log",
     "is_of_disk",
     "kind_of",
+    "open_store",
     "outlive",
     "refuse_traces",
     "report_crash",

@@ -19,6 +19,7 @@ from examples.raftexample import clients
 from examples.raftexample.api import MAX_KEY_BYTES, MAX_UPLOADS, MAX_VALUE_BYTES
 from examples.raftexample.clients import OneLine
 from examples.raftexample.store import Store
+from pyraft.admin import http_port
 from pyraft.host import LogError
 
 
@@ -498,8 +499,8 @@ def test_clients_that_do_not_read_are_hung_up_on(
     value: float,
     sweep_seconds: float,
 ) -> None:
-    monkeypatch.setattr(clients, "_SWEEP_SECONDS", sweep_seconds)
-    monkeypatch.setattr(clients, name, value)
+    monkeypatch.setattr(http_port, "_SWEEP_SECONDS", sweep_seconds)
+    monkeypatch.setattr(clients if name == "_READ_SECONDS" else http_port, name, value)
 
     async def scenario() -> None:
         async with serving(tmp_path) as ask:

@@ -27,7 +27,6 @@ from yarl import URL
 from examples.raftexample import node as node_module
 from examples.raftexample.api.members import MembersApi
 from examples.raftexample.client import Client, UnavailableError
-from examples.raftexample.clients import unread_bytes
 from examples.raftexample.ctl import main as ctl
 from examples.raftexample.security.authority import make
 from examples.raftexample.security.credentials import read_credentials
@@ -35,6 +34,7 @@ from examples.raftexample.security.roles import Role
 from examples.raftexample.settings import parse
 from examples.raftexample.store import Store
 from pyraft.admin import Access, AccessRefusedError, Tokens
+from pyraft.admin.http_port import unread_bytes
 from pyraft.host import Host, HostOptions, TlsFiles
 from pyraft.processes import free_ports
 

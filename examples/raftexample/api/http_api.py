@@ -12,7 +12,7 @@ from typing import Final
 
 from aiohttp import web
 
-from pyraft.admin import Access
+from pyraft.admin import Access, Role
 from pyraft.host import Group, Host, NotLeaderError, NotServedError
 
 from ..security.roles import needed_role
@@ -61,6 +61,8 @@ class HttpApi:
         """Serve below `/-/` also `more` handlers, until the very end."""
         self.watches = Watches(group, store, max_watches)
         self.uploads = Uploads()
+        self.note_caller: Callable[[object], None] = lambda _: None
+        """Is given the connection of a request in `handle` whose caller has shown who it is."""
         self._host = host
         self._group = group
         self._store = store
@@ -105,7 +107,10 @@ class HttpApi:
             asked = Asked(request, self.uploads)
             target = asked.target
             is_member = self._go_compat and go_routes.member_in(asked) is not None
-            asked.caller = self._access.check(request.headers, needed_role(asked.method, asked.path, is_member)).name
+            caller = self._access.check(request.headers, needed_role(asked.method, asked.path, is_member))
+            asked.caller = caller.name
+            if caller.role is not Role.NOBODY:
+                self.note_caller(request.protocol)
             is_late = self._is_closing and not self.uploads.is_admitted(request.protocol)
             if is_late and asked.path.removeprefix(_ADMIN) not in self._more:
                 raise NotServedError("this node is shutting down", may_still_happen=False)

@@ -7,8 +7,9 @@ import logging
 import socket
 import ssl
 from collections.abc import Awaitable
-from typing import Final
+from typing import Any, Final
 
+from pyraft.host.base import forks
 from pyraft.host.base.system import System
 from pyraft.host.base.workers import outlive
 from pyraft.host.net.limits import Limits
@@ -36,7 +37,7 @@ class TcpStreams:
         log: QuietLog | None = None,
     ) -> None:
         self._limits = limits
-        self._make_socket = (system or System()).make_socket
+        self._system = system or System()
         self._log = log or QuietLog(logging.getLogger("pyraft.host.net.transport"))
         self._client_context = tls.renewing_context(is_server=False) if tls is not None else None
         self._server_context = tls.renewing_context(is_server=True) if tls is not None else None
@@ -61,7 +62,7 @@ class TcpStreams:
 
     async def _reach(self, target: Target) -> socket.socket:
         family, place = target
-        end = self._make_socket(family)
+        end = self._system.make_socket(family)
         try:
             end.setblocking(False)
             await asyncio.get_running_loop().sock_connect(end, place)
@@ -75,46 +76,79 @@ class TcpStreams:
         host, port = split_address(address)
         targets = await Resolver(1).resolve(host, port)
         family, place = min(targets, key=lambda target: target[0] != socket.AF_INET)
-        listening = self._make_socket(family)
         try:
-            listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            listening.bind(place)
-            listening.listen(_BACKLOG)
-            listening.setblocking(False)
+            server = TcpServer(
+                family, place, protocol_factory, self._server_context, self._log, self._limits, self._system
+            )
         except OSError as error:
-            listening.close()
             raise OSError(error.errno, f"cannot listen at {address}: {error.strerror}") from error
-        bound = f"{f'[{host}]' if ':' in host else host}:{listening.getsockname()[1]}"
-        return _Server(listening, bound, protocol_factory, self._server_context, self._limits, self._log)
+        server.address = f"{f'[{host}]' if ':' in host else host}:{server.place[1]}"
+        return server
 
 
-class _Server:
-    """Accepts connections. Each has `handshake_seconds` for TLS, and makes way for others if too many are at that."""
+class TcpServer:
+    """Listens at one result of `getaddrinfo`, for every port of a node: those for HTTP too. Raises OSError.
+
+    Each connection has `limits.handshake_seconds` for TLS, from before its first byte, and makes way for others if
+    `limits.handshakes` are at that. A forked child keeps none of the sockets. `is_one_family`: `::` is IPv6 only.
+    """
 
     def __init__(
         self,
-        listening: socket.socket,
-        address: str,
+        family: socket.AddressFamily,
+        place: tuple[Any, ...],
         protocol_factory: ProtocolFactory,
         context: ssl.SSLContext | None,
-        limits: Limits,
         log: QuietLog,
+        limits: Limits = Limits(),  # noqa: B008 (a frozen value)
+        system: System | None = None,
+        *,
+        is_one_family: bool = False,
     ) -> None:
-        self.address = address
+        listening = (system or System()).make_socket(family)
+        try:
+            listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            if is_one_family and family == socket.AF_INET6:
+                listening.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+            listening.bind(place)
+            listening.listen(_BACKLOG)
+            listening.setblocking(False)
+        except BaseException:
+            listening.close()
+            raise
+        self.place: tuple[str, int] = listening.getsockname()[:2]
+        host, port = self.place
+        self.address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         self._socket: socket.socket | None = listening
         self._protocol_factory = protocol_factory
         self._context = context
         self._limits = limits
         self._log = log
+        self._is_paused = False
         self._tasks: set[asyncio.Task[None]] = set()
         self._opening: dict[asyncio.Task[None], None] = {}  # the oldest first
+        forks.own(self)
         self._listen()
 
-    async def close(self) -> None:
-        if self._socket is not None:
+    def pause(self, is_paused: bool) -> None:
+        """Leave new connections in the system's queue, or accept them again."""
+        if is_paused != self._is_paused and self._socket is not None:
+            self._is_paused = is_paused
             asyncio.get_running_loop().remove_reader(self._socket)
-            self._socket.close()
-            self._socket = None
+            self._listen()
+
+    def accept_last(self) -> None:
+        """Accept the connections in the system's queue, and stop listening. Handshakes go on."""
+        for _ in range(2 * _BACKLOG):
+            if self._socket is None or not self._accept():
+                break
+        self._stop_listening()
+
+    async def close(self) -> None:
+        """Stop listening, and give up the handshakes under way."""
+        if forks.is_inherited(self):
+            return
+        self._stop_listening()
         await asyncio.sleep(0)  # a task that is cancelled before it has begun would leave its socket open
         tasks = list(self._tasks)
         for task in self._opening:
@@ -122,33 +156,40 @@ class _Server:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def _listen(self) -> None:
-        if self._socket is not None:
+        if self._socket is not None and not self._is_paused:
             asyncio.get_running_loop().add_reader(self._socket, self._accept)
 
-    def _accept(self) -> None:
-        """Take a connection that waits: one a turn, others have theirs."""
+    def _stop_listening(self) -> None:
+        if self._socket is not None:
+            asyncio.get_running_loop().remove_reader(self._socket)
+            self._socket.close()
+            self._socket = None
+
+    def _accept(self) -> bool:
+        """Take a connection that waits: one a turn, others have theirs. Return False if there is none."""
         assert self._socket is not None
         try:
             end, place = self._socket.accept()
         except (BlockingIOError, InterruptedError, ConnectionAbortedError):
-            return
+            return False
         except OSError as error:  # no descriptors are left: it would be tried at full speed
             self._log.warn(0, f"cannot take a connection: {error}")
             loop = asyncio.get_running_loop()
             loop.remove_reader(self._socket)
             loop.call_later(_ACCEPT_AGAIN_SECONDS, self._listen)
-            return
+            return False
         end.setblocking(False)
         if self._context is not None and len(self._opening) >= self._limits.handshakes:
             oldest = next(iter(self._opening))
             del self._opening[oldest]  # it takes some turns to end, and others come meanwhile
-            oldest.cancel()
+            asyncio.get_running_loop().call_soon(oldest.cancel)  # once it has begun, so that it closes its socket
             self._log.warn(0, "a connection was given up: it has not said yet what it wants, and others wait")
         task = asyncio.ensure_future(self._open(end, str(place[0])))
         self._tasks.add(task)
         self._opening[task] = None
         task.add_done_callback(self._forget)
         task.add_done_callback(report_crash)
+        return True
 
     def _forget(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)

@@ -1,0 +1,297 @@
+"""HttpPort: the connections of an HTTP server, with the guards of the ports for nodes and clients.
+
+`TcpServer` accepts them, limits TLS handshakes, and keeps the sockets from forked children. This module limits what
+comes after that. Each connection needs a file descriptor, and a node that has none left cannot write its log.
+
+- A connection is a *stranger's* until a request on it has passed the access check (`admit`). Strangers get the places
+  that known callers leave free, and a few more; beyond that the one that was silent for longest is closed.
+- An idle connection of a known caller is closed only for another known caller. If all are busy, new ones wait.
+- Connections that are silent, or do not read their answers, are closed after a timeout.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import socket
+import ssl
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from operator import itemgetter
+from typing import Any, Final
+
+from aiohttp import web
+from aiohttp.http_exceptions import HttpProcessingError
+
+from pyraft.host.support import QuietLog, TcpServer, abort, report_crash
+
+_SPARE: Final = 64
+"""Places for strangers when known callers have all others, at most: a new caller needs one to show its token."""
+_SWEEP_SECONDS: Final = 1.0
+_CLOSE_SECONDS: Final = 1.0
+MAX_UNREAD_BYTES: Final = 256 << 20
+"""Answers that may wait to be read, all together, and a quarter more for a moment."""
+
+
+class HttpPort:
+    """Limits the connections of an aiohttp server. Call `setup` and `listen`, and `admit` after each access check."""
+
+    def __init__(
+        self,
+        most: int = 128,
+        idle_seconds: float = 30.0,
+        tls: ssl.SSLContext | None = None,
+        *,
+        read_seconds: float = 300.0,
+        logger: logging.Logger | None = None,
+    ) -> None:
+        """Take up to `most` connections. Close those that send no request for `idle_seconds`, or take nothing of an
+        answer for `read_seconds`.
+        """
+        self._clock = asyncio.get_running_loop().time
+        self._most = most
+        self._spare = max(1, min(_SPARE, most // 4))
+        self._idle_seconds = idle_seconds
+        self._read_seconds = read_seconds
+        self._tls = tls
+        self._logger = logger or logging.getLogger("pyraft.admin")
+        self._log = QuietLog(self._logger)
+        self.is_leaving = False
+        """Each connection ends with its next answer."""
+        self._busy: set[object] = set()
+        """Connections whose requests are being answered."""
+        self._known: dict[object, float] = {}
+        """Connections of known callers, and when they were served last; the one that was silent for longest first."""
+        self._strangers: dict[object, float] = {}
+        """All others, likewise."""
+        self._ends: dict[object, tuple[asyncio.WriteTransport, asyncio.WriteTransport]] = {}
+        """The transport of each connection, and the one below its TLS. aiohttp and asyncio forget those that they
+        close, though unread answers or a caller that does not end TLS keep them open.
+        """
+        self._answered = 0
+        """Bytes of answers since unread ones were counted last."""
+        self._is_full = False
+        self._is_free = asyncio.Event()
+        self._make: Callable[[], web.RequestHandler]
+        self._servers: list[TcpServer] = []
+        self._sweeping: asyncio.Task[None] | None = None
+
+    # -- opening and closing
+
+    async def setup(self, application: web.Application) -> web.AppRunner:
+        """Prepare to serve `application`. The `cleanup` of the result also closes this port."""
+        application.middlewares.append(self.middleware)
+        application.on_shutdown.append(lambda _: self.close())
+        runner = web.AppRunner(application, shutdown_timeout=_CLOSE_SECONDS)
+        await runner.setup()
+        assert runner.server is not None
+        log = _HttpLog(self._logger)
+        self._make = partial(HttpConnection, runner.server, self, access_log=None, auto_decompress=False, logger=log)
+        return runner
+
+    def listen(self, family: socket.AddressFamily, place: tuple[Any, ...]) -> tuple[str, int]:
+        """Listen at one result of `getaddrinfo`, and return the address and the port. Raises OSError."""
+        server = TcpServer(family, place, self._make, self._tls, self._log, is_one_family=True)
+        self._servers.append(server)
+        if self._sweeping is None:
+            self._sweeping = asyncio.create_task(self._sweep(), name="clients that are silent, or do not read")
+            self._sweeping.add_done_callback(report_crash)
+        return server.place
+
+    def leave(self) -> None:
+        """Accept only those who have connected already, and end each connection with its next answer."""
+        self.is_leaving = True
+        for server in self._servers:
+            server.accept_last()
+
+    async def wait_idle(self, seconds: float) -> None:
+        """Return when no request is being answered, or after `seconds`."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                while self._busy:
+                    self._is_free.clear()
+                    await self._is_free.wait()
+
+    async def close(self) -> None:
+        """Stop listening. Connections that are open stay, until aiohttp closes them."""
+        if self._sweeping is not None:
+            self._sweeping.cancel()
+        await asyncio.gather(*(server.close() for server in self._servers))
+        if self._sweeping is not None:
+            await asyncio.wait([self._sweeping])
+
+    # -- requests
+
+    @web.middleware
+    async def middleware(
+        self, request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
+    ) -> web.StreamResponse:
+        """Remember which connections are busy."""
+        self._busy.add(request.protocol)
+        try:
+            response = await handler(request)
+            if self.is_leaving and not response.prepared:
+                response.force_close()
+            return response
+        finally:
+            self.end(request.protocol)
+
+    def admit(self, connection: object) -> None:
+        """Take note that the caller on `connection`, a request's `protocol`, has shown who it is."""
+        if connection not in self._strangers:
+            return
+        while len(self._known) >= self._most and (idle := self._first_idle(self._known)) is not None:
+            self._make_way(idle)
+        del self._strangers[connection]
+        self._known[connection] = self._clock()
+
+    def begin(self, connection: object) -> None:
+        """Take note of a request that has passed the access check, and is answered without `middleware`."""
+        self._busy.add(connection)
+        if connection in self._strangers:
+            self.admit(connection)
+
+    def end(self, connection: object) -> None:
+        """Take note that the request is answered."""
+        self._busy.discard(connection)
+        if self._known.pop(connection, None) is not None:
+            self._known[connection] = self._clock()
+        elif self._strangers.pop(connection, None) is not None:
+            self._strangers[connection] = self._clock()
+        self._is_free.set()
+        if self._is_full:
+            self._pause_if_full()
+
+    def is_busy(self, connection: object) -> bool:
+        """Return whether a request of this connection is being answered."""
+        return connection in self._busy
+
+    def note_answer(self, size: int) -> None:
+        """Take note of an answer of `size` bytes that is about to be sent. Many at once must not fill the memory."""
+        self._answered += size
+        if self._answered > MAX_UNREAD_BYTES // 4:
+            self._answered = 0
+            self._limit_unread(self._unread())
+
+    # -- connections
+
+    def add(self, connection: object, transport: asyncio.WriteTransport) -> None:
+        """Count a new connection. `HttpConnection` calls this."""
+        while len(self._strangers) >= max(self._most - len(self._known), self._spare):
+            self._make_way(self._first_idle(self._strangers) or next(iter(self._strangers)))
+        self._ends[connection] = transport, _below_tls(transport) or transport
+        self._strangers[connection] = self._clock()
+        self._pause_if_full()
+
+    def remove(self, connection: object) -> None:
+        """Forget a connection that has ended. `HttpConnection` calls this."""
+        self._ends.pop(connection, None)
+        self._known.pop(connection, None)
+        self._strangers.pop(connection, None)
+        if self._is_full:
+            self._pause_if_full()
+
+    def _first_idle(self, connections: Mapping[object, float]) -> object | None:
+        return next((one for one in connections if one not in self._busy), None)
+
+    def _pause_if_full(self) -> None:
+        """Leave new connections in the system's queue for as long as every place is busy."""
+        self._is_full = len(self._known) >= self._most and self._first_idle(self._known) is None
+        for server in self._servers:
+            server.pause(self._is_full)
+
+    def _make_way(self, connection: object) -> None:
+        self._log.warn(0, f"{self._most} clients are connected, the most there can be: silent ones are hung up on")
+        self._hang_up(connection)
+
+    def _hang_up(self, connection: object) -> None:
+        transport, below = self._ends[connection]
+        self.remove(connection)
+        abort(transport)  # `close` would wait until the client has read its answers
+        if below is not transport:
+            below.abort()
+
+    async def _sweep(self) -> None:
+        """Hang up on clients that are silent for too long, or do not read their answers."""
+        seen: dict[object, tuple[int, float]] = {}
+        """By connection, the bytes that wait, and since when it is that many."""
+        while True:
+            await asyncio.sleep(_SWEEP_SECONDS)
+            unread, now = self._unread(), self._clock()
+            for one, heard in [*self._strangers.items(), *self._known.items()]:
+                if now - heard > self._idle_seconds and one not in unread and one not in self._busy:
+                    self._hang_up(one)
+            seen = {one: seen[one] if seen.get(one, (0,))[0] == size else (size, now) for one, size in unread.items()}
+            for one in [one for one in unread if now - seen[one][1] > self._read_seconds]:
+                self._give_up(one)
+                del unread[one]
+            self._limit_unread(unread)
+
+    def _unread(self) -> dict[object, int]:
+        return {one: size for one, (transport, _) in self._ends.items() if (size := unread_bytes(transport))}
+
+    def _limit_unread(self, unread: Mapping[object, int]) -> None:
+        """Hang up on those that have most to read, until the others may keep what they have."""
+        total = sum(unread.values())
+        for one, size in sorted(unread.items(), key=itemgetter(1), reverse=True):
+            if total <= MAX_UNREAD_BYTES:
+                return
+            self._give_up(one)
+            total -= size
+
+    def _give_up(self, connection: object) -> None:
+        self._log.warn(0, "a client does not read its answers, and is hung up on")
+        self._hang_up(connection)
+
+
+class HttpConnection(web.RequestHandler):
+    """A connection of the aiohttp server `manager` that `port` counts. `options` are those of its base class."""
+
+    __slots__ = ("_port",)
+
+    def __init__(self, manager: web.Server, port: HttpPort, **options: Any) -> None:
+        super().__init__(manager, loop=asyncio.get_running_loop(), **options)
+        self._port = port
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """See `asyncio.Protocol`."""
+        super().connection_made(transport)
+        assert self.transport is not None
+        self._port.add(self, self.transport)
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        """See `asyncio.Protocol`. If aiohttp only waits for the rest of a body that was refused, it stops."""
+        task = None if self._port.is_busy(self) else self._task_handler
+        self._port.remove(self)
+        super().connection_lost(exc)
+        if task is not None:
+            task.cancel()
+
+
+class _HttpLog(logging.LoggerAdapter[logging.Logger]):
+    """For aiohttp, which logs a traceback for each stranger who speaks no HTTP."""
+
+    def exception(self, msg: object, *args: object, **more: object) -> None:
+        error = more.get("exc_info")
+        if isinstance(error, Exception) and not isinstance(
+            error, HttpProcessingError | web.RequestPayloadError | OSError
+        ):
+            self.logger.error("%s", str(msg) % args, exc_info=error)
+        else:
+            self.logger.debug("%s: %r", str(msg) % args, error)
+
+
+def _below_tls(transport: asyncio.WriteTransport) -> asyncio.WriteTransport | None:
+    """Return the transport that carries the encrypted bytes. asyncio has no public name for it, and uvloop none."""
+    return getattr(getattr(transport, "_ssl_protocol", None), "_transport", None)
+
+
+def unread_bytes(transport: asyncio.WriteTransport) -> int:
+    """Return how many bytes wait for a client. With TLS, most of them wait in a second transport. uvloop counts them
+    from the moment when the system takes no more.
+    """
+    if getattr(transport, "_ssl_protocol", transport) is None:  # asyncio lets go of it if it is closed twice
+        return 0
+    below = _below_tls(transport)
+    return transport.get_write_buffer_size() + (below.get_write_buffer_size() if below is not None else 0)
