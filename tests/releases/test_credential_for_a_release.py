@@ -1,0 +1,30 @@
+"""A worker of bcd9ed3 knows no credential, and takes its file for the three files of TLS."""
+
+import asyncio
+
+import pytest
+from real_hosts import free_addresses
+from released_code import THIRD, run
+
+from pyraft.host import Secret
+from pyraft.service import Service, Settings
+
+pytestmark = pytest.mark.long
+
+WORKER = "import pyraft.service\nwith pyraft.service.connect() as client: client.kv.set('key', 1)"
+
+
+def test_a_released_worker_takes_the_file_of_a_credential(tmp_path, monkeypatch):
+    secret, (listen, port) = Secret(Secret.generate()), free_addresses(2)
+    (tmp_path / "credential").write_text(secret.credential())
+    settings = Settings(data_dir=tmp_path / "data", listen=listen, client_listen=port, tls=secret.for_node(1))
+    monkeypatch.setenv("PYRAFT_ADDRESSES", port)
+    for name in ("CERTIFICATE", "KEY", "AUTHORITY"):
+        monkeypatch.setenv(f"PYRAFT_TLS_{name}", str(tmp_path / "credential"))
+
+    async def scenario():
+        async with Service(settings=settings) as service:
+            await asyncio.to_thread(run, THIRD, "-c", WORKER)
+            assert await service.kv.get("key") == 1
+
+    asyncio.run(scenario())
