@@ -480,7 +480,8 @@ class Group:
         said = {
             id: address for id, address in {**wish.add, **wish.learners}.items() if id not in members.ids and address
         }
-        coming = members.goal.addresses if members.goal is not None else {}
+        goal = members.goal or Goal(frozenset())
+        coming = {id: address for id, address in goal.addresses.items() if id in goal.voters | goal.learners}
         taken = {id: self._addresses(id).address for id in members.ids} | {**coming, **said}
         for id, address in said.items():
             for other in sorted(taken.keys() - wish.remove - {id}):

@@ -50,7 +50,7 @@ from pyraft.host.runtime.clock import Clock
 from pyraft.host.runtime.complaints import Complaints
 from pyraft.host.runtime.doubts import Doubts
 from pyraft.host.runtime.draining import wait_drained
-from pyraft.host.runtime.founding import founders_here
+from pyraft.host.runtime.founding import found_alone, founders_here
 from pyraft.host.runtime.groups import Entry, GroupTable
 from pyraft.host.runtime.host_levels import HostLevels
 from pyraft.host.runtime.lost_leaders import LostLeaders
@@ -470,6 +470,24 @@ class Host:
                 asked(id, address)
 
         self._nodes.watch_joiners(ask_unless_added)
+
+    async def ask_to_join(self) -> dict[str, str]:
+        """Ask all nodes at `HostOptions.join` at once to let this one in. Return, by address, the answer of each that
+        is silent, is of a cluster, or advertises another address. The others wait to be let in, as this one does.
+        """
+        forks.check(self)
+        return await self._transport.ask_all()
+
+    async def found(self) -> bool:
+        """On a node that was started with `join`: found a cluster alone, with the groups that are open, if all nodes at
+        those addresses answer that they wait too. Return False otherwise, and on a node that is of a cluster.
+
+        Call it on one node only, such as that with the first address: two could each found a cluster.
+        """
+        if self.cluster_id or await self.ask_to_join():
+            return False
+        self._check_running()
+        return await found_alone(self._nodes, self._groups, self._log)
 
     async def close_group(self, name: str) -> None:
         """Close the group on this node. Its log stays, and it can be opened again. After the call no thread uses its

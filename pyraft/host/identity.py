@@ -41,8 +41,17 @@ class Identity:
 
     @staticmethod
     def of_new_directory(cluster: str, cluster_id: str, node: int, random: Callable[[int], int]) -> Identity:
-        """Return that of a directory with which no process has started; `random` returns so many random bits."""
-        return Identity(cluster=cluster, cluster_id=cluster_id, node=node, directory=1 + random(62), incarnation=0)
+        """Return that of a directory with which no process has started; `random` returns so many random bits. For
+        `node` 0, the id is drawn.
+        """
+        directory = 1 + random(62)
+        node = node or drawn_id(directory)
+        return Identity(cluster=cluster, cluster_id=cluster_id, node=node, directory=directory, incarnation=0)
+
+
+def drawn_id(directory: int) -> int:
+    """Return the id, of nine digits, of a node that was given none, from the random number of its directory."""
+    return 10**8 + directory % (9 * 10**8)
 
 
 def cluster_id(name: str, founders: Mapping[int, str]) -> str:

@@ -13,24 +13,34 @@ import logging
 from typing import Final
 
 from pyraft.host import ChangeRefusedError, Group, Host, HostError, NotServedError, RemovedError
+from pyraft.service.template import Template
 
 logger = logging.getLogger(__name__)
 
 _PAUSE_TICKS: Final = 2
 
 
-async def add_joiners(host: Host, group: Group) -> None:
+async def add_joiners(host: Host, group: Group, template: Template | None = None) -> None:
     """On a member: add one joiner after the other, until cancelled. A joiner asks until it is let in."""
-    asking: asyncio.Queue[tuple[int, str]] = asyncio.Queue(16)
-    host.watch_joiners(lambda node, address: None if asking.full() else asking.put_nowait((node, address)))
+    asking: asyncio.Queue[tuple[int, str, int]] = asyncio.Queue(16)
+
+    def note_joiner(id: int, address: str) -> None:
+        if not asking.full():
+            asking.put_nowait((id, address, group.members.version))
+
+    host.watch_joiners(note_joiner)
     refused = ""
     while True:
-        id, address = await asking.get()
+        id, address, version = await asking.get()
         try:
             await group.read()
-            if id not in group.announcements():  # it has the members, and those that are being added
+            if id in group.announcements():  # it has the members, and those that are being added
+                continue
+            if template is None:
                 await group.change(learners={id: address}, version=(version := group.members.version), wait=False)
-                logger.info("node %d at %s has asked to join, and is added", id, address)
+            else:
+                await template.add(id, address, version)
+            logger.info("node %d at %s has asked to join, and is added", id, address)
         except ChangeRefusedError as error:
             text = f"node {id} at {address} asks to join, and cannot be added: {error}"
             if text != refused and group.members.version == version:

@@ -22,6 +22,7 @@ from pyraft.host import (
     Members,
     NotServedError,
     RemovedError,
+    Secret,
     VersionError,
     cluster_id,
 )
@@ -38,6 +39,7 @@ from pyraft.service.parts.waiters import Waiters
 from pyraft.service.port import OF_TABLES, Port
 from pyraft.service.schema import GROUP
 from pyraft.service.settings import Settings
+from pyraft.service.template import Template
 
 logger = logging.getLogger(__name__)
 
@@ -90,6 +92,8 @@ class Node(AsyncParts):
         self._known_cluster = ""
         self._is_founding = host.node in host.options.founders and not host.founding_of(GROUP)
         """True on a founder with an empty directory, until it has seen to the level."""
+        self._template: Template | None = None
+        self._tls = host.options.tls if isinstance(settings.tls, Secret) else settings.tls
         self._term = 0
         """The term that this node leads; 0 if it does not."""
         self._running: dict[asyncio.Task[None], None] = {}
@@ -163,6 +167,11 @@ class Node(AsyncParts):
         """The level of the service's own formats, as far as the log is applied here."""
         return self.machine.format_level
 
+    @property
+    def why_not_ready(self) -> str:
+        """For whom a replica without an id in its settings waits, and what the operator can do; otherwise empty."""
+        return self._template.problem(self._has_begun()) if self._template is not None else ""
+
     async def upgrade(self, to: int | None = None) -> int:
         """Put version `to` into force, by default the newest of this program, as `pyraft upgrade` does. Return the
         version in force. Without `to`, the `level` rises as well, as far as all members have it.
@@ -198,10 +207,17 @@ class Node(AsyncParts):
 
     async def _look_up_version(self) -> None:
         self._check_loop()
-        await self.group.read()
+        try:
+            await self.group.read()
+        except NotServedError as error:
+            if reason := self.why_not_ready:
+                raise NotServedError(reason, may_still_happen=False) from error
+            raise
         try:
             if self._is_founding and await raise_at_founding(self.group):
                 self._is_founding = False
+            if self._template is not None and not self._has_begun():
+                await self._template.allow_beginning()
             if not self._has_begun():
                 await self.group.propose(self._begin_request())
         except NotServedError as error:  # the caller's own request was not sent
@@ -280,6 +296,8 @@ class Node(AsyncParts):
         self.machine.allows_loss = settings.lossy_snapshots
         self.group = await self.host.open_group(GROUP, self.machine, options=settings.group, listener=_Events(self))
         self.waiters.follow_snapshot()
+        if settings.listed:
+            self._template = Template(self.host, self.group, self.machine, settings)
         self._check_founders()
         self._gate = Gate(self.host, self.group, self.machine)
         if settings.client_port:
@@ -294,7 +312,7 @@ class Node(AsyncParts):
             )
             clients = ClientServer(ClientLimits(connections=settings.max_clients), self.host.system)
             clients.add(self.group, port.query, port.check, hold=port.hold)
-            await clients.start(settings.client_port, settings.tls)
+            await clients.start(settings.client_port, self._tls)
             self._ports.push_async_callback(clients.close)
             self.client_address = clients.address
         if settings.admin_listen:
@@ -304,9 +322,12 @@ class Node(AsyncParts):
         self._spawn(self.waiters.drop_unused_feeds())
         self._spawn(self._gate.keep_logged())
         if settings.accept_joiners:
-            self._spawn(add_joiners(self.host, self.group))
+            self._spawn(add_joiners(self.host, self.group, self._template))
             if settings.join:
                 self._spawn(become_voter(self.host, self.group))
+        if self._template is not None:
+            self._spawn(self._template.enter())
+            self._spawn(self._template.log_problems(lambda: self.why_not_ready))
         for task in self.tasks.running_tasks:
             self._spawn(_keep_running(task, self))
         self._start_leading_tasks()
@@ -330,13 +351,14 @@ class Node(AsyncParts):
         from pyraft.service.shown.rows import Rows
 
         settings = self.settings
-        token, tokens = settings.admin_token or None, settings.admin_tokens or None
         admin = await serve_admin(
             self.host,
             settings.admin_listen,
-            token=token,
-            tokens=tokens,
-            tls=settings.tls,
+            token=None if settings.admin_token_file else settings.admin_token or None,
+            token_file=settings.admin_token_file or None,
+            tokens=settings.admin_tokens or None,
+            tls=self._tls,
+            problem=lambda: self.why_not_ready,
             collectors=[PartsMetrics(lambda: self.state(PartsState))],
             data=Rows(self.group, lambda: self.state(PartsState)),
         )

@@ -11,12 +11,23 @@ import threading
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
 from typing import Concatenate, Final, NoReturn
 
-from pyraft.host import DataDirectoryError, DirectoryLockedError, GroupError, Host, NewerVersionError, NotServedError
+from pyraft.host import (
+    DataDirectoryError,
+    DirectoryLockedError,
+    GroupError,
+    Host,
+    HostOptions,
+    NewerVersionError,
+    NotServedError,
+)
+from pyraft.host.support import has_log, open_store
 from pyraft.service.callers import P, R, S
+from pyraft.service.errors import SettingsError
 from pyraft.service.foreseen import foreseen_losses
 from pyraft.service.machine import Machine
 from pyraft.service.node import CURRENT, FORKED, ONE_PROCESS, Node
@@ -219,9 +230,28 @@ async def _open_host(settings: Settings) -> Host:
     if settings.admin_listen:
         _ = import_module("pyraft.admin").serve_admin  # aiohttp loads slowly; a running host would miss its ticks
     try:
-        return await Host.open(settings.host_options())
+        options = settings.host_options()
+        _check_directory(settings, options)
+        if not settings.listed:
+            return await Host.open(options)
+        store = await open_store(options, "", any_node=True)
+        return await Host.open(replace(options, node=store.identity.node), store=store)
     except DirectoryLockedError as error:
         raise DirectoryLockedError(error.path, error.problem, ONE_PROCESS) from None
+
+
+def _check_directory(settings: Settings, options: HostOptions) -> None:
+    """Raise SettingsError rather than begin with an empty directory where data was meant."""
+    assert options.data_dir is not None
+    if has_log(options.data_dir):
+        return
+    if options.founders and not settings.new_cluster:
+        raise SettingsError(
+            f"{options.data_dir} has no data, and PYRAFT_NEW_CLUSTER forbids a new cluster: mount the node's volume, "
+            "restore a backup, or start a node with a new id and PYRAFT_JOIN"
+        )
+    if settings.listed and not settings.data_dir and (used := sorted(Path().glob("pyraft-data-[0-9]*"))):
+        raise SettingsError(f"{used[0]} is the directory of a node with an id: set PYRAFT_DATA_DIR to keep or leave it")
 
 
 async def _end_after_failure(host: Host) -> None:

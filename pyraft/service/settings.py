@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-import difflib
-import logging
 import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import pairwise
 from typing import Any, Final
 
-from pyraft.host import GroupOptions, HostOptions, TlsFiles
+from pyraft.host import GroupOptions, HostOptions, Secret, TlsFiles, normalize_address
+from pyraft.secret_files import read_secret
+from pyraft.service.credentials import VARIABLES, secret_from_env, tls_from_env
 from pyraft.service.errors import SettingsError
+from pyraft.service.stray_settings import check_strays
 from pyraft.user_input import (
     StrPath,
     quoted,
-    read_text,
     typed_choice,
     typed_list,
     typed_members,
@@ -22,15 +23,13 @@ from pyraft.user_input import (
     typed_text,
 )
 
-logger = logging.getLogger(__name__)
-
 LOCAL_NODE: Final = "127.0.0.1:9021"
 LOCAL_CLIENTS: Final = "127.0.0.1:8021"
 """The ports of a node that was given no addresses."""
 
 _PREFIX: Final = "PYRAFT_"
-_TLS: Final = ("TLS_CERTIFICATE", "TLS_KEY", "TLS_AUTHORITY")
 _MOST_EPOCH: Final = 2**40
+_NO_IDS: Final = "PYRAFT_FOUNDERS has no ids, so replicas draw their ids and join by themselves: unset {}"
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -42,14 +41,19 @@ class Settings:
     cluster: str = "pyraft"
     """The name of the cluster."""
     node: int = 1
-    """This node's id. Never use it with another data directory."""
+    """This node's id. Never use it with another data directory. Not for `founders` without ids."""
     data_dir: StrPath = ""
     """The directory of the log and the snapshots. Empty: `pyraft-data-ID` in the working directory; `pyraft-data`
-    without `founders` and `join`, so that a first try does not pass for a founder of a later cluster."""
+    without `founders` and `join`, so that a first try does not pass for a founder of a later cluster;
+    `pyraft-replica` for `founders` without ids."""
     log: str = ""
     """The kind of log, as in `HostOptions`. Empty: that of the directory; `segments` in a new one."""
-    founders: Mapping[int, str] = field(default_factory=dict)
-    """The addresses of the founding nodes by id, including this one: `1=HOST:PORT,2=HOST:PORT`."""
+    founders: Mapping[int, str] | Sequence[str] = field(default_factory=dict)
+    """The addresses of the founding nodes by id, including this one: `1=HOST:PORT,2=HOST:PORT`. Or, without ids, those
+    of the replicas that vote: `HOST:PORT,HOST:PORT`. Then all replicas have the same settings but for `advertise`, each
+    directory draws its id, and an empty one replaces its predecessor."""
+    new_cluster: bool = True
+    """Found a cluster if there is no data. Turn it off after the first start, and lost volumes cannot pass for that."""
     join: Sequence[str] = ()
     """Addresses of members of a running cluster, which then add this node."""
     accept_joiners: bool = True
@@ -67,11 +71,14 @@ class Settings:
     admin_listen: str = ""
     """The address to listen at for the commands of `pyraft`, metrics and the dashboard. Empty: none."""
     admin_token: str = field(default="", repr=False)
-    """The token that the admin port demands; PYRAFT_ADMIN_TOKEN_FILE names a file with it."""
+    """The token that the admin port demands."""
+    admin_token_file: StrPath = ""
+    """A file with that token, which is read again when it changes. It counts in place of `admin_token`."""
     admin_tokens: StrPath = ""
     """A file with several tokens for the admin port, and their roles."""
     tls: TlsFiles | None = None
-    """The certificates for all ports: PYRAFT_TLS_CERTIFICATE, PYRAFT_TLS_KEY and PYRAFT_TLS_AUTHORITY."""
+    """The certificates for all ports: PYRAFT_TLS_CERTIFICATE, PYRAFT_TLS_KEY and PYRAFT_TLS_AUTHORITY. Or a
+    `Secret` that they are derived from: PYRAFT_SECRET or PYRAFT_SECRET_FILE."""
     tick_seconds: float = 0.1
     """Seconds between heartbeats. An election begins after 10 to 20 ticks without one."""
     epoch: int = 0
@@ -85,15 +92,24 @@ class Settings:
     def from_env(cls, environ: Mapping[str, str] | None = None, **defaults: Any) -> Settings:
         """Read the PYRAFT_* variables; `defaults` hold for those that are unset or empty. Raises SettingsError."""
         given = _variables(environ)
-        _warn_of_typos(given)
         values = {name.lower(): _read(name, given[name], read) for name, read in _READERS.items() if name in given}
-        if "admin_token" not in values and "ADMIN_TOKEN_FILE" in given:
+        if "admin_token" in values:
+            values["admin_token_file"] = ""
+        elif "admin_token_file" in values:
             values["admin_token"] = _read("ADMIN_TOKEN_FILE", given["ADMIN_TOKEN_FILE"], _token_in)
-        if (tls := tls_from_env(environ)) is not None:
+        if (tls := secret_from_env(environ) or tls_from_env(environ)) is not None:
             values["tls"] = tls
         settings = cls(**(values := {**defaults, **values}))
-        if "node" not in values and (settings.join or len(settings.founders) > 1):
-            raise SettingsError("each node of a cluster needs an id of its own: set PYRAFT_NODE")
+        known = [_PREFIX + name for name in (*_READERS, *VARIABLES)]
+        check_strays(os.environ if environ is None else environ, known, not (settings.founders or settings.join))
+        if settings.listed:
+            if "node" in values:
+                raise SettingsError(_NO_IDS.format("PYRAFT_NODE"))
+        elif "node" not in values and (settings.join or len(settings.founders) > 1):
+            raise SettingsError(
+                "each node of a cluster needs an id of its own: set PYRAFT_NODE, or give all nodes a PYRAFT_FOUNDERS "
+                "without ids"
+            )
         settings.host_options()
         return settings
 
@@ -103,12 +119,39 @@ class Settings:
         is_local = not (self.founders or self.join or self.listen or self.advertise)
         return self.client_listen or (LOCAL_CLIENTS if is_local else "")
 
+    @property
+    def listed(self) -> tuple[str, ...]:
+        """The `founders`, normalised and sorted, if they have no ids; otherwise empty. Raises SettingsError."""
+        if isinstance(self.founders, Mapping):
+            return ()
+        if isinstance(self.founders, str) or not isinstance(self.founders, Sequence):
+            raise TypeError(f"founders is {self.founders!r:.60}; expected a dict of addresses by id, or a list of them")
+        addresses = sorted(_read("FOUNDERS", one, _address) for one in self.founders)
+        if twice := [one for one, following in pairwise(addresses) if one == following]:
+            raise SettingsError(f"PYRAFT_FOUNDERS names {twice[0]} twice")
+        return tuple(addresses)
+
+    def _others_listed(self) -> list[str]:
+        """Return the listed addresses but this replica's. Raises SettingsError for settings that conflict."""
+        unwanted = {"NODE": self.node != 1, "JOIN": self.join, "ACCEPT_JOINERS": not self.accept_joiners}
+        for name, is_set in unwanted.items():
+            if is_set:
+                raise SettingsError(_NO_IDS.format(_PREFIX + name))
+        if not self.advertise:
+            raise SettingsError("PYRAFT_FOUNDERS has no ids, so set PYRAFT_ADVERTISE to this replica's own address")
+        if self.tls is not None and self.tls.node_name and not isinstance(self.tls, Secret):
+            raise SettingsError("certificates name ids, and PYRAFT_FOUNDERS has none: use PYRAFT_SECRET for TLS")
+        own = _read("ADVERTISE", self.advertise, _address)
+        return [address for address in self.listed if address != own]
+
     def host_options(self) -> HostOptions:
-        """Return the options of the node's host. Raises SettingsError."""
+        """Return the options of the node's host; for `founders` without ids, `node` is yet to be replaced by the id of
+        the directory. Raises SettingsError.
+        """
         if not (type(self.epoch) is int and 0 <= self.epoch <= _MOST_EPOCH):
             raise SettingsError(f"PYRAFT_EPOCH: expected a number from 0 to 2^40, got {self.epoch!r}")
-        if not isinstance(self.founders, Mapping):
-            raise TypeError(f"founders is {self.founders!r:.60}; expected a dict of addresses by the ids of nodes")
+        founders = self.founders if isinstance(self.founders, Mapping) else {}
+        join = self._others_listed() if self.listed else self.join
         if self.max_clients < 1:
             raise SettingsError(f"PYRAFT_MAX_CLIENTS: expected at least 1, got {self.max_clients}")
         if self.join and not (self.advertise or self.listen):
@@ -118,15 +161,16 @@ class Settings:
                 f"PYRAFT_NODE is {self.node}, but neither PYRAFT_FOUNDERS nor PYRAFT_JOIN says of which cluster; only "
                 "node 1 founds one alone without them"
             )
-        own = self.advertise or self.founders.get(self.node) or self.listen or LOCAL_NODE
+        own = self.advertise or founders.get(self.node) or self.listen or LOCAL_NODE
+        usual_dir = f"pyraft-data-{self.node}" if founders or join else "pyraft-data"
         try:
             return HostOptions(
                 cluster=self.cluster,
                 node=self.node,
-                data_dir=self.data_dir or (f"pyraft-data-{self.node}" if self.founders or self.join else "pyraft-data"),
+                data_dir=self.data_dir or ("pyraft-replica" if self.listed else usual_dir),
                 log=self.log,
-                founders=self.founders or ({} if self.join else {self.node: own}),
-                join=self.join,
+                founders=founders or ({} if join or self.listed else {self.node: own}),
+                join=join,
                 listen=self.listen,
                 advertise=self.advertise,
                 client_address=self.client_advertise or _reachable(self.client_port, own),
@@ -135,17 +179,6 @@ class Settings:
             )
         except ValueError as error:
             raise SettingsError(f"the PYRAFT_* settings cannot work: {error}") from None
-
-
-def tls_from_env(environ: Mapping[str, str] | None = None) -> TlsFiles | None:
-    """Return the certificates that PYRAFT_TLS_* name; None if they name none. Raises SettingsError."""
-    given = _variables(environ)
-    missing = [_PREFIX + name for name in _TLS if name not in given]
-    if len(missing) == len(_TLS):
-        return None
-    if missing:
-        raise SettingsError(f"TLS also needs {' and '.join(missing)}")
-    return TlsFiles(*(_read(name, given[name], typed_path) for name in _TLS))
 
 
 def addresses_from_env() -> list[str]:
@@ -159,22 +192,10 @@ def _variables(environ: Mapping[str, str] | None) -> dict[str, str]:
     return {name.removeprefix(_PREFIX): text for name, text in items if name.startswith(_PREFIX) and typed_text(text)}
 
 
-def _warn_of_typos(given: Mapping[str, str]) -> None:
-    """Other programs have variables with the same prefix, so an unknown one is no error, unless the node would
-    run alone for want of the one that was meant.
-    """
-    known = [*_READERS, *_TLS, "ADDRESSES", "ADMIN", "ADMIN_TOKEN_FILE", "ADMIN_CA", "ADMIN_CERT", "ADMIN_KEY"]
-    for name in sorted(given.keys() - known):
-        for meant in difflib.get_close_matches(name, known, 1, 0.8):
-            if meant in ("FOUNDERS", "JOIN") and not given.keys() & {"FOUNDERS", "JOIN"}:
-                raise SettingsError(f"{_PREFIX}{name} is no setting; write {_PREFIX}{meant}, or unset it to run alone")
-            logger.warning("%s%s is not used; is %s%s meant?", _PREFIX, name, _PREFIX, meant)
-
-
 def _read(name: str, text: str, read: Callable[[str], Any]) -> Any:
     try:
         return read(text)
-    except ValueError as error:
+    except (ValueError, OSError) as error:
         raise SettingsError(f"{_PREFIX}{name}: {error}") from None
 
 
@@ -192,9 +213,19 @@ def _seconds(text: str) -> float:
 
 
 def _token_in(path: str) -> str:
-    if not (token := typed_text(read_text(typed_path(path), 4096))):
+    if not (token := typed_text(read_secret(typed_path(path)))):
         raise ValueError(f"{path} is empty")
     return token
+
+
+def _address(text: str) -> str:
+    if isinstance(text, str) and "$" in text:
+        raise ValueError(f"{quoted(text)} has a variable that was not replaced; in Kubernetes, define that one first")
+    return normalize_address(text)
+
+
+def _founders(text: str) -> dict[int, str] | list[str]:
+    return typed_members(text) if "=" in text else typed_list(text) or typed_members(text)
 
 
 def _addresses(text: str) -> list[str]:
@@ -220,7 +251,8 @@ _READERS: Final[dict[str, Callable[[str], Any]]] = {
     "NODE": _whole,
     "DATA_DIR": typed_path,
     "LOG": typed_text,
-    "FOUNDERS": typed_members,
+    "FOUNDERS": _founders,
+    "NEW_CLUSTER": _switch,
     "JOIN": _addresses,
     "ACCEPT_JOINERS": _switch,
     "LISTEN": typed_text,
@@ -230,6 +262,7 @@ _READERS: Final[dict[str, Callable[[str], Any]]] = {
     "MAX_CLIENTS": _whole,
     "ADMIN_LISTEN": typed_text,
     "ADMIN_TOKEN": typed_text,
+    "ADMIN_TOKEN_FILE": typed_path,
     "ADMIN_TOKENS": typed_path,
     "TICK_SECONDS": _seconds,
     "EPOCH": _whole,

@@ -315,7 +315,7 @@ def test_settings_of_a_wrong_type_are_named():
     with pytest.raises(TypeError, match="settings is a dict; expected Settings"):
         Service(settings={"node": 1})
     with pytest.raises(TypeError, match="expected a dict of addresses"):
-        Settings(founders=["127.0.0.1:9021"]).host_options()
+        Settings(founders="127.0.0.1:9021").host_options()
 
 
 def test_join_takes_addresses_that_were_copied_from_the_founders():

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from pathlib import Path
 
-from pyraft.host.identity import Identity
+from pyraft.host.identity import Identity, drawn_id
 from pyraft.host.log.directory import DataDirectoryError
 from pyraft.host.log.transaction import Contents
 
@@ -13,6 +13,8 @@ from pyraft.host.log.transaction import Contents
 def check_owner(path: Path, contents: Contents, asked: Identity) -> None:
     """Raise DataDirectoryError unless the node that `asked` may start with what is in `path`."""
     found = contents.identity
+    if asked.node == drawn_id(asked.directory):  # it was given no id, and takes that of the directory
+        asked = replace(asked, node=found.node)
     if (found.cluster, found.node) != (asked.cluster, asked.node):
         raise DataDirectoryError(
             path,

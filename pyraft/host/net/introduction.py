@@ -13,7 +13,7 @@ from pyraft.host.net.collaborators import Collaborators
 from pyraft.host.net.connection import Connection
 from pyraft.host.net.frames import CONTROL_BYTES, Kind, Lane, decode_nodes
 from pyraft.host.net.handshake import FAILURES
-from pyraft.host.net.nodes import PeerRefusedError
+from pyraft.host.net.nodes import PeerRefusedError, Refusal, RefusedByPeerError
 from pyraft.host.net.problems import describe
 
 
@@ -34,7 +34,8 @@ async def introduce(addresses: list[str], shared: Collaborators, is_done: Callab
         for address in list(silent):
             if is_done() and not shared.nodes.is_joining():
                 return
-            answer = await _ask(address, shared)
+            failure = await _ask(address, shared)
+            answer = None if failure is None else describe(failure)
             if answer is None and shared.nodes.is_joining():
                 await _pause(shared)
             elif answer is None:
@@ -45,18 +46,32 @@ async def introduce(addresses: list[str], shared: Collaborators, is_done: Callab
         await _pause(shared)
 
 
+async def ask_all(addresses: list[str], shared: Collaborators) -> dict[str, str]:
+    """Ask the nodes at `addresses` to let this one in, all at once. Return the answers of those that do not say that
+    they wait too, under the address that they were asked at.
+    """
+    answers = {}
+    failures = await asyncio.gather(*(_ask(address, shared) for address in addresses))
+    for address, failure in zip(addresses, failures, strict=True):
+        if not (isinstance(failure, RefusedByPeerError) and failure.code is Refusal.WAITING):
+            answers[address] = "it is a member" if failure is None else describe(failure)
+        elif (said := failure.text.partition(" ")[0]) != address:
+            answers[address] = f"the node there advertises {said}: correct that address, or this one"
+    return answers
+
+
 async def _pause(shared: Collaborators) -> None:
     await asyncio.sleep(shared.limits.refused_retry_seconds * shared.random.uniform(0.5, 1.0))
 
 
-async def _ask(address: str, shared: Collaborators) -> str | None:
+async def _ask(address: str, shared: Collaborators) -> Exception | None:
     """Return the reason why the member at `address` does not let this node in; None if it does."""
     try:
         connection, _ = await shared.dialer.dial(address, 0, Lane.INTRODUCTION)
     except FAILURES as error:
         if isinstance(error, PeerRefusedError):
             shared.reports.refused(error.code)
-        return describe(error)
+        return error
     try:
         await _learn(connection, shared)
     finally:

@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import suppress
+from typing import Final
 
 from pyraft.host.net.collaborators import Collaborators
 from pyraft.host.net.connection import Connection
@@ -29,6 +30,8 @@ from pyraft.host.net.nodes import PeerRefusedError, Refusal, RefusedByPeerError
 from pyraft.host.net.problems import describe, report_crash
 from pyraft.host.net.snapshot_lane import SnapshotLane
 
+_OF_DIRECTORY: Final = (Refusal.OTHER_CLUSTER, Refusal.OTHER_DIRECTORY, Refusal.STALE, Refusal.REMOVED)
+
 
 class Link:
     """One peer: its two lanes, and what was last wrong with it.
@@ -41,6 +44,7 @@ class Link:
         self.peer = peer
         self.on_demand = on_demand
         self.problem: str | None = "not tried yet"
+        self.refuses_directory = False
         self.address = self._find(shared)
         """The address where the last attempt went, or the first will go; empty if none was known."""
         self.is_waiting = False
@@ -159,6 +163,7 @@ class Link:
             self._shared.reports.refused(error.code)
         if error is None or isinstance(error, RefusedByPeerError):
             self._shared.verdict(self.peer, None if error is None else error.code)
+        self.refuses_directory = isinstance(error, RefusedByPeerError) and error.code in _OF_DIRECTORY
         problem = describe(error) if error is not None else None
         if problem == self.problem:
             return  # a peer that stays away is not logged at every attempt

@@ -58,6 +58,8 @@ class Refusal(IntEnum):
     """Its certificate is not that of the node that it says it is."""
     UNKNOWN_GROUP = 13
     """To a client: the node serves no group of that name."""
+    WAITING = 14
+    """To a joiner: this node is of no cluster either. The text begins with its address and a space."""
 
 
 class PeerRefusedError(Exception):
@@ -293,7 +295,7 @@ class NodeTable:
         self._judge_cluster(hello)
         self._judge_node(hello)
         if not self.identity.cluster_id:
-            await self._enter(hello.cluster_id)
+            await self.enter(hello.cluster_id, self._admit)
             self._judge_cluster(hello)  # another member may have been quicker
             self._judge_node(hello)
         heard = _normalized(hello.node)
@@ -326,10 +328,10 @@ class NodeTable:
             text = f"{places}: correct the name of the cluster, or the address that led there"
             raise PeerRefusedError(Refusal.OTHER_NAME, text)
         if not hello.cluster_id and not mine.cluster_id and me != other:
-            raise PeerRefusedError(
-                Refusal.NO_MEMBER,
-                f"nodes {low} and {high} both wait to be let into the cluster: give them the address of a member",
-            )
+            if self._admission is not None:
+                raise PeerRefusedError(Refusal.BUSY, f"node {me} is being let into a cluster")
+            text = f"{self._me.address} is no member either: nodes {low} and {high} both wait to be let in by one"
+            raise PeerRefusedError(Refusal.WAITING, text)
         if hello.cluster_id and mine.cluster_id and hello.cluster_id != mine.cluster_id:
             both = f"nodes {low} and {high} are of two clusters that are both named {mine.cluster!a}"
             if self._is_founded_again(hello):
@@ -391,15 +393,17 @@ class NodeTable:
             for asked in self._joiner_watchers:
                 asked(joiner.id, joiner.address)
 
-    async def _enter(self, cluster_id: str) -> None:
-        """Become a node of the cluster, once; nobody who waits for it can cancel it half-way."""
+    async def enter(self, cluster_id: str, admit: Callable[[str], Awaitable[None]]) -> None:
+        """Become a node of the cluster, which `admit` makes durable, unless this node is entering another one already.
+        Nobody who waits for it can cancel it half-way. Raises PeerRefusedError.
+        """
         if self._admission is None:
-            self._admission = asyncio.ensure_future(self._become(cluster_id))
+            self._admission = asyncio.ensure_future(self._become(cluster_id, admit))
         await outlive(self._admission)
 
-    async def _become(self, cluster_id: str) -> None:
+    async def _become(self, cluster_id: str, admit: Callable[[str], Awaitable[None]]) -> None:
         try:
-            await self._admit(cluster_id)
+            await admit(cluster_id)
             self.identity = replace(self.identity, cluster_id=cluster_id)
             logger.info("let into cluster %s", ascii(self.identity.cluster))
         except PeerRefusedError:

@@ -25,7 +25,7 @@ from pyraft.host.net.connection import Connection
 from pyraft.host.net.frames import encode_nodes, encode_note, pack_message
 from pyraft.host.net.handshake import Dialer
 from pyraft.host.net.incoming import Incoming, Offered, Receiver
-from pyraft.host.net.introduction import introduce
+from pyraft.host.net.introduction import ask_all, introduce
 from pyraft.host.net.limits import Limits
 from pyraft.host.net.link import Link
 from pyraft.host.net.listener import Listener
@@ -74,6 +74,8 @@ class PeerStatus:
     """Messages of its own that made no sense, or that the host refused."""
     problem: str | None
     """The reason why it is not connected, for people."""
+    refuses_directory: bool = False
+    """It refuses this node's directory: as that of a removed node, as an old copy, or as one of another cluster."""
 
 
 def _take_all(sender: int, group: int, founding: int, message: Message) -> None:
@@ -260,6 +262,12 @@ class Transport:
             is_done = self._reaches_all if self._nodes.identity.cluster_id else self._is_let_in
             self._introduction = self._spawn(introduce(self._members, self._shared, is_done))
 
+    async def ask_all(self) -> dict[str, str]:
+        """Ask the nodes that `introduce` was given; see `pyraft.host.net.introduction.ask_all`."""
+        if self._shared is None:
+            return dict.fromkeys(self._members, "this node is not running")
+        return await ask_all(self._members, self._shared)
+
     def _is_let_in(self) -> bool:
         return bool(self._nodes.identity.cluster_id)
 
@@ -441,6 +449,7 @@ class Transport:
             dropped=link.messages.dropped,
             refused=self._incoming.refused[id],
             problem=link.problem,
+            refuses_directory=link.refuses_directory,
         )
 
     def _spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:

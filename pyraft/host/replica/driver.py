@@ -108,7 +108,7 @@ class Driver(Duties):
         self._dropped_proposals = 0
         self._turns = turns
         if founders is not None:
-            self.node.bootstrap([Peer(peer, context) for peer, context in founding_contexts(founders).items()])
+            self.found(founders)
         self._driven = turns.add(self.node, self.storage, self)
         self.replica = replica = Replica(
             group=group,
@@ -383,6 +383,10 @@ class Driver(Duties):
             self._note_members(before)
             if entry.type is not EntryType.EntryConfChange:  # while a group is founded, founders know all of it already
                 self.applier.send_digest()
+
+    def found(self, founders: Collection[int]) -> None:
+        """Begin the log, which must be empty, with these voters."""
+        self.node.bootstrap([Peer(peer, context) for peer, context in founding_contexts(founders).items()])
 
     def _note_members(self, before: Members) -> None:
         now = self.state.members

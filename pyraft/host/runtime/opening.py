@@ -17,9 +17,10 @@ _turns: Final[WeakValueDictionary[tuple[int, str], threading.Lock]] = WeakValueD
 """By process and directory. An opening waits for the thread of a cancelled one, which still has the directory."""
 
 
-async def open_store(options: HostOptions, cluster_id: str) -> LogStore:
+async def open_store(options: HostOptions, cluster_id: str, *, any_node: bool = False) -> LogStore:
     """Open the store in a thread: checking a large one takes long. `cluster_id` counts if it is new. If nobody waits
-    any more, it is closed again, and its directory is free. Raises as `open_sqlite`.
+    any more, it is closed again, and its directory is free. `any_node`: take the directory's id in place of
+    `options.node`; a new one draws an id. Raises as `open_sqlite`.
     """
     lock = threading.Lock()
     is_wanted = True
@@ -31,7 +32,7 @@ async def open_store(options: HostOptions, cluster_id: str) -> LogStore:
     def work() -> None:
         nonlocal opened
         with turn:
-            store = _open(options, cluster_id)
+            store = _open(options, cluster_id, 0 if any_node else options.node)
             with lock:
                 opened = store
                 if not is_wanted:
@@ -49,8 +50,8 @@ async def open_store(options: HostOptions, cluster_id: str) -> LogStore:
     return opened
 
 
-def _open(options: HostOptions, cluster_id: str) -> LogStore:
+def _open(options: HostOptions, cluster_id: str, node: int) -> LogStore:
     if options.data_dir is None:
-        return MemoryLog(cluster=options.cluster, cluster_id=cluster_id, node=options.node)
+        return MemoryLog(cluster=options.cluster, cluster_id=cluster_id, node=node)
     open = find_kind(choose_kind(options.data_dir, options.log)).open
-    return open(options.data_dir, cluster=options.cluster, cluster_id=cluster_id, node=options.node)
+    return open(options.data_dir, cluster=options.cluster, cluster_id=cluster_id, node=node)

@@ -106,8 +106,8 @@ MISTAKES = {
     "two joiners": Mistake(
         caller=identity(1, cluster_id=""),
         called=identity(2, cluster_id=""),
-        code=Refusal.NO_MEMBER,
-        says="nodes 1 and 2 both wait to be let into the cluster: give them the address of a member",
+        code=Refusal.WAITING,
+        says="is no member either: nodes 1 and 2 both wait to be let in",
     ),
 }
 

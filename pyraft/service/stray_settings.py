@@ -1,0 +1,56 @@
+"""Stray settings: variables that a service does not read, though they seem to be meant for it.
+
+Other programs may have variables with the same prefix, so these are warnings. It is an error only if the node would run
+alone for want of the one that was meant: each such node is a cluster, and all of them hold the same lock.
+"""
+
+from __future__ import annotations
+
+import difflib
+import logging
+import re
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from pyraft.service.errors import SettingsError
+from pyraft.user_input import printable, typed_text
+
+logger = logging.getLogger("pyraft.service.settings")
+
+_PREFIX: Final = "PYRAFT_"
+_OF_OTHERS: Final = re.compile(
+    r"ADDRESSES|ADMIN(_CA|_CERT|_KEY)?"  # workers and commands
+    r"|COMPILE|PGO|TESTS?_\w+|OTHER_PYTHON|REPOSITORY"  # builds and tests
+    r"|(\w+_)?(SERVICE_(HOST|PORT\w*)|PORT_\d+_(TCP|UDP)\w*)"  # Kubernetes sets them for a Service named pyraft
+)
+_GUESSES: Final = {
+    **dict.fromkeys(("PEERS", "MEMBERS", "NODES", "REPLICAS", "SEEDS", "SERVERS", "INITIAL_CLUSTER"), "FOUNDERS"),
+    **dict.fromkeys(("ID", "NODE_ID"), "NODE"),
+    **dict.fromkeys(("DATA", "DIR", "DIRECTORY"), "DATA_DIR"),
+    **dict.fromkeys(("PASSWORD", "KEY"), "SECRET"),
+    **dict.fromkeys(("TOKEN", "TOKENS"), "ADMIN_TOKEN"),
+}
+_ADDRESS: Final = re.compile(r":\d+/?\s*(?:[,;\s]|$)")
+
+
+def check_strays(environ: Mapping[str, str], known: Collection[str], is_alone: bool) -> None:
+    """Log the variables of `environ` that are not `known`, or have a value that is meant for another one. `is_alone`:
+    no setting names other nodes. Raises SettingsError.
+    """
+    names = [name.removeprefix(_PREFIX) for name in known]
+    for variable, text in sorted(environ.items()):
+        name, lists_nodes = variable.removeprefix(_PREFIX), len(_ADDRESS.findall(text)) > 1
+        if variable in (f"{_PREFIX}CLUSTER", "RAFTEXAMPLE_CLUSTER") and lists_nodes:
+            what = "is the name of the cluster" if variable in known else "is a setting of raftexample"
+            problem = f"{variable} {what}, and not this service's list of nodes"
+            if is_alone:
+                raise SettingsError(f"{problem}; write {_PREFIX}FOUNDERS, or unset it to run alone")
+            logger.warning("%s", problem)
+        elif variable.startswith(_PREFIX) and variable not in known and typed_text(text):
+            if _OF_OTHERS.fullmatch(name) or text.startswith("tcp://"):
+                continue
+            close = _GUESSES.get(name) or next(iter(difflib.get_close_matches(name.upper(), names, 1, 0.8)), "")
+            if is_alone and close in ("FOUNDERS", "JOIN"):
+                raise SettingsError(f"{variable} is no setting; write {_PREFIX}{close}, or unset it to run alone")
+            meant = close or ("FOUNDERS" if lists_nodes and is_alone else "")
+            logger.warning("%s is not used%s", printable(variable), f"; is {_PREFIX}{meant} meant?" if meant else "")
