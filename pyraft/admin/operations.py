@@ -12,6 +12,7 @@ from typing import Annotated, Final
 import msgspec
 from aiohttp import web
 
+from pyraft.admin.addresses import join_address
 from pyraft.admin.answers import HEADERS, ProblemError, answer_json
 from pyraft.admin.directory import in_turns
 from pyraft.admin.state import Change, Changed, Upgraded, describe
@@ -30,6 +31,7 @@ from pyraft.user_input import quoted
 _TRANSFER_SECONDS: Final = 10.0
 """A leader gives a transfer up after one election timeout; to wait much longer is of no use."""
 _POLL_SECONDS: Final = 0.2
+_RECOVER: Final = "if voters are down, start them; if a majority is lost for good, see `pyraft recover`"
 
 _Number = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 
@@ -66,9 +68,12 @@ class Operations:
             raise ProblemError(HTTPStatus.NOT_FOUND, "no_group", f"node {self._host.node} has no open group{name}")
         return group
 
-    async def status(self, _: web.Request, query: Query) -> web.Response:
+    async def status(self, request: web.Request, query: Query) -> web.Response:
         """Answer with what this node knows, also without a quorum."""
-        return answer_json(await describe(self._host, () if query.group is None else [query.group], self.problem()))
+        place = request.get_extra_info("sockname")
+        admin = f"{request.scheme}://{join_address(*place[:2])}" if place else ""
+        names = () if query.group is None else [query.group]
+        return answer_json(await describe(self._host, names, self.problem(), admin))
 
     async def members(self, _: web.Request, query: Query) -> web.Response:
         """Answer with the members, as a quorum has confirmed them."""
@@ -105,7 +110,15 @@ class Operations:
             )
         except MembersChangedError as error:
             raise ProblemError(HTTPStatus.CONFLICT, "version_changed", str(error)) from None
+        except NotServedError as error:
+            if self._reaches_quorum(group):
+                raise
+            raise NotServedError(f"{error.reason}; {_RECOVER}", may_still_happen=error.may_still_happen) from None
         return _members(members, changed=True)
+
+    def _reaches_quorum(self, group: Group) -> bool:
+        voters = group.members.voters
+        return bool(group.leader) and 2 * len(voters & self._host.reachable()) > len(voters)
 
     def _check_addresses(self, members: Members, addresses: Mapping[int, str]) -> None:
         """Raise ChangeRefusedError if a member is said to be where it is not: that would change nothing."""
@@ -226,6 +239,7 @@ async def _read(group: Group, query: Query) -> None:
             await group.read()
     except (TimeoutError, NotServedError) as error:
         reason = str(error) or ("no quorum answers" if group.leader else "no leader is known")
+        reason += "" if group.closed else f"; {_RECOVER}"
         raise NotServedError(reason, may_still_happen=False) from None
 
 

@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from pyraft.admin.addresses import is_loopback
 from pyraft.admin.status import ClusterStatus, GroupSummary, NodeSummary, name_groups
 from pyraft.user_input import printable
 
@@ -104,7 +105,22 @@ def print_status(status: ClusterStatus, *, is_json: bool, lists_all: bool) -> No
         if len(groups) < len(status.groups):
             lines += ["", f"{len(status.groups)} groups; --all lists them, and --group NAME shows one"]
     problems = [f"problem: {problem}" for problem in status.problems]
-    say([*lines, "", *(problems or ["no problems"]), *(f"hint: {hint}" for hint in status.hints)])
+    hints = [f"hint: {hint}" for hint in status.hints]
+    say([*lines, "", *(problems or ["no problems"]), *_open_ports(status.nodes), *hints])
+
+
+def _open_ports(nodes: list[NodeSummary]) -> list[str]:
+    """Return a line for each node with open ports, and for each beyond loopback that does not say."""
+    lines = []
+    for node in nodes:
+        if node.open_ports:
+            ports = ", ".join(f"{port.kind} port {port.address}" for port in node.open_ports)
+            lines.append(f"open: node {node.id} has no TLS on its {ports}")
+        elif node.open_ports is None and node.state == "up" and not is_loopback(node.address.rpartition(":")[0]):
+            lines.append(f"unknown: node {node.id} has not said whether its ports have TLS")
+    if any(node.open_ports for node in nodes):
+        lines.append("hint: to secure a service, run `pyraft secret` and set PYRAFT_SECRET; for a host, set up TLS")
+    return lines
 
 
 def _one_group(nodes: list[NodeSummary], group: GroupSummary) -> list[str]:

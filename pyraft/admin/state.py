@@ -7,6 +7,7 @@ from collections.abc import Collection
 import msgspec
 
 from pyraft import __version__
+from pyraft.admin.addresses import is_loopback, join_address, split
 from pyraft.admin.directory import admin_urls, in_turns
 from pyraft.host import Group, GroupStatus, Host
 
@@ -90,6 +91,13 @@ class PeerState(msgspec.Struct, frozen=True):
     release: str = ""
 
 
+class OpenPort(msgspec.Struct, frozen=True):
+    """A port beyond loopback without TLS. `kind`: node, client or admin."""
+
+    kind: str
+    address: str
+
+
 class NodeState(msgspec.Struct, frozen=True):
     """The answer to `GET /-/status`."""
 
@@ -104,10 +112,14 @@ class NodeState(msgspec.Struct, frozen=True):
     failure: str = ""
     problem: str = ""
     """What the application says keeps it from serving."""
+    open_ports: list[OpenPort] | None = None
+    """None from release 0.3, which does not say."""
 
 
-async def describe(host: Host, names: Collection[str], problem: str = "") -> NodeState:
-    """Return the state of a node with the groups `names`, or with all. Asks no other node."""
+async def describe(host: Host, names: Collection[str], problem: str = "", admin: str = "") -> NodeState:
+    """Return the state of a node with the groups `names`, or with all. Asks no other node. `admin`: the URL at which
+    the admin port was reached; the one that it announces counts too.
+    """
     groups = []
     urls: dict[int, str] = {}
     async for group in in_turns(host.groups.values()):
@@ -136,7 +148,15 @@ async def describe(host: Host, names: Collection[str], problem: str = "") -> Nod
         problem=problem,
         peers=peers,
         groups=groups,
+        open_ports=[*(OpenPort(*port) for port in host.open_ports), *_open_admin_port(urls.get(host.node, ""), admin)],
     )
+
+
+def _open_admin_port(*urls: str) -> list[OpenPort]:
+    for scheme, name, port in map(split, filter(None, urls)):
+        if scheme == "http" and not is_loopback(name):
+            return [OpenPort("admin", join_address(name, port))]
+    return []
 
 
 def _describe_group(group: Group, node: int) -> GroupState:

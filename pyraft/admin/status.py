@@ -9,7 +9,7 @@ from typing import Final, Literal
 import msgspec
 
 from pyraft.admin.errors import AdminError
-from pyraft.admin.state import CodeVersions, GroupState, NodeState
+from pyraft.admin.state import CodeVersions, GroupState, NodeState, OpenPort
 
 _BEHIND_ENTRIES: Final = 10_000
 """A member that lacks more entries is a problem. Under load a follower is always some behind."""
@@ -32,6 +32,8 @@ class NodeSummary(msgspec.Struct, frozen=True):
     is_draining: bool
     groups: int
     leads: int
+    open_ports: list[OpenPort] | None = None
+    """Its ports beyond loopback without TLS; None if it has not answered, or runs release 0.3, which does not say."""
 
 
 class Replica(msgspec.Struct, frozen=True):
@@ -139,7 +141,9 @@ def _nodes(
         if id in answered:
             url, own = answered[id]
             release = "0.3" if own.release == "0.1.0" else own.release  # the first with an admin port calls itself so
-            yield NodeSummary(id, own.address, "up", url, "", release, own.is_draining, counts[id], leads[id])
+            yield NodeSummary(
+                id, own.address, "up", url, "", release, own.is_draining, counts[id], leads[id], own.open_ports
+            )
             continue
         peers = [state.peers[id] for state in states.values() if id in state.peers]
         address = next((peer.address for peer in peers if peer.address), "")
