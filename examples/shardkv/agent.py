@@ -20,6 +20,7 @@ from typing import Final
 
 from pyraft.host import (
     ChangeRefusedError,
+    CheckByCaller,
     ClientServer,
     Group,
     GroupBusyError,
@@ -37,7 +38,8 @@ from .map_file import MapFile
 from .meta import Meta
 from .meta.changes import RefusedError
 from .meta.cluster_map import ClusterMap, ShardGroup
-from .meta.machine import check_command
+from .meta.machine import check_command, check_operator_command
+from .moves.checks import check_order, refuse_order
 from .routes import META_NAME, Routes, group_name
 from .shard.machine import BaseShard
 from .shard.questions import answer
@@ -126,7 +128,7 @@ class Agent:
             return False
         is_member = not group.is_removed and (self._host.node in group.members.ids or bool(self._host.options.founders))
         if is_member and META_NAME not in self._server.groups:
-            self._server.add(group, self._meta.answer, check_command)
+            self._server.add(group, self._meta.answer, CheckByCaller(check_command, check_operator_command))
         elif not is_member and META_NAME in self._server.groups:
             self._server.remove(META_NAME)
         return is_member and group.leader != 0
@@ -223,10 +225,20 @@ class Agent:
         def check(data: bytes) -> None:
             if group.leader == self._host.node:  # other members send the client to the leader, which may have space
                 self._states.check(shard, data)
+            if group.leader in (0, self._host.node):  # a follower's map may be older than its leader's
+                check_order(self._newest_map(), number, data)
 
-        self._server.add(group, partial(answer, shard), check)
+        def check_of_others(data: bytes) -> None:
+            refuse_order(data)
+            check(data)
+
+        self._server.add(group, partial(answer, shard), CheckByCaller(check, check_of_others))
         self.shards[number] = shard
         logger.info("group %d is open here", number)
+
+    def _newest_map(self) -> ClusterMap:
+        """Return the map of the replica here if it has changed since the last look."""
+        return self._meta.map if self._meta is not None and self._meta.map.version > self.map.version else self.map
 
     def _change_members(self, found: ClusterMap) -> None:
         """Carry out the changes of members of the groups that this node leads."""

@@ -71,6 +71,8 @@ class Node:
         self.mover = Mover(self.meta, self._routes[0], host.fail)
         self.states = States(state, host.node, host.options.data_dir)
         self.agent = Agent(host, self.server, self._routes[1], options, self.meta, file, self.states, self.mover)
+        self.other_open_ports: list[str] = []
+        """Open ports of this process that the host does not know, for `report`."""
         self._options = options
         self._tasks: list[asyncio.Task[None]] = []
         self._redirections = count()
@@ -163,7 +165,8 @@ class Node:
             problem = f"it has failed: {host.failure.result()}"
         notes = [self.states.shortage, self.why_not_ready(), *self.agent.refused_changes.values()]
         refusals = {id: "" if peer.connected else peer.problem or "no connection" for id, peer in host.peers().items()}
-        return Report(host.node, problem, "; ".join(filter(None, notes)), groups, refusals)
+        ports = [*(f"{kind} port {address}" for kind, address in host.open_ports), *self.other_open_ports]
+        return Report(host.node, problem, "; ".join(filter(None, notes)), groups, refusals, ports)
 
     def why_not_ready(self) -> str:
         """Return which groups belong here and are not open, for people; empty if there is none."""

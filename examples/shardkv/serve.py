@@ -16,7 +16,7 @@ from typing import Final
 from pyraft.host import DataDirectoryError, GroupOptions, Host, HostOptions, new_event_loop, tune_garbage_collector
 from pyraft.user_input import argument, escape_record, typed_list, typed_members, typed_path, typed_text
 
-from . import certificates, exits, settings
+from . import certificates, exits, open_ports, settings
 from .node import MAX_CONNECTIONS, Node
 from .routes import Routes
 from .states import StateOptions
@@ -40,7 +40,12 @@ def main(arguments: list[str]) -> int:
     logging.basicConfig(handlers=[handler], level=logging.INFO, format="%(asctime)s %(message)s")
     if given.admin_tokens and not given.admin:
         parser.error("--admin-tokens needs --admin HOST:PORT")
-    if (given.grpc_cert or given.grpc_key or given.grpc_ca) and not given.grpc:
+    has_grpc_files = given.grpc_cert or given.grpc_key or given.grpc_ca
+    if given.grpc_tls and has_grpc_files:
+        parser.error("--grpc-tls uses the node's certificates; leave out --grpc-cert, --grpc-key and --grpc-ca")
+    if given.grpc_tls and not given.tls_ca:
+        parser.error("--grpc-tls needs --tls-ca, --tls-cert and --tls-key")
+    if (has_grpc_files or given.grpc_tls) and not given.grpc:
         logging.warning("the certificates for gRPC are not used without --grpc HOST:PORT")
     try:
         options, group_options, state = settings.read(given)
@@ -93,7 +98,8 @@ def _parser() -> ArgumentParser:
     )
     add("--admin-tokens", type=argument(typed_path), metavar="FILE", help="who may use it; needed beyond loopback")
     add("--connections", type=int, default=MAX_CONNECTIONS, help="the most that clients may have; each needs a file")
-    add("--grpc-cert", type=argument(typed_path), metavar="FILE", help="with --grpc-key: serve it over TLS")
+    add("--grpc-tls", action="store_true", help="serve gRPC with the certificates of --tls-*, and demand one")
+    add("--grpc-cert", type=argument(typed_path), metavar="FILE", help="with --grpc-key: serve it with this one")
     add("--grpc-key", type=argument(typed_path), metavar="FILE")
     add(
         "--grpc-ca",
@@ -112,21 +118,22 @@ async def _run(options: HostOptions, group_options: GroupOptions, state: StateOp
     if given.streams == "grpc":
         from .rpc.streams import GrpcStreams
 
-        streams = GrpcStreams(options.tls)
+        streams = GrpcStreams(options.tls, options.limits)
+    credentials = _grpc_credentials(options, given) if given.grpc else None
     open_host = partial(Host.open, streams=streams)
     opening = Node.open(
         options, servers, group_options, open_host=open_host, connections=given.connections, state=state
     )
     async with await opening as node, AsyncExitStack() as stack:
+        node.other_open_ports = open_ports.find_and_warn(given, options.tls is not None)
         if given.grpc:
-            from .rpc.service import read_credentials, serve
+            from .rpc.service import serve
 
-            credentials = read_credentials(given.grpc_cert, given.grpc_key, given.grpc_ca)
             routes = await stack.enter_async_context(Routes(servers, tls=options.tls))
             for known in (node.meta.map, node.agent.map):  # keys are served although the meta group may have no quorum
                 routes.learn(known)
             try:
-                server, _ = await serve(routes, given.grpc, credentials)
+                server, _ = await serve(routes, given.grpc, credentials, node.server.limits)
             except RuntimeError:
                 text = f"cannot listen at {given.grpc}: it is in use, or no address of this machine"
                 raise OSError(errno.EADDRINUSE, text) from None
@@ -152,6 +159,16 @@ async def _run(options: HostOptions, group_options: GroupOptions, state: StateOp
             await stack.enter_async_context(await admin)
         tune_garbage_collector()
         raise await node.host.failure
+
+
+def _grpc_credentials(options: HostOptions, given: Namespace) -> object:
+    """Return those of the gRPC port; None for one without TLS. Raises ValueError, OSError."""
+    from .rpc.guards import node_credentials
+    from .rpc.service import read_credentials
+
+    if given.grpc_tls and options.tls is not None:
+        return node_credentials(options.tls)
+    return read_credentials(given.grpc_cert, given.grpc_key, given.grpc_ca)
 
 
 async def _run_until_signal(work: Coroutine[None, None, None], node: int) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from typing import Any, Final
@@ -50,6 +50,8 @@ class Report:
     groups: Mapping[int, Replica] = field(default_factory=dict)
     refusals: Mapping[int, str] = field(default_factory=dict)
     """For each node that it has a group with: why it is not connected to it; empty if it is."""
+    open_ports: Sequence[str] | None = None
+    """The ports that ask for no certificate, for people (`open_ports`); None if it does not say."""
 
     def encode(self) -> bytes:
         """Return it as JSON."""
@@ -62,7 +64,8 @@ class Report:
             said = json.loads(data)
             groups = {int(number): _decode_replica(one) for number, one in said["groups"].items()}
             refusals = {int(id): str(why) for id, why in said["refusals"].items()}
-            return Report(said["node"], said["problem"], said["note"], groups, refusals)
+            ports = None if said.get("open_ports") is None else [str(port) for port in said["open_ports"]]
+            return Report(said["node"], said["problem"], said["note"], groups, refusals, ports)
         except (KeyError, TypeError, AttributeError) as error:
             raise ValueError(f"expected the report of a node, got {data[:60]!a}") from error
 
@@ -111,6 +114,14 @@ class Survey:
         if replica is None or (replica.leader in self.reports and self.problem(replica.leader)):
             return 0
         return replica.leader
+
+    def open_ports(self) -> Iterator[str]:
+        """Yield a line for each node with open ports, and for each that is up and does not say. They are no problem."""
+        for id, report in sorted(self.reports.items()):
+            if report.open_ports:
+                yield f"open: node {id} asks for no certificate at its {', '.join(report.open_ports)}"
+            elif report.open_ports is None and not report.problem:
+                yield f"unknown: node {id} has not said whether its ports are open"
 
     def group_problems(self, found: ClusterMap) -> list[str]:
         """Return what is wrong with the groups and the slots of a map, for people; a line for each problem."""

@@ -70,7 +70,7 @@ def test_the_check_fails_with_the_reason(
                 status = Group.status
                 patch.setattr(Group, "status", lambda group: replace(status(group), snapshot_problem="no space"))
                 await fails_with("group 1: the last snapshot on node 1: no space")
-            await routes.propose(1, Order(Step.FREEZE, 7, 99, bytes(GROUP_BYTES)).encode())
+            await nodes[1].host.groups["shard-1"].propose(Order(Step.FREEZE, 7, 99, bytes(GROUP_BYTES)).encode())
             await fails_with("nobody serves 1 slots of group 1, from slot 7 on")
 
     run(scenario())

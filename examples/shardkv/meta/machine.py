@@ -155,5 +155,13 @@ def check_command(data: bytes) -> None:
             normalize_address(peer.decode())
 
 
+def check_operator_command(data: bytes) -> None:
+    """As `check_command`, for a client that is no node. A false report would make nodes delete or lose slots."""
+    check_command(data)
+    match data.split()[1:]:
+        case [b"node" | b"settled" | b"end" as report, *_]:
+            raise ValueError(f"`{report.decode()}` needs the certificate of a node")
+
+
 def _ids(nodes: bytes) -> list[int]:
     return [int(node) for node in nodes.split(b",")]

@@ -12,6 +12,7 @@ from ..shard.questions import ask_page, ask_view
 from ..shard.records import Page
 from ..shard.slot import View
 from ..slots import META
+from .checks import AT_SOURCE
 from .plan import Next, is_taken_back, next_step
 
 
@@ -39,7 +40,6 @@ _STEPS: Final = {
     Next.DROP: Step.DROP,
     Next.THAW: Step.THAW,
 }
-_AT_SOURCE: Final = frozenset({Step.FREEZE, Step.DROP, Step.THAW})
 
 
 class Carrier:
@@ -64,11 +64,11 @@ class Carrier:
             if found in _STEPS:
                 step = _STEPS[found]
                 view = await self._order(step, self._data(step, source, target))
-                if view == (source if step in _AT_SOURCE else target):
+                if view == (source if step in AT_SOURCE else target):
                     raise MoveError(
                         f"expected that {step.name} changes slot {self._slot}, got {view.status.name} again"
                     )
-                source, target = (view, target) if step in _AT_SOURCE else (source, view)
+                source, target = (view, target) if step in AT_SOURCE else (source, view)
             elif found is Next.COPY and source is not None:
                 target = await self._copy(source.buckets_unlike(target))
                 copies += 1
@@ -103,7 +103,7 @@ class Carrier:
 
     async def _order(self, step: Step, data: bytes = b"") -> View:
         """Have a step applied; return the slot as it is then."""
-        group = self._source if step in _AT_SOURCE else self._move.to
+        group = self._source if step in AT_SOURCE else self._move.to
         return _view(await self._groups.propose(group, Order(step, self._slot, self._move.number, data).encode()))
 
     async def _copy(self, buckets: int) -> View:

@@ -7,6 +7,7 @@ NOTHING_DONE in the trailing metadata says that none was: gRPC and proxies make 
 from __future__ import annotations
 
 import asyncio
+import logging
 import ssl
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -15,7 +16,7 @@ from typing import Any, Final
 
 import grpc
 
-from pyraft.host import NotServedError
+from pyraft.host import ClientLimits, NotServedError
 from pyraft.pem_files import Reloading, load_authority, load_certificate, read_pem
 
 from .. import guards
@@ -23,10 +24,14 @@ from ..client import KeyValueError, ShardClient
 from ..levels import LEVEL
 from ..meta.changes import RefusedError, members_after
 from ..meta.cluster_map import ClusterMap, ShardGroup
+from ..node import MAX_CONNECTIONS
 from ..routes import Routes
 from ..shard.commands import Kind, Operation
 from ..slots import META
 from . import eraftkv_pb2 as pb
+from .guards import server_options, why_unusable
+
+logger = logging.getLogger(__name__)
 
 NAME: Final = "eraftkv.EraftKv"
 NOTHING_DONE: Final = ("shardkv-outcome", "nothing-done")
@@ -36,6 +41,8 @@ _BEFORE_DEADLINE: Final = 0.8
 """The share of the time until a deadline after which a call is given up."""
 _AT_LAST: Final = 0.9
 """The share after which it is ended in any case: it may wait for a session that another call opens."""
+_IDLE_SECONDS: Final = 300.0
+"""A connection without a call ends then; gRPC clients connect again by themselves."""
 _PAGE: Final = 500
 _MOST_BYTES: Final = 2 << 20
 """No further operation follows answers of this size: gRPC clients take 4 MiB, and the next answer may have one."""
@@ -248,10 +255,14 @@ def _configuration(certificate: Path, key: Path, authority: Path | None) -> Any:
     if authority is not None:
         load_authority(context, authority)
     pair = (read_pem(key, "PRIVATE KEY"), read_pem(certificate, "CERTIFICATE"))
+    if problem := why_unusable(pair[1]):  # clients with another TLS library, such as Go's, can
+        logger.warning("most clients will not connect: %s: %s", certificate, problem)
     return grpc.ssl_server_certificate_configuration([pair], read_pem(authority, "CERTIFICATE") if authority else None)
 
 
-async def serve(routes: Routes, listen: str, credentials: Any = None) -> tuple[Any, int]:
+async def serve(
+    routes: Routes, listen: str, credentials: Any = None, limits: ClientLimits | None = None
+) -> tuple[Any, int]:
     """Serve at `listen` (host:port); return the server, which is to be stopped, and the port. `credentials`: those of
     `grpc.ssl_server_credentials`; None: no TLS. Raises RuntimeError if the port is taken.
     """
@@ -275,7 +286,15 @@ async def serve(routes: Routes, listen: str, credentials: Any = None) -> tuple[A
             service.scan, pb.ScanReq.FromString, pb.ScanPage.SerializeToString
         ),
     }
-    server = grpc.aio.server(options=[("grpc.so_reuseport", 0)])  # or a second server would share the port
+    limits = limits or ClientLimits(connections=MAX_CONNECTIONS)
+    options = server_options(
+        limits.network,
+        connections=limits.connections,
+        calls=limits.requests,
+        message_bytes=limits.bytes,
+        idle_seconds=_IDLE_SECONDS,
+    )
+    server = grpc.aio.server(options=options)
     server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(NAME, methods),))
     port = server.add_secure_port(listen, credentials) if credentials else server.add_insecure_port(listen)
     await server.start()

@@ -16,12 +16,15 @@ from typing import Any, Final
 
 import grpc
 
-from pyraft.host import StreamServer, TlsFiles, run_stream
-from pyraft.pem_files import Reloading, read_pem
+from pyraft.host import Limits, StreamServer, TlsFiles, run_stream
+from pyraft.pem_files import Reloading
+
+from .guards import node_credentials, server_options, usable_pem
 
 _SERVICE: Final = "pyraft.Streams"
+_MESSAGE_BYTES: Final = 2**19
+"""`run_stream` writes half as much at a time."""
 _OPTIONS: Final = (
-    ("grpc.so_reuseport", 0),  # or two nodes could listen at one port
     ("grpc.use_local_subchannel_pool", 1),  # or channels share a connection
     ("grpc.enable_http_proxy", 0),
     ("grpc.enable_retries", 0),
@@ -33,10 +36,14 @@ _OPTIONS: Final = (
 class GrpcStreams:
     """See `pyraft.host.Streams`. With `tls`, both sides show their certificates; renewed files are used at once."""
 
-    def __init__(self, tls: TlsFiles | None = None) -> None:
-        """Raises OSError if the files of `tls` are missing, or do not fit together."""
+    def __init__(self, tls: TlsFiles | None = None, limits: Limits | None = None) -> None:
+        """Give it the `tls` and `limits` of the host's options. Raises OSError if the files of `tls` are missing, do
+        not fit together, or have a key that gRPC cannot use.
+        """
+        self.is_authenticated = tls is not None
+        self._limits = limits or Limits()
         self._tls = tls
-        self._files = Reloading(lambda: _read(tls), tls.certificate, tls.key, tls.authority) if tls else None
+        self._files = Reloading(lambda: _read(tls), *tls.paths) if tls else None
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def connect(self, address: str, protocol_factory: Callable[[], asyncio.Protocol]) -> None:
@@ -115,12 +122,23 @@ class GrpcStreams:
                 )
 
         methods = {"Carry": grpc.stream_stream_rpc_method_handler(carry)}
-        server = grpc.aio.server(handlers=[grpc.method_handlers_generic_handler(_SERVICE, methods)], options=_OPTIONS)
+        limits = self._limits
+        guards = server_options(
+            limits,
+            connections=limits.connections + limits.handshakes,
+            calls=1,
+            message_bytes=_MESSAGE_BYTES,
+            idle_seconds=limits.handshake_seconds,
+        )
+        if self._tls is not None:
+            self._tls.context(is_server=True)  # raises for what only a client can show
+        handlers = [grpc.method_handlers_generic_handler(_SERVICE, methods)]
+        server = grpc.aio.server(handlers=handlers, options=(*_OPTIONS, *guards))
         try:
-            if self._files is None:
+            if self._tls is None:
                 port = server.add_insecure_port(address)
             else:
-                port = server.add_secure_port(address, _server_credentials(self._files))
+                port = server.add_secure_port(address, node_credentials(self._tls))
         except RuntimeError:
             text = f"cannot listen at {address}: it is in use, or no address of this machine"
             raise OSError(errno.EADDRINUSE, text) from None
@@ -159,16 +177,7 @@ class _Files:
 
 
 def _read(tls: TlsFiles) -> _Files:
-    context = tls.context(is_server=False)  # says what is wrong with the files, where gRPC would only fail
+    certificate, key, authority = usable_pem(tls)
+    context = tls.context(is_server=False)
     context.set_alpn_protocols(["h2"])
-    authority, certificate = (read_pem(path, "CERTIFICATE") for path in (tls.authority, tls.certificate))
-    return _Files(authority, read_pem(tls.key, "PRIVATE KEY"), certificate, context)
-
-
-def _server_credentials(files: Reloading[_Files]) -> Any:
-    def configuration() -> Any:
-        """Called for each connection."""
-        now = files.current()
-        return grpc.ssl_server_certificate_configuration([(now.key, now.certificate)], now.authority)
-
-    return grpc.dynamic_ssl_server_credentials(configuration(), configuration, require_client_authentication=True)
+    return _Files(authority, key, certificate, context)
