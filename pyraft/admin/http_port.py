@@ -274,9 +274,8 @@ class _HttpLog(logging.LoggerAdapter[logging.Logger]):
 
     def exception(self, msg: object, *args: object, **more: object) -> None:
         error = more.get("exc_info")
-        if isinstance(error, Exception) and not isinstance(
-            error, HttpProcessingError | web.RequestPayloadError | OSError
-        ):
+        is_of_client = isinstance(error, HttpProcessingError | web.RequestPayloadError | OSError)
+        if isinstance(error, Exception) and not is_of_client:
             self.logger.error("%s", str(msg) % args, exc_info=error)
         else:
             self.logger.debug("%s: %r", str(msg) % args, error)

@@ -121,9 +121,12 @@ class Listener:
             self._refused(refusal.code)
             if isinstance(refusal, RefusedByPeerError):
                 self._verdict(known, refusal.code)
-            self._log.warn(known, f"no connection with {place}: {refusal.text}")
+            if refusal.code is not Refusal.WAITING:  # each of the two asks, and logs the answer
+                self._log.warn(known, f"no connection with {place}: {refusal.text}")
             speaks_http = (name_stranger(connection.peek()) or "").startswith("HTTP")
             connection.finish(_TO_HTTP if speaks_http else encode_refusal(refusal.code, refusal.text))
+            self._connections.pop(connection, None)
+            await connection.wait_ended()  # until then it counts against the limit for strangers
         except OSError as error:
             error = explain(error, self._tls is not None)
             self._log.warn(known, f"a connection from {place} came to nothing: {describe(error)}")

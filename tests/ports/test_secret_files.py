@@ -1,0 +1,124 @@
+"""The one rule for files with secrets, and tokens that follow their file."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from real_hosts import cluster, run
+
+from pyraft.admin import AdminClient, RefusedError, TokenFile, serve_admin
+from pyraft.secret_files import check_secret, read_secret, write_secret
+
+OLD, NEW = "old-0123456789abcdef", "new-0123456789abcdef"
+
+
+def warnings(caplog):
+    return [one.getMessage() for one in caplog.records if one.levelname == "WARNING"]
+
+
+@pytest.mark.parametrize("use", [read_secret, check_secret])
+@pytest.mark.parametrize(
+    ("mode", "is_read_only", "outcome"),
+    [
+        (0o600, False, "used"),
+        (0o400, False, "used"),
+        (0o644, False, "warned"),
+        (0o620, False, "warned"),
+        (0o666, False, "refused"),
+        pytest.param(0o644, True, "used", id="Kubernetes"),
+        pytest.param(0o777, True, "used", id="Compose on Windows"),
+        pytest.param(0o440, True, "used", id="systemd"),
+    ],
+)
+def test_the_rule(tmp_path, monkeypatch, caplog, use, mode, is_read_only, outcome):
+    path = tmp_path / "token"
+    write_secret(path, OLD.encode())
+    path.chmod(mode)
+    if is_read_only:
+        monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_flag=os.ST_RDONLY))
+    if outcome == "refused":
+        with pytest.raises(ValueError, match="chmod 600"):
+            use(path)
+    else:
+        assert use(path) == use(str(path)) == (OLD if use is read_secret else None)
+    assert ["chmod 600" in line for line in warnings(caplog)] == [True] * (outcome == "warned")
+
+
+def test_a_token_follows_the_links_that_kubernetes_swaps(tmp_path):
+    def mount(token):
+        (tmp_path / token).mkdir()
+        (tmp_path / token / "token").write_text(f"{token}\n")
+        (tmp_path / token / "token").chmod(0o644)
+        (tmp_path / "..new").symlink_to(token)
+        (tmp_path / "..new").replace(tmp_path / "..data")
+
+    async def scenario():
+        mount(OLD)
+        path = tmp_path / "token"
+        path.symlink_to("..data/token")
+        async with cluster(tmp_path / "nodes", "main", size=1) as nodes:
+            with pytest.raises(ValueError, match="token and token_file are both given"):
+                await serve_admin(nodes.hosts[1], "127.0.0.1:0", token=OLD, token_file=path)
+            async with (
+                await serve_admin(nodes.hosts[1], "127.0.0.1:0", token_file=path) as server,
+                AdminClient(server.address, token=OLD) as old,
+                AdminClient(server.address, token=NEW) as new,
+            ):
+                await old.snapshot()
+                mount(NEW)
+                await new.snapshot()
+                with pytest.raises(RefusedError, match="not known here"):
+                    await old.snapshot()
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("line", ["{}", "me admin {}"])
+@pytest.mark.parametrize(
+    "damage",
+    [
+        pytest.param(lambda path: path.unlink(), id="deleted"),
+        pytest.param(lambda path: path.write_text(""), id="emptied"),
+        pytest.param(lambda path: path.write_text("short"), id="no token"),
+        pytest.param(lambda path: path.write_bytes(b"\xff\x00\xfe"), id="no text"),
+        pytest.param(lambda path: path.chmod(0o666), id="open to all"),
+    ],
+)
+def test_no_token_counts_while_its_file_cannot_be_used(tmp_path, caplog, line, damage):
+    path = tmp_path / "token"
+    write_secret(path, line.format(OLD).encode())
+    tokens = TokenFile(path, is_single=line == "{}")
+    assert tokens.caller(OLD)
+    damage(path)
+    assert [tokens.caller(token) for token in (OLD, OLD, "")] == [None] * 3
+    (said,) = warnings(caplog)
+    assert "no token counts" in said
+    assert str(path) in said
+    with pytest.raises((OSError, ValueError), match=path.name):
+        TokenFile(path, is_single=line == "{}")
+    path.unlink(missing_ok=True)
+    write_secret(path, line.format(NEW).encode())
+    assert (tokens.caller(OLD), bool(tokens.caller(NEW))) == (None, True)
+
+
+def test_a_mistake_in_one_line_neither_keeps_a_revoked_token_nor_locks_out_the_others(tmp_path, caplog):
+    path = tmp_path / "tokens"
+    write_secret(path, f"gone admin {OLD}\nkept read {NEW}\n".encode())
+    tokens = TokenFile(path)
+    path.write_text(f"kept read {NEW}\nadded admn x{NEW}\n")
+    assert (tokens.caller(OLD), tokens.caller(NEW).name) == (None, "kept")
+    (said,) = warnings(caplog)
+    assert "line 2" in said
+    assert NEW not in said
+
+
+def test_a_pipe_is_read_once():
+    reading, writing = os.pipe()
+    os.write(writing, OLD.encode())
+    os.close(writing)
+    tokens = TokenFile(Path(f"/dev/fd/{reading}"), is_single=True)
+    os.close(reading)
+    assert tokens.caller(OLD)
