@@ -290,7 +290,7 @@ def test_settings_come_from_the_environment(tmp_path, caplog):
     [
         ({"NODE": "one"}, "PYRAFT_NODE: expected a whole number"),
         ({"NODE": "2"}, "PYRAFT_NODE is 2, but neither PYRAFT_FOUNDERS nor PYRAFT_JOIN"),
-        ({"FOUNDERS": "a:1"}, "PYRAFT_FOUNDERS: expected ID=HOST:PORT"),
+        ({"FOUNDERS": "1=a:1,b:1"}, "PYRAFT_FOUNDERS: expected ID=HOST:PORT"),
         ({"FOUNDERS": "1=a:1,2=b:1"}, "set PYRAFT_NODE"),
         ({"FOUNDERS": "1=a:1", "NODE": "3"}, "not among the founders"),
         ({"JOIN": "a:1", "NODE": "4"}, "set PYRAFT_LISTEN"),

@@ -20,7 +20,7 @@ from enum import IntEnum
 from typing import Final
 
 from pyraft.host.base.workers import outlive
-from pyraft.host.identity import MAX_ADDRESS_BYTES, MAX_ID, Identity, cluster_id, normalize_address
+from pyraft.host.identity import MAX_ADDRESS_BYTES, MAX_ID, Identity, cluster_id, drawn_id, normalize_address
 from raftpb.errors import reduce_error
 
 logger = logging.getLogger("pyraft.host.nodes")
@@ -372,6 +372,8 @@ class NodeTable:
         if other.id == me.id or hello.to not in (0, me.id):
             wanted = f"for node {hello.to}" if hello.to else "for a member"
             text = f"node {other.id} looked {wanted} at {me.address}, where node {me.id} listens: correct its address"
+            if hello.to and me.id == drawn_id(me.directory):
+                text += ", unless this is the replica that replaces it"
             raise PeerRefusedError(Refusal.WRONG_NODE, text)
         if not hello.to and not self.identity.cluster_id:
             text = f"node {other.id} looked for a member at {me.address}, where node {me.id} waits to be let in"
@@ -381,7 +383,8 @@ class NodeTable:
         known = self._nodes.get(other.id)
         if known is None and not hello.cluster_id:
             self._tell_of_joiner(other)
-            text = f"node {other.id} is no member of cluster {hello.cluster!a} yet: add it at a member"
+            way = "the members add it if they have a quorum" if self._joiner_watchers else "add it at a member"
+            text = f"node {other.id} is no member of cluster {hello.cluster!a} yet: {way}"
             raise PeerRefusedError(Refusal.NO_MEMBER, text)
         if known is not None:
             _judge_history(known, other)

@@ -1,0 +1,120 @@
+"""Settings of replicas without ids, and variables that are meant for something else."""
+
+import asyncio
+import logging
+
+import pytest
+
+from pyraft.host import DataDirectoryError, Secret
+from pyraft.service import Service, Settings, SettingsError
+
+LISTED = "b.shop:1, A.shop:1,c.shop:1"
+WITH_IDS = "1=a:1,2=b:1,3=c:1"
+
+
+def read(**given):
+    return Settings.from_env({f"PYRAFT_{name}": text for name, text in given.items()})
+
+
+def test_a_replica_joins_the_other_listed_ones():
+    settings = read(FOUNDERS=LISTED, ADVERTISE="B.shop.:1", SECRET=Secret.generate())
+    options = settings.host_options()
+    assert settings.listed == ("a.shop:1", "b.shop:1", "c.shop:1")
+    assert (list(options.join), options.founders, options.data_dir.name) == (
+        ["a.shop:1", "c.shop:1"],
+        {},
+        "pyraft-replica",
+    )
+    assert options.tls is not None
+
+
+@pytest.mark.parametrize(
+    ("given", "text"),
+    [
+        ({"ADVERTISE": "", "LISTEN": "a.shop:1"}, "set PYRAFT_ADVERTISE"),
+        ({"NODE": "1"}, "unset PYRAFT_NODE"),
+        ({"JOIN": "a.shop:1"}, "unset PYRAFT_JOIN"),
+        ({"ACCEPT_JOINERS": "no"}, "unset PYRAFT_ACCEPT_JOINERS"),
+        ({"ADVERTISE": "$(POD_NAME).shop:1"}, "was not replaced"),
+        ({"ADVERTISE": "0.0.0.0:1"}, "PYRAFT_ADVERTISE: expected an address that other nodes can reach"),
+        ({"FOUNDERS": "a.shop:1,A.shop:1"}, "names a.shop:1 twice"),
+        ({"FOUNDERS": "a.shop,b.shop"}, "PYRAFT_FOUNDERS: expected an address host:port"),
+        ({"FOUNDERS": "1=a.shop:1,b.shop:1"}, "PYRAFT_FOUNDERS: expected ID=HOST:PORT"),
+        ({"FOUNDERS": ","}, "PYRAFT_FOUNDERS"),
+        ({"TLS_CERTIFICATE": "c", "TLS_KEY": "k", "TLS_AUTHORITY": "a"}, "use PYRAFT_SECRET"),
+    ],
+)
+def test_what_does_not_go_with_a_list_is_named(given, text):
+    with pytest.raises(SettingsError, match=text):
+        read(**{"FOUNDERS": LISTED, "ADVERTISE": "a.shop:1", **given})
+
+
+@pytest.mark.parametrize(
+    "environ",
+    [
+        {"PYRAFT_ID": "2", "PYRAFT_CLUSTER": WITH_IDS},
+        {"PYRAFT_CLUSTER": "http://a:1/,http://b:1/"},
+        {"PYRAFT_NODE_ID": "2", "PYRAFT_PEERS": WITH_IDS},
+        {"PYRAFT_MEMBERS": LISTED},
+        {"RAFTEXAMPLE_ID": "2", "RAFTEXAMPLE_CLUSTER": WITH_IDS},
+    ],
+)
+def test_a_node_does_not_run_alone_beside_a_list_of_nodes(environ):
+    with pytest.raises(SettingsError, match="write PYRAFT_FOUNDERS"):
+        Settings.from_env(environ)
+
+
+@pytest.mark.parametrize(
+    ("given", "said"),
+    [
+        ({"ID": "2"}, ["PYRAFT_ID is not used; is PYRAFT_NODE meant?"]),
+        ({"SECRETS": "x"}, ["PYRAFT_SECRETS is not used; is PYRAFT_SECRET meant?"]),
+        ({"OTHERS": LISTED}, ["PYRAFT_OTHERS is not used; is PYRAFT_FOUNDERS meant?"]),
+        ({"COLOUR": "red"}, ["PYRAFT_COLOUR is not used"]),
+        (
+            {"FOUNDERS": WITH_IDS, "NODE": "1", "PEERS": WITH_IDS},
+            ["PYRAFT_PEERS is not used; is PYRAFT_FOUNDERS meant?"],
+        ),
+        ({"ADDRESSES": LISTED, "COMPILE": "0", "SERVICE_HOST": "10.0.0.1", "PORT": "tcp://10.0.0.1:80"}, []),
+    ],
+)
+def test_a_variable_that_is_not_used_is_named(given, said, caplog):
+    with caplog.at_level(logging.WARNING):
+        read(**given)
+    assert caplog.messages == said
+
+
+def start(settings):
+    async def main():
+        async with Service(settings=settings) as service:
+            return service.node.id
+
+    return asyncio.run(main())
+
+
+@pytest.mark.parametrize("log", ["segments", "sqlite", "rocksdb"])
+def test_a_directory_keeps_the_id_that_it_has_drawn(tmp_path, log):
+    def replica(name, **more):
+        address = "127.0.0.1:1"
+        given = {"founders": [address], "advertise": address, "listen": "127.0.0.1:0", "log": log, **more}
+        return Settings(data_dir=tmp_path / name, **given)
+
+    first = start(replica("a"))
+    assert len(str(first)) == 9
+    assert start(replica("a")) == first != start(replica("b"))
+    with pytest.raises(DataDirectoryError, match="of cluster 'pyraft', not to"):
+        start(replica("a", cluster="other"))
+
+
+def test_a_founder_with_an_id_obeys_new_cluster_too(tmp_path):
+    given = {"data_dir": tmp_path, "listen": "127.0.0.1:0"}
+    with pytest.raises(SettingsError, match="PYRAFT_NEW_CLUSTER forbids"):
+        start(Settings(new_cluster=False, **given))
+    assert start(Settings(**given)) == start(Settings(new_cluster=False, **given)) == 1
+
+
+def test_a_replica_does_not_overlook_the_directory_that_it_had_with_an_id(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "pyraft-data-2").mkdir()
+    with pytest.raises(SettingsError, match="set PYRAFT_DATA_DIR"):
+        start(Settings(founders=["127.0.0.1:1"], advertise="127.0.0.1:1"))
