@@ -44,6 +44,7 @@ nav:
       - Large and durable state: guide/state.md
       - Back up and restore: guide/backup.md
       - Operating a cluster: operating.md
+      - One secret: secret.md
       - The admin port: admin.md
       - A network of your own: streams.md
       - The Ready contract: ready.md
