@@ -396,7 +396,7 @@ def test_an_answer_that_takes_long_arrives() -> None:
 def test_certificates_are_shown_by_both(tmp_path: Path) -> None:
     async def scenario() -> None:
         authority = trustme.CA()
-        ours, theirs = files(tmp_path, "ours", authority), files(tmp_path, "theirs", trustme.CA(), trusted=authority)
+        ours, theirs = files(tmp_path, "node-1", authority), files(tmp_path, "theirs", trustme.CA(), trusted=authority)
         async with cluster(tmp_path, "main", size=1) as nodes:
             async with await serve_clients(nodes.group(1), "127.0.0.1:0", tls=ours) as server:
                 async with Client([server.address], tls=ours) as client:

@@ -34,10 +34,10 @@ def test_nodes_and_clients_move_to_another_authority_without_a_restart(tmp_path)
             for id in (1, 2):
                 await nodes.start(id, "main", tls=files(tmp_path, f"node-{id}", old))
             await nodes.leader()
-            server = await serve_clients(nodes.group(1), "127.0.0.1:0", tls=files(tmp_path, "port", old))
+            server = await serve_clients(nodes.group(1), "127.0.0.1:0", tls=files(tmp_path, "node-9", old))
             async with Client([server.address], tls=files(tmp_path, "client", old)) as client:
                 await nodes.stop(2)
-                for name in ("node-1", "port", "client"):
+                for name in ("node-1", "node-9", "client"):
                     files(tmp_path, name, new)
                 await nodes.start(2, "main", tls=files(tmp_path, "node-2", new))
                 await nodes.group(1).propose(b"between nodes")

@@ -21,9 +21,8 @@ SECRET = Secret(TEXT)
 
 
 def settings_of(directory, secret, **variables):
-    variables = {"DATA_DIR": directory, "TICK_SECONDS": 0.02, **variables}
-    tls = Secret(secret).for_node(variables.get("NODE", 1))
-    return Settings.from_env({f"PYRAFT_{name}": str(value) for name, value in variables.items()}, tls=tls)
+    variables = {"SECRET": secret, "DATA_DIR": directory, "TICK_SECONDS": 0.02, **variables}
+    return Settings.from_env({f"PYRAFT_{name}": str(value) for name, value in variables.items()})
 
 
 @asynccontextmanager
