@@ -13,6 +13,7 @@ SIM_MINUTES ?= 5
 PROFILE ?= fast
 LONG_fast := long or histories or hypothesis
 LONG_sample := long
+REPLICA_MINUTES_sample := 0.15
 # The search for each planted bug of the service takes minutes in all; .ci/extended does it.
 LEFT_OUT_sample := --deselect tests/service/test_parts_laws.py::test_a_law_fails_for_a_planted_bug
 JOBS ?= $(shell nproc 2>/dev/null || echo 1)
@@ -56,6 +57,7 @@ test-long: $(VENV)/.ready  ## the long tests, all random histories, and each sim
 	@$(PY) -m rafttest sim --minutes $(SIM_MINUTES) --jobs $(JOBS)
 	@$(PY) -m rafttest sim-host --minutes $(SIM_MINUTES) --jobs $(JOBS)
 	@$(PY) -m rafttest sim-host --parts --minutes $(SIM_MINUTES) --jobs $(JOBS)
+	@$(PY) -m rafttest sim-host --replicas --minutes $(or $(REPLICA_MINUTES_$(PROFILE)),$(SIM_MINUTES)) --jobs $(JOBS)
 	@$(PY) -m rafttest lease-search --states 700 --jobs $(JOBS)
 
 check: $(VENV)/.ready  ## lint, format and types, in seconds

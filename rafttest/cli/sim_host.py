@@ -50,6 +50,9 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
         "--parts", action="store_true", help="the keys, locks and jobs of pyraft.service, with their laws"
     )
     what.add_argument(
+        "--replicas", action="store_true", help="replicas with one template, whose volumes are emptied and return"
+    )
+    what.add_argument(
         "--slow",
         action="store_true",
         help="more slow disks, links and state machines; with --minutes, every tenth seed has them",
@@ -68,6 +71,8 @@ def run_command(options: argparse.Namespace) -> int:
     """Simulate what the command line asks for; return the exit code."""
     if options.parts:
         return _run_parts(options)
+    if options.replicas:
+        return _run_replicas(options)
     _check_faults(options, SeededRun(0, options.without).options)
     is_plain = not (options.without or options.until or options.machine)
     simulator = Simulator(
@@ -101,6 +106,27 @@ def _run_parts(options: argparse.Namespace) -> int:
         shrink=run.shrink,
         coverage_points=laws.COVERAGE_POINTS,
         shown=("crashes", "locks held", "turns", "keys written"),
+        corpus=[],
+        enough=_ENOUGH,
+    )
+    first: int = options.seed if options.seed is not None else 1
+    return Campaign(simulator, options).run(replace(pattern, seed=one) for one in count(first))
+
+
+def _run_replicas(options: argparse.Namespace) -> int:
+    try:
+        from rafttest.replica_sim import laws, run  # it needs an extra
+    except ModuleNotFoundError as error:
+        options.error(f"--replicas: {error}")
+
+    pattern = run.ReplicasRun(0, options.without, options.until)
+    _check_faults(options, pattern.options)
+    simulator = Simulator(
+        command="python -m rafttest sim-host --replicas",
+        simulate=run.simulate,
+        shrink=run.shrink,
+        coverage_points=laws.COVERAGE_POINTS,
+        shown=("crashes", "volumes emptied", "volumes returned", "writes acknowledged"),
         corpus=[],
         enough=_ENOUGH,
     )

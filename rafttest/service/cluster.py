@@ -109,8 +109,8 @@ async def start_cluster(
 class ClusterNode(AsyncParts):
     """One machine of a cluster. Its disk outlives its processes. It has the calls of a `Service`."""
 
-    def __init__(self, cluster: Cluster, service: Service, settings: Settings) -> None:
-        self.id = settings.node
+    def __init__(self, cluster: Cluster, service: Service, settings: Settings, number: int = 0) -> None:
+        self.id = number or settings.node
         self.service = service
         """The program that it runs."""
         self.settings = settings
@@ -123,7 +123,8 @@ class ClusterNode(AsyncParts):
         self._process.die()
         self._node: Node | None = None
         self._waiting: dict[asyncio.Future[Any], None] = {}
-        founded = cluster_id(settings.cluster, settings.founders) if settings.founders else ""
+        founders = settings.host_options().founders
+        founded = cluster_id(settings.cluster, founders) if founders else ""
         directory = loop.random.getrandbits(61)
 
         def make_log() -> MemoryLog:
@@ -237,7 +238,7 @@ class ClusterNode(AsyncParts):
     async def _start(self) -> Node:
         snapshots = SnapshotStore(cast(Files, FilesOfProcess(self._disk.files, self._process)))
         system = System(Random(self._loop.random.getrandbits(64)), self._loop.net.make_socket)
-        options = replace(self.settings.host_options(), data_dir=None)
+        options = replace(self.settings.host_options(), node=self.id, data_dir=None)
         host = await Host.open(options, store=self._disk.open(), snapshots=snapshots, system=system)
         return await self.service.attach(host, self.settings, self._cluster._history.machine(self.service.schema))
 

@@ -1,0 +1,261 @@
+"""Faults: what happens to replicas and their volumes, and what their operator does."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from random import Random
+from typing import Final
+
+from pyraft.service import HostError
+from rafttest.host_sim.system.disk import VirtualDisk
+from rafttest.replica_sim.laws import Judge, has_quorum
+from rafttest.service.replicas import Replica, Replicas
+
+FAULTS: Final = {
+    "crash": 0.5,  # half of them with a loss of power
+    "stop": 0.3,
+    "pause": 0.4,
+    "cut": 0.5,
+    "empty": 0.9,  # a volume, as soon as all other replicas are ready
+    "return": 0.6,  # an earlier volume is mounted again, under the same condition
+    "careless": 0.35,  # both happen whether the others are ready or not
+    "scale": 0.4,  # replicas beyond the list come and go
+    "list": 0.3,  # it is lengthened and shortened
+}
+"""Each kind, and the share of the seeds that have it."""
+TICK_SECONDS: Final = 0.1
+_MOST_REPLICAS: Final = 6
+_REFUSED: Final = "the cluster refuses this volume"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Options:
+    """The decisions of a seed. Times are in virtual seconds."""
+
+    listed: int
+    seconds: float
+    """The time for which there are faults."""
+    latency: float
+    thread_seconds: float
+    """The longest time before work in a thread has its effect, and again before its result comes."""
+    snapshot_entries: int
+    faults: tuple[str, ...]
+
+
+def draw_options(random: Random) -> Options:
+    """Return the options of a seed."""
+    return Options(
+        listed=random.choice((1, 2, 3, 3, 3, 3, 3, 3, 4, 5)),
+        seconds=random.uniform(8.0, 25.0),
+        latency=random.choice((0.0005, 0.005, 0.03)),
+        thread_seconds=random.choice((0.0, 0.002, 0.02)),
+        snapshot_entries=random.choice((8, 10_000)),
+        faults=tuple(name for name, share in FAULTS.items() if random.random() < share),
+    )
+
+
+class Nemesis:
+    """Causes the faults, from before the founding on."""
+
+    def __init__(self, cluster: Replicas, judge: Judge, random: Random, options: Options) -> None:
+        self.is_careless = "careless" in options.faults
+        self._cluster = cluster
+        self._judge = judge
+        self._random = random
+        self._options = options
+        self._is_calm = False
+        self._busy: set[Replica] = set()
+        self._operator = asyncio.Lock()
+        """Volumes, the number of replicas and the list change one after the other."""
+        self._kept: dict[Replica, list[VirtualDisk]] = {}
+
+    async def run(self) -> None:
+        """Start the replicas, and return when the faults have ended and all run."""
+        causes = {
+            "crash": self._crash,
+            "stop": self._stop,
+            "pause": self._pause,
+            "cut": self._cut,
+            "empty": self._empty,
+            "return": self._return,
+            "scale": self._scale,
+            "list": self._change_list,
+        }
+        async with asyncio.TaskGroup() as tasks:
+            for replica in self._cluster.all:
+                tasks.create_task(self._start(replica))
+            for name in self._options.faults:
+                if name in causes:
+                    tasks.create_task(self._go_on(causes[name], 0.7 if name == "empty" else 2.5))
+            await asyncio.sleep(self._options.seconds)
+            self._is_calm = True
+        self._judge.note("heal")
+
+    async def _go_on(self, cause: Callable[[], Awaitable[None]], mean: float) -> None:
+        while True:
+            await self._wait(mean)
+            if self._is_calm:
+                return
+            await cause()
+
+    async def _wait(self, mean: float) -> None:
+        await asyncio.sleep(min(self._random.expovariate(1 / mean), 3 * mean))
+
+    @asynccontextmanager
+    async def _take(self, replica: Replica | None = None) -> AsyncIterator[Replica]:
+        """Take this replica, or any, once no other fault has it."""
+        while not (free := [one for one in self._cluster.all if one not in self._busy and replica in (None, one)]):
+            await asyncio.sleep(TICK_SECONDS)
+        replica = self._random.choice(free)
+        if replica.failure is not None:
+            raise replica.failure
+        self._busy.add(replica)
+        try:
+            yield replica
+        finally:
+            self._busy.remove(replica)
+
+    async def _start(self, replica: Replica) -> None:
+        async with self._take(replica):
+            await self._restart(replica)
+
+    async def _restart(self, replica: Replica) -> None:
+        await self._wait(self._random.choice((0.05, 0.7)))
+        self._judge.note(f"start {replica}")
+        await replica.restart()
+
+    # -- processes and the network
+
+    async def _crash(self) -> None:
+        async with self._take() as replica:
+            self._judge.note(f"crash {replica}", "crashes")
+            replica.kill(loses_power=self._random.random() < 0.5)
+            await self._restart(replica)
+
+    async def _stop(self) -> None:
+        async with self._take() as replica:
+            self._judge.note(f"stop {replica}")
+            await replica.stop()
+            await self._restart(replica)
+
+    async def _pause(self) -> None:
+        async with self._take() as replica:
+            self._judge.note(f"pause {replica}")
+            replica.pause()
+            await self._wait(1.0)
+            self._judge.note(f"resume {replica}")
+            replica.resume()
+
+    async def _cut(self) -> None:
+        side = self._random.sample(self._cluster.all, min(len(self._cluster), self._random.choice((1, 1, 2))))
+        self._judge.note(f"cut {side}")
+        self._cluster.partition(side)
+        await self._wait(1.5)
+        self._judge.note("end of the cut")
+        self._cluster.heal()
+
+    # -- volumes
+
+    async def _empty(self) -> None:
+        await self._change_volume(returns=False)
+
+    async def _return(self) -> None:
+        await self._change_volume(returns=True)
+
+    async def _change_volume(self, returns: bool) -> None:
+        """Take the volume of a replica that may be spared. Any that is not ready is such a one, if the others are."""
+        async with self._operator:
+            for _ in range(20):
+                async with self._take() as replica:
+                    kept = self._kept.setdefault(replica, [])
+                    if (kept or not returns) and await self._may_take_volume(replica):
+                        back = kept.pop(self._random.choice((-1, -1, 0))) if returns else None
+                        self._swap(replica, back)
+                        await self._restart(replica)
+                        return
+                await asyncio.sleep(TICK_SECONDS / 4)
+
+    async def _may_take_volume(self, replica: Replica) -> bool:
+        listed = [one for one in self._cluster.all if one.is_listed and one is not replica]
+        if self.is_careless:
+            return not self._judge.with_data or any(one.id in self._judge.with_data for one in listed)
+        others = [one for one in self._cluster.all if one is not replica]
+        return len(listed) >= 2 and await self._cluster.are_ready(others)
+
+    def _swap(self, replica: Replica, volume: VirtualDisk | None) -> None:
+        replica.kill(loses_power=self._random.random() < 0.3)
+        before = replica.empty() if volume is None else replica.mount(volume)
+        self._kept.setdefault(replica, []).append(before)
+        point = "volumes emptied" if volume is None else "volumes returned"
+        self._judge.note(f"{point}: {replica} in place of node {before.node}", point)
+        if not self.is_careless and self._judge.has_served and not has_quorum(self._cluster):
+            self._judge.report("T4", f"without node {before.node} there is no quorum of {self._cluster.members()}")
+
+    async def empty_refused_volumes(self) -> None:
+        """Do what replicas ask for whose volume the cluster refuses."""
+        for replica in self._cluster.all:
+            if replica.node.why_not_ready.startswith(_REFUSED):
+                self._judge.note(f"{replica} is refused", "volumes refused")
+                self._swap(replica, None)
+                await replica.restart()
+
+    async def bring_volumes_back(self) -> bool:
+        """Mount the kept volumes of voters, or else those with data. Return False if there is none."""
+        members, is_changed = self._cluster.members(), False
+        voters = members.voters or self._judge.with_data
+        for replica in self._cluster.all:
+            kept = self._kept.get(replica, [])
+            if replica.id not in voters and (found := [volume for volume in kept if volume.node in voters]):
+                kept.remove(found[-1])
+                self._swap(replica, found[-1])
+                await replica.restart()
+                is_changed = True
+        return is_changed
+
+    # -- scaling
+
+    async def _scale(self) -> None:
+        async with self._operator:
+            last = self._cluster.all[-1]
+            if not last.is_listed and self._random.random() < 0.5:
+                async with self._take(last):
+                    self._judge.note(f"scale down {self._cluster.scale_down()}", "replicas removed")
+                await self._remove(last)
+            elif len(self._cluster) < _MOST_REPLICAS:
+                self._judge.note(f"scale up {(added := self._cluster.scale_up())}", "replicas added")
+                await self._start(added)
+
+    async def _remove(self, replica: Replica) -> bool:
+        asked = self._random.choice([one for one in self._cluster.all if one is not replica])
+        with suppress(HostError):
+            await asked.run(asked.node.group.change(remove=[replica.id], seconds=2.0))
+            return True
+        return False
+
+    async def _change_list(self) -> None:
+        """Lengthen or shorten it by one, in the order that the manual gives."""
+        cluster = self._cluster
+        async with self._operator:
+            if not self._judge.has_served or not await cluster.are_ready(cluster.all):
+                return
+            listed, last = len(cluster.all[0].settings.listed), cluster.all[-1]
+            if listed > 3 and last.is_listed and not self.is_careless:
+                self._judge.note(f"remove {last}", "lists shortened")
+                while not await self._remove(last):
+                    await self._wait(0.3)
+                async with self._take(last):
+                    cluster.scale_down()
+                listed -= 1
+            elif listed < _MOST_REPLICAS:
+                self._judge.note("lengthen the list", "lists lengthened")
+                listed += 1
+            cluster.set_list(listed)
+            for replica in cluster.all:
+                async with self._take(replica):
+                    await replica.stop()
+                    await self._restart(replica)
+            if len(cluster) < listed:
+                await self._start(cluster.scale_up())

@@ -1,0 +1,87 @@
+"""Laws: what must hold for replicas with one template, and the judge who checks it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Collection, Sequence
+from typing import Final
+
+from pyraft.host import Members
+from pyraft.host.log.interface import Admission, Record, Write
+from rafttest.service.replicas import Replica, Replicas
+from rafttest.sim.checker.violation import Violation
+
+LAWS: Final = {
+    "T1": "no second cluster is founded while a listed volume has data",
+    "T2": "no answer lacks a write that was acknowledged before",
+    "T3": "nothing is served before a majority of the list votes",
+    "T4": "taking away a volume only while all other replicas are ready never loses the quorum",
+    "T5": "without faults, and with a quorum of volumes, every replica is ready in time, in its role",
+    "T6": "no node fails, and all have the same state",
+}
+COVERAGE_POINTS: Final = {
+    "volumes emptied": "a replica began again with an empty volume",
+    "volumes returned": "an earlier volume was mounted again",
+    "volumes refused": "a replica asked for another volume, and got an empty one",
+    "quorums lost": "the cluster waited until the operator brought volumes back",
+    "replicas added": "a replica beyond the list was started",
+    "replicas removed": "one was switched off for good",
+    "lists lengthened": "more replicas became voters",
+    "lists shortened": "a voter was removed",
+}
+
+
+class Judge:
+    """Keeps the trace and the first violation."""
+
+    def __init__(self) -> None:
+        self.trace: list[str] = []
+        self.counts: Counter[str] = Counter()
+        self.violation: Violation | None = None
+        self.is_broken = asyncio.Event()
+        self.acknowledged: list[int] = []
+        self.with_data: set[int] = set()
+        """The ids of the volumes that have entries or a snapshot."""
+        self.has_served = False
+        self._cluster_id = ""
+
+    def note(self, event: str, point: str = "") -> None:
+        """Add to the trace, and count a coverage point."""
+        self.trace.append(f"{asyncio.get_running_loop().time():.3f} {event}")
+        if point:
+            self.counts[point] += 1
+
+    def report(self, law: str, detail: str) -> None:
+        """End the run."""
+        self.violation = self.violation or Violation(law, detail)
+        self.is_broken.set()
+
+    def see_write(self, replica: Replica, records: Sequence[Record]) -> None:
+        """Check what a replica has written. The operator leaves a listed volume with data, once there is one."""
+        for record in records:
+            if isinstance(record, Admission):
+                self.note(f"{replica} enters cluster {record.cluster_id}")
+                if self.with_data and record.cluster_id != self._cluster_id:
+                    self.report("T1", f"{replica} is of a second cluster")
+                self._cluster_id = record.cluster_id
+            elif isinstance(record, Write) and (record.entries or record.snapshot is not None):
+                self.with_data.add(replica.id)
+
+    def see_answer(self, replica: Replica, members: Members) -> None:
+        """Check the first call that is served. The list changes only later."""
+        if not self.has_served and 2 * len(members.voters) <= len(replica.settings.listed):
+            self.report("T3", f"{replica} has served a call with the voters {sorted(members.voters)}")
+        self.has_served = True
+
+    def see_read(self, replica: Replica, values: Collection[int], known: int) -> None:
+        """Check the answer to a query that began when `known` writes were acknowledged."""
+        if lost := sorted({*self.acknowledged[:known]}.difference(values)):
+            self.report("T2", f"{replica} answers without the acknowledged writes {lost[:5]}")
+
+
+def has_quorum(cluster: Replicas) -> bool:
+    """Return True if the mounted volumes are a quorum of the newest members that a running replica knows."""
+    state, mounted = cluster.members().conf_state, {one.id for one in cluster.all}
+    halves = [state.voters, state.voters_outgoing or state.voters]
+    return all(2 * len(mounted.intersection(half)) > len(half) for half in halves)

@@ -1,0 +1,116 @@
+"""Replicas: a virtual cluster with one template, whose volumes can be emptied, kept and mounted again."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Any, cast
+
+from pyraft.host import GroupOptions, HostError, Members, MemoryLog
+from pyraft.host.identity import drawn_id
+from pyraft.host.log.interface import Record
+from pyraft.service import Service, Settings
+from rafttest.host_sim.system.disk import VirtualDisk
+from rafttest.service.cluster import Cluster, ClusterNode, _Loop
+
+
+class Replica(ClusterNode):
+    """A machine with a fixed `number` and address. Its `id` is that of the volume that is mounted."""
+
+    def __init__(self, cluster: Replicas, service: Service, settings: Settings, number: int) -> None:
+        super().__init__(cluster, service, settings, number)
+        self.number = number
+        self._replicas = cluster
+        self.empty()
+
+    def __repr__(self) -> str:
+        return f"<replica {self.number}, node {self.id}, {'up' if self.is_up else 'down'}>"
+
+    @property
+    def volume(self) -> VirtualDisk:
+        """The volume that is mounted; its `node` is its id."""
+        return self._disk
+
+    @property
+    def is_listed(self) -> bool:
+        """True if its own list names it."""
+        return self.settings.advertise in self.settings.listed
+
+    def empty(self) -> VirtualDisk:
+        """Kill it, and mount an empty volume. Return the one that it had."""
+        loop, number = self._loop, self._loop.random.getrandbits(61)
+        make_log = partial(MemoryLog, cluster=self.settings.cluster, cluster_id="", node=0, random=lambda _: number)
+        return self.mount(VirtualDisk(drawn_id(1 + number), loop.random, loop.spend, make_log))
+
+    def mount(self, volume: VirtualDisk) -> VirtualDisk:
+        """Kill it, and mount `volume`. Return the one that it had."""
+        self.kill()
+        before, self._disk, self.id = self._disk, volume, volume.node
+        volume.wrote = lambda records: self._replicas.wrote(self, records)
+        return before
+
+    async def is_ready(self) -> bool:
+        """Return what `/-/ready` would say."""
+        if not self.is_up or self._process.is_paused or self.node.why_not_ready:
+            return False
+        try:
+            async with asyncio.timeout(1.0):
+                await self.run(self.node.group.read())
+        except (HostError, TimeoutError):
+            return False
+        return True
+
+
+class Replicas(Cluster):
+    """Replicas with the numbers from 1 on, the first `listed` of which are in the list. None is started yet."""
+
+    def __init__(self, service: Service, listed: int = 3, options: GroupOptions | None = None, **settings: Any) -> None:
+        super().__init__(cast(_Loop, asyncio.get_running_loop()), service, 0, options or GroupOptions(), replay=False)
+        self.wrote: Callable[[Replica, Sequence[Record]], None] = lambda *_: None
+        """Is called with what a replica has committed to its volume."""
+        self.all: list[Replica] = []
+        self._service = service
+        self._template = Settings(epoch=1, group=self._options, **settings)
+        self.set_list(listed)
+        for _ in range(listed):
+            self.scale_up()
+
+    def set_list(self, listed: int) -> None:
+        """Let the list name the first so many replicas, for each from its next start on."""
+        founders = [self._address(number) for number in range(1, listed + 1)]
+        self._template = replace(self._template, founders=founders)
+        for one in self.all:
+            one.settings = replace(one.settings, founders=founders)
+
+    def scale_up(self) -> Replica:
+        """Return a further replica, with an empty volume, which is not started yet."""
+        number = len(self.all) + 1
+        own = self._address(number)
+        settings = replace(self._template, listen=own, advertise=own, client_listen=self._address(number, 8021))
+        self._nodes[number] = replica = Replica(self, self._service, settings, number)
+        self.all.append(replica)
+        return replica
+
+    def scale_down(self) -> Replica:
+        """Kill the last replica for good, and return it. It stays a member."""
+        replica = self.all.pop()
+        del self._nodes[replica.number]
+        replica.kill()
+        return replica
+
+    async def start(self) -> None:
+        """Start all that are down, at the same time."""
+        await asyncio.gather(*(one.restart() for one in self.all if not one.is_up))
+
+    async def are_ready(self, replicas: Sequence[Replica]) -> bool:
+        """Return True if all pass the probe, and none was killed meanwhile."""
+        processes = [one._process for one in replicas]
+        answers = await asyncio.gather(*(one.is_ready() for one in replicas))
+        return all(answers) and all(process.is_alive for process in processes)
+
+    def members(self) -> Members:
+        """Return the newest members that a running replica knows."""
+        known = [one.node.group.members for one in self.all if one.is_up]
+        return max(known, key=lambda members: members.version, default=Members())
