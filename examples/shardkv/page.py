@@ -141,11 +141,4 @@ async def serve(node: Node, listen: str) -> web.AppRunner:
             if error.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL) or len(missing) == len(places):
                 await runner.cleanup()
                 raise OSError(error.errno, f"cannot listen at {listen}: {error.strerror}") from error
-    if is_public:
-        logger.warning(
-            "whoever reaches %s sees the map, the nodes' addresses and the metrics; to prevent that, give --http "
-            "127.0.0.1:%s, and take metrics from --admin",
-            listen,
-            number,
-        )
     return runner

@@ -10,6 +10,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 
 import aiohttp
+import pytest
 import trustme
 from certificates import files
 from real_hosts import Cluster, free_addresses, until
@@ -18,8 +19,9 @@ from examples.raftexample.node import Node as StoreNode
 from examples.raftexample.settings import parse
 from examples.shardkv import page
 from examples.shardkv.node import Node as ShardNode
+from examples.shardkv.routes import Routes
 from pyraft.admin import serve_admin
-from pyraft.host import Client, GroupOptions, HostOptions, serve_clients
+from pyraft.host import Client, ClientLimits, GroupOptions, HostOptions, serve_clients
 from pyraft.secret_files import write_secret
 
 TOKEN = "0123456789abcdef"
@@ -40,7 +42,7 @@ class Port:
             with suppress(OSError):
                 end = socket.socket(fileno=fd)
                 try:
-                    if end.family == socket.AF_INET and end.getsockname()[1] == self.number:
+                    if end.family in (socket.AF_INET, socket.AF_INET6) and end.getsockname()[1] == self.number:
                         is_listening = end.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN)
                         found.add(0 if is_listening else end.getpeername()[1])
                 finally:
@@ -120,14 +122,41 @@ async def raftexample_port(stack, folder, authority, has_tokens):
     return port
 
 
-async def shardkv_page(stack, folder, authority, has_tokens):
-    peer, server, address = free_addresses(3)
+async def shard_node(stack, folder):
+    peer, server = free_addresses(2)
     options = HostOptions(
         cluster="shards", node=1, founders={1: peer}, data_dir=folder / "1", tick_seconds=0.02, client_address=server
     )
-    node = await stack.enter_async_context(await ShardNode.open(options, [server], GroupOptions(), slots=8))
+    return await stack.enter_async_context(await ShardNode.open(options, [server], GroupOptions(), slots=8))
+
+
+async def shardkv_page(stack, folder, authority, has_tokens):
+    node = await shard_node(stack, folder)
+    (address,) = free_addresses(1)
     stack.push_async_callback((await page.serve(node, address)).cleanup)
     return await over_http(stack, f"http://{address}/map")
+
+
+async def shardkv_grpc(stack, folder, authority, has_tokens):
+    grpc = pytest.importorskip("grpc")
+    from examples.shardkv.rpc import guards, service
+
+    node = await shard_node(stack, folder)
+    routes = await stack.enter_async_context(Routes([node.server.address], 30.0))
+    credentials = authority and guards.node_credentials(files(folder, "localhost", authority))
+    server, number = await service.serve(routes, "127.0.0.1:0", credentials, ClientLimits(connections=128))
+    stack.push_async_callback(server.stop, None)
+    if authority:
+        certificate, key, trusted = files(folder, "worker", authority).pem()
+        shown = grpc.ssl_channel_credentials(trusted, key, certificate)
+        channel = grpc.aio.secure_channel(
+            f"127.0.0.1:{number}", shown, [("grpc.ssl_target_name_override", "localhost")]
+        )
+    else:
+        channel = grpc.aio.insecure_channel(f"127.0.0.1:{number}")
+    await stack.enter_async_context(channel)
+    query = service.pb.ClusterShardGroupChangeReq(change_type=service.pb.QUERY).SerializeToString()
+    return Port(number, lambda: channel.unary_unary(f"/{service.NAME}/ProcessClusterShardgroupChange")(query))
 
 
 OPENERS = {
@@ -136,6 +165,7 @@ OPENERS = {
     "admin": admin_port,
     "raftexample": raftexample_port,
     "shardkv page": shardkv_page,
+    "shardkv gRPC": shardkv_grpc,
 }
 
 
