@@ -38,6 +38,7 @@ nav:
       - Tables and transactions: tables.md
       - Keys, locks and jobs: service-parts.md
       - In FastAPI and Flask: guide/fastapi.md
+      - Deploying a service: deploying.md
       - Your first service: guide/first-service.md
       - The host: host.md
       - Slow is not dead: slowness.md

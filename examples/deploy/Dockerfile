@@ -1,0 +1,27 @@
+# An image of the application of docs/guide/fastapi.md. pyraft is not on PyPI, so it is built from a checkout.
+# In the directory with data.py and shop.py, beside the checkout:
+#
+#   docker build --build-context checkout=../pyraft --tag shop:local .
+FROM python:3.13 AS build
+
+WORKDIR /source
+COPY --from=checkout requirements.txt pyproject.toml setup.py pytest_pyraft.py MANIFEST.in README.md LICENSE ./
+COPY --from=checkout raftpb raftpb
+COPY --from=checkout pyraft pyraft
+COPY --from=checkout rafttest rafttest
+COPY --from=checkout examples examples
+RUN python -m venv /opt/env \
+    && PYRAFT_COMPILE=all /opt/env/bin/pip install --constraint requirements.txt '.[service]' fastapi uvicorn
+
+FROM python:3.13-slim
+
+RUN useradd --system --uid 10001 shop && install -d -o shop -m 700 /data
+COPY --from=build /opt/env /opt/env
+WORKDIR /app
+COPY --chown=shop data.py shop.py ./
+
+USER 10001
+ENV PATH=/opt/env/bin:$PATH
+EXPOSE 8000 8021 9021 9121
+# One process, so no --workers. Without a shell in between, so that SIGTERM reaches it.
+CMD ["uvicorn", "shop:api", "--host", "0.0.0.0", "--port", "8000", "--timeout-graceful-shutdown", "10"]

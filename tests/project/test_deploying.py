@@ -1,0 +1,228 @@
+"""docs/deploying.md and examples/deploy. No container is started: replicas.py runs what the files say as processes."""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+from replicas import DEPLOY, ROOT, Compose, Kubernetes, Systemd, image_command, resources, unit_values
+
+extended = pytest.mark.skipif(not os.environ.get("PYRAFT_TEST_EXTENDED"), reason="set PYRAFT_TEST_EXTENDED=1")
+
+
+@pytest.fixture
+def deploy(tmp_path, monkeypatch):
+    """Return a function that starts three replicas of a kind, and waits until they are ready."""
+    if sys.platform != "linux":
+        pytest.skip("needs several loopback addresses")
+    for name in [name for name in os.environ if name.startswith(("PYRAFT_", "PYTHONDONTWRITEBYTECODE"))]:
+        monkeypatch.delenv(name)
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
+    monkeypatch.setenv("no_proxy", "*")
+
+    def show_logs(replicas):
+        for number in replicas.nodes:
+            print(f"replica {number}:", replicas.tail(number, 200), sep="\n")
+
+    def start(kind):
+        replicas = stack.enter_context(kind(tmp_path))
+        stack.callback(show_logs, replicas)
+        if kind is Kubernetes:
+            replicas.scale(replicas.spec["replicas"])
+        else:
+            for number in range(3):
+                replicas.start(number)
+        replicas.give_credential(replicas.secret)
+        replicas.wait_until_ready()
+        return replicas
+
+    with ExitStack() as stack:
+        yield start
+
+
+@pytest.mark.long
+def test_the_manifest_survives_emptied_pods_scaling_a_rotation_and_a_lost_quorum(deploy):
+    pods = deploy(Kubernetes)
+    with pods.load():
+        pods.wait_for_the_worker()
+        for number in range(3):
+            pods.wait_for_the_budget(number)
+            (pods.stop if number == 1 else pods.kill)(number)
+            pods.empty(number)
+            pods.start(number)
+        pods.wait_until_ready()
+        grow_and_shrink(pods)
+        rotate(pods)
+    recover(pods)
+
+
+def grow_and_shrink(pods):
+    pods.scale(5)
+    pods.wait_until_ready()
+    pods.order_at(4)
+    voters, learners = pods.members()
+    assert (sorted(voters), sorted(learners)) == ([0, 1, 2], [3, 4])
+    pods.scale(3)
+    pods.wait_for_the_worker()
+    done = pods.execute(0, command_of_the_page("pyraft remove"))
+    assert done.returncode == 0, done.stderr
+    assert pods.members() == [voters, {}]
+
+
+def command_of_the_page(start):
+    return re.search(rf"^kubectl exec shop-0 -- ({start}.*)", (ROOT / "docs" / "deploying.md").read_text(), re.M)[1]
+
+
+def rotate(pods):
+    old, new = pods.secret, pods.run_program("pyraft", "secret").strip()
+    for step, secrets in enumerate((f"{old},{new}", f"{new},{old}", new)):
+        if step == 1:
+            pods.give_credential(secrets)
+        pods.store("secret/value", secrets)
+        pods.roll()
+        pods.wait_for_the_worker()
+    admin = pods.variables(0)["PYRAFT_ADMIN_LISTEN"]
+    refused = pods.attempt("pyraft", "status", "--admin", admin, "--timeout", "5", PYRAFT_SECRET=old)
+    assert refused.returncode != 0
+    assert re.search("secret|certificate", refused.stderr), refused.stderr
+
+
+def recover(pods):
+    pods.order_at(2)  # otherwise the last writes could be on the two lost volumes alone
+    for number in (0, 1):
+        pods.kill(number)
+        pods.empty(number)
+    pods.scale(3)
+    for number, reason in enumerate(("is empty, and waits", "is empty, and waits", "pyraft recover")):
+        pods.wait_for_reason(number, reason)
+    pods.scale(0)
+    done = pods.run_job(survivor=2)
+    assert done.returncode == 0, done.stdout + done.stderr
+    pods.scale(3)
+    with pods.load():
+        pods.wait_until_ready()
+        voters, learners = pods.members()
+        assert (sorted(voters), learners) == ([0, 1, 2], {})
+
+
+@extended
+@pytest.mark.long
+def test_five_vote_when_the_list_is_longer_and_three_when_it_is_short_again(deploy):
+    pods = deploy(Kubernetes)
+    three = pods.environment(0)["PYRAFT_FOUNDERS"]
+    with pods.load():
+        pods.set_variable("PYRAFT_FOUNDERS", f"{three},shop-3.shop-nodes:9021,shop-4.shop-nodes:9021")
+        pods.roll()
+        pods.scale(5)
+        pods.wait_until_ready()
+        assert sorted(pods.members()[0]) == [0, 1, 2, 3, 4]
+        assert pods.execute(0, command_of_the_page("pyraft remove")).returncode == 0
+        pods.scale(3)
+        pods.set_variable("PYRAFT_FOUNDERS", three)
+        pods.roll()
+        voters, learners = pods.members()
+        assert (sorted(voters), learners) == ([0, 1, 2], {})
+
+
+@extended
+@pytest.mark.long
+def test_the_job_refuses_a_running_pod_and_an_empty_volume_and_no_new_cluster_is_founded_if_forbidden(deploy):
+    pods = deploy(Kubernetes)
+    assert pods.run_job(survivor=0).returncode != 0
+    pods.set_variable("PYRAFT_NEW_CLUSTER", "no")
+    pods.scale(0)
+    for number in range(3):
+        pods.empty(number)
+    pods.scale(3)
+    for number in range(3):
+        pods.wait_for_reason(number, "PYRAFT_NEW_CLUSTER")
+    pods.scale(0)
+    done = pods.run_job(survivor=0)
+    assert done.returncode != 0, done.stdout
+
+
+@extended
+@pytest.mark.long
+@pytest.mark.parametrize("kind", [Compose, Systemd])
+def test_the_other_files_found_a_cluster_and_replace_an_emptied_replica(deploy, kind):
+    replicas = deploy(kind)
+    with replicas.load():
+        before, _ = replicas.members()
+        replicas.stop(0)
+        assert not replicas.is_ready(0)
+        replicas.empty(0)
+        replicas.start(0)
+        replicas.wait_until_ready()
+        replicas.order_at(0)
+        after, _ = replicas.members()
+        assert [after[number] == before[number] for number in range(3)] == [False, True, True]
+
+
+def test_the_manifest_lets_pods_find_each_other_and_keeps_their_volumes():
+    """What processes on one machine cannot show."""
+    found = resources("kubernetes.yaml")
+    stateful = found["StatefulSet", "shop"]["spec"]
+    labels, (container,) = stateful["template"]["metadata"]["labels"], stateful["template"]["spec"]["containers"]
+    headless = found["Service", stateful["serviceName"]]["spec"]
+    assert (headless["clusterIP"], headless["publishNotReadyAddresses"]) == ("None", True)
+    assert headless["selector"] == found["Service", "shop"]["spec"]["selector"] == labels
+    assert found["PodDisruptionBudget", "shop"]["spec"]["selector"] == stateful["selector"] == {"matchLabels": labels}
+    assert set(stateful["persistentVolumeClaimRetentionPolicy"].values()) == {"Retain"}
+    assert not any("subPath" in key for mount in container["volumeMounts"] for key in mount)
+    assert container.keys().isdisjoint({"command", "args"}), "replicas.py runs the image's"
+    job = resources("recover.yaml")["Job", "shop-recover"]["spec"]["template"]
+    assert "metadata" not in job
+    assert job["spec"]["securityContext"] == stateful["template"]["spec"]["securityContext"]
+
+
+def test_kubernetes_knows_the_manifests():
+    validator = pytest.importorskip("kubernetes_validate", reason="kubernetes-validate is not installed")
+    for resource in (resources("kubernetes.yaml") | resources("recover.yaml")).values():
+        validator.validate(resource, "1.32", strict=True)
+
+
+@pytest.mark.skipif(not (ROOT / "pyraft").exists(), reason="needs the checkout")
+def test_the_image_copies_what_there_is_and_does_not_run_as_root():
+    text, guide = (DEPLOY / "Dockerfile").read_text(), (ROOT / "docs" / "guide" / "fastapi.md").read_text()
+    of_checkout = " ".join(re.findall(r"^COPY --from=checkout (.+) \S+$", text, re.M)).split()
+    assert {"raftpb", "pyraft", "rafttest", "examples", "setup.py", "pyproject.toml"} <= set(of_checkout)
+    assert all((ROOT / name).exists() for name in of_checkout)
+    (of_guide,) = re.findall(r"^COPY --chown=shop (.+) \S+$", text, re.M)
+    assert all(re.search(rf"Save this as\s`{name}`", guide) for name in of_guide.split())
+    pod = resources("kubernetes.yaml")["StatefulSet", "shop"]["spec"]["template"]["spec"]
+    assert re.findall(r"^USER (.+)", text, re.M) == [str(pod["securityContext"]["runAsUser"])] != ["0"]
+    assert unit_values("ExecStart") == ["/opt/shop/env/bin/" + " ".join(image_command())]
+
+
+@pytest.mark.skipif(shutil.which("docker-compose") is None, reason="there is no docker-compose")
+def test_compose_knows_the_file_and_demands_the_secret():
+    def config(**variables):
+        command = ["docker-compose", "--file", DEPLOY / "compose.yaml", "config", "--format", "json"]
+        environment = {"PATH": os.environ["PATH"], **variables}
+        return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+
+    refused, done = config(), config(SHOP_SECRET="the secret")
+    assert refused.returncode != 0
+    assert "pyraft secret" in refused.stderr
+    assert (done.returncode, done.stderr) == (0, "")
+    services = json.loads(done.stdout)["services"]
+    own = [service["environment"].pop("PYRAFT_ADVERTISE") for service in services.values()]
+    shared = services["shop-0"]["environment"]
+    assert own == [f"{name}:9021" for name in services] == shared["PYRAFT_FOUNDERS"].split(",")
+    assert all(service["environment"] == shared for service in services.values())
+    assert shared["PYRAFT_SECRET"] == "the secret"
+    assert len({volume["source"] for service in services.values() for volume in service["volumes"]}) == 3
+
+
+@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="there is no systemd-analyze")
+def test_systemd_knows_the_unit(tmp_path):
+    text = (DEPLOY / "shop.service").read_text().replace("/opt/shop/env/bin/uvicorn", sys.executable)
+    (tmp_path / "shop.service").write_text(text)
+    command = ["systemd-analyze", "verify", "--man=no", tmp_path / "shop.service"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (0, "")

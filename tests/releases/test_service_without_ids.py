@@ -1,0 +1,89 @@
+"""A service of bcd9ed3 with ids and without TLS gets one template and the secret, as docs/deploying.md says."""
+
+import asyncio
+import shutil
+from contextlib import ExitStack
+
+import pytest
+from released_code import THIRD, TODAY, run
+from test_service_of_a_release import Load, ShopNodes
+
+from pyraft.admin import AdminClient, UnavailableError
+from pyraft.host import Secret
+
+pytestmark = pytest.mark.long
+
+
+class Converting(ShopNodes):
+    def __init__(self, directory):
+        super().__init__(directory, 3)
+        self.converted = set()
+        self.secret = ""
+
+    def address(self, id):
+        return f"127.0.0.1:{self.nodes[id].peer_port}"
+
+    def arguments(self, id):
+        given = super().arguments(id)
+        if id not in self.converted:
+            return given
+        kept = [one for one in given if not str(one).startswith(("NODE=", "FOUNDERS="))]
+        template = [f"FOUNDERS={','.join(map(self.address, self.nodes))}", f"ADVERTISE={self.address(id)}"]
+        return kept + template + ([f"SECRET={self.secret}"] if self.secret else [])
+
+    async def voters(self):
+        """Return the voters' ids in the order of their addresses here, once all three answer without a problem."""
+
+        async def settled():
+            try:
+                status = await client.status()
+            except UnavailableError:
+                return None
+            ids = {node.address: node.id for node in status.nodes if node.admin}
+            if status.problems or len(ids) != 3 or sorted(ids.values()) != status.groups[0].voters:
+                return None
+            return [ids[self.address(id)] for id in self.nodes]
+
+        async with AdminClient(self.admin[1], tls=Secret(self.secret) if self.secret else None) as client:
+            return await self.until("three voters without problems", settled)
+
+
+def test_it_converts_node_by_node_replaces_an_emptied_node_and_gets_the_secret(tmp_path, monkeypatch):
+    with Converting(tmp_path) as nodes, ExitStack() as stack:
+        nodes.run(THIRD, 1, 2, 3)
+        assert asyncio.run(nodes.voters()) == [1, 2, 3]
+        load = Load(nodes, stack)
+        voters = asyncio.run(convert(nodes, load))
+        load.end()
+        before = nodes.show(TODAY)
+        assert len(before["keys"]) == sum(path.read_text().count("round ") for path in load.clients)
+
+        asyncio.run(nodes.end("stop", 1, 2, 3))
+        nodes.secret = Secret.generate()
+        nodes.run(TODAY, 1, 2, 3)
+        assert asyncio.run(nodes.voters()) == voters
+        code = f"from pyraft.service import connect; connect(addresses={nodes.addresses!r}, seconds=1).kv.items()"
+        assert "NotServedError" in run(THIRD, "-c", code, code=1)
+        monkeypatch.setenv("PYRAFT_CREDENTIAL", Secret(nodes.secret).credential())
+        assert nodes.show(TODAY) == before
+        assert nodes.errors() == []
+
+
+async def convert(nodes, load):
+    await load.goes_on(2)
+    for id in (3, 2, 1):
+        await nodes.end("stop", id)
+        nodes.converted.add(id)
+        if id == 3:
+            assert "PYRAFT_FOUNDERS" in run(THIRD, *nodes.arguments(id), code=1), "an old image founds nothing"
+        nodes.run(TODAY, id)
+        assert await nodes.voters() == [1, 2, 3]
+        await load.goes_on(2)
+
+    await nodes.end("kill", 1)
+    shutil.rmtree(nodes.nodes[1].data)
+    nodes.run(TODAY, 1)
+    voters = await nodes.voters()
+    assert (voters[0] > 3, voters[1:]) == (True, [2, 3])
+    await load.goes_on(2)
+    return voters
