@@ -474,9 +474,17 @@ class Host:
     async def ask_to_join(self) -> dict[str, str]:
         """Ask all nodes at `HostOptions.join` at once to let this one in. Return, by address, the answer of each that
         is silent, is of a cluster, or advertises another address. The others wait to be let in, as this one does.
+        If all do, this node's own address is in the result unless it leads to this node.
         """
         forks.check(self)
         return await self._transport.ask_all()
+
+    async def find_refusals(self) -> dict[str, str]:
+        """Ask all nodes at `HostOptions.join` at once. Return, by address, the answer of each that refuses this node's
+        directory: as one of another cluster, as that of a removed node, or as an old copy.
+        """
+        forks.check(self)
+        return await self._transport.find_refusals()
 
     async def found(self) -> bool:
         """On a node that was started with `join`: found a cluster alone, with the groups that are open, if all nodes at

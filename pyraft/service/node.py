@@ -216,8 +216,8 @@ class Node(AsyncParts):
         try:
             if self._is_founding and await raise_at_founding(self.group):
                 self._is_founding = False
-            if self._template is not None and not self._has_begun():
-                await self._template.allow_beginning()
+            if self._template is not None and not self._may_serve():
+                await self._template.allow_serving(self._has_begun)
             if not self._has_begun():
                 await self.group.propose(self._begin_request())
         except NotServedError as error:  # the caller's own request was not sent
@@ -235,6 +235,9 @@ class Node(AsyncParts):
 
     def _has_begun(self) -> bool:
         return self.machine.cluster == self._cluster() != ""
+
+    def _may_serve(self) -> bool:
+        return self._has_begun() and (self._template is None or self._template.may_serve(has_begun=True))
 
     def _cluster(self) -> str:
         """Return the id under which the state begins here; empty while a joiner does not know it. A recovery of the
@@ -306,12 +309,13 @@ class Node(AsyncParts):
                 self.group,
                 self.machine,
                 self._gate,
-                lambda: bool(self._term) and self._has_begun(),
+                lambda: bool(self._term) and self._may_serve(),
                 self.waiters,
                 lambda: self._is_founding,
             )
             clients = ClientServer(ClientLimits(connections=settings.max_clients), self.host.system)
-            clients.add(self.group, port.query, port.check, hold=port.hold)
+            query = port.query if self._template is None else lambda one: port.query(one) if self._may_serve() else b""
+            clients.add(self.group, query, port.check, hold=port.hold)
             await clients.start(settings.client_port, self._tls)
             self._ports.push_async_callback(clients.close)
             self.client_address = clients.address
@@ -327,6 +331,7 @@ class Node(AsyncParts):
                 self._spawn(become_voter(self.host, self.group))
         if self._template is not None:
             self._spawn(self._template.enter())
+            self._spawn(self._template.look_for_refusals())
             self._spawn(self._template.log_problems(lambda: self.why_not_ready))
         for task in self.tasks.running_tasks:
             self._spawn(_keep_running(task, self))

@@ -179,11 +179,13 @@ class Nemesis:
                 await asyncio.sleep(TICK_SECONDS / 4)
 
     async def _may_take_volume(self, replica: Replica) -> bool:
-        listed = [one for one in self._cluster.all if one.is_listed and one is not replica]
         if self.is_careless:
-            return not self._judge.with_data or any(one.id in self._judge.with_data for one in listed)
+            return not self._judge.with_data or self._is_data_elsewhere(replica)
         others = [one for one in self._cluster.all if one is not replica]
-        return len(listed) >= 2 and await self._cluster.are_ready(others)
+        return sum(one.is_listed for one in others) >= 2 and await self._cluster.are_ready(others)
+
+    def _is_data_elsewhere(self, replica: Replica) -> bool:
+        return any(one.is_listed and one.id in self._judge.with_data for one in self._cluster.all if one is not replica)
 
     def _swap(self, replica: Replica, volume: VirtualDisk | None) -> None:
         replica.kill(loses_power=self._random.random() < 0.3)
@@ -195,9 +197,9 @@ class Nemesis:
             self._judge.report("T4", f"without node {before.node} there is no quorum of {self._cluster.members()}")
 
     async def empty_refused_volumes(self) -> None:
-        """Do what replicas ask for whose volume the cluster refuses."""
+        """Do what replicas ask for whose volume the cluster refuses, unless it is the last with data."""
         for replica in self._cluster.all:
-            if replica.node.why_not_ready.startswith(_REFUSED):
+            if replica.node.why_not_ready.startswith(_REFUSED) and self._is_data_elsewhere(replica):
                 self._judge.note(f"{replica} is refused", "volumes refused")
                 self._swap(replica, None)
                 await replica.restart()

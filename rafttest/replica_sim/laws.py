@@ -42,7 +42,7 @@ class Judge:
         self.is_broken = asyncio.Event()
         self.acknowledged: list[int] = []
         self.with_data: set[int] = set()
-        """The ids of the volumes that have entries or a snapshot."""
+        """The ids of the volumes that have entries or a snapshot, and the founder's."""
         self.has_served = False
         self._cluster_id = ""
 
@@ -64,7 +64,9 @@ class Judge:
                 self.note(f"{replica} enters cluster {record.cluster_id}")
                 if self.with_data and record.cluster_id != self._cluster_id:
                     self.report("T1", f"{replica} is of a second cluster")
-                self._cluster_id = record.cluster_id
+                if not self.with_data:
+                    self._cluster_id = record.cluster_id
+                    self.with_data.add(replica.id)
             elif isinstance(record, Write) and (record.entries or record.snapshot is not None):
                 self.with_data.add(replica.id)
 

@@ -23,7 +23,9 @@ from rafttest.service.replicas import Replica, Replicas
 from rafttest.sim.checker.violation import Violation
 from rafttest.sim.reduce import Reducer
 
-_READY_SECONDS: Final = 30.0
+_READY_SECONDS: Final = 15.0
+_REFUSED_SECONDS: Final = 50.0
+"""The same while a removed volume is mounted: one without a log hears of that only after 30 s."""
 _FAULTS_END_SECONDS: Final = 120.0
 _MOST_RETURNS: Final = 10
 _CALLERS: Final = 2
@@ -184,10 +186,12 @@ async def _check_the_end(cluster: Replicas, nemesis: Nemesis, judge: Judge) -> N
 
 async def _get_ready(cluster: Replicas, nemesis: Nemesis) -> bool:
     clock = asyncio.get_running_loop().time
-    start = clock()
-    while clock() < start + (_READY_SECONDS if has_quorum(cluster) else _READY_SECONDS / 5):
+    start, seconds = clock(), _READY_SECONDS
+    while clock() < start + (seconds if has_quorum(cluster) else _READY_SECONDS / 3):
         await nemesis.empty_refused_volumes()
         members = cluster.members()
+        if any(one.id in members.removed for one in cluster.all):
+            seconds = _REFUSED_SECONDS
         has_roles = members.voters == {one.id for one in cluster.all if one.is_listed} and members.goal is None
         if has_roles and await cluster.are_ready(cluster.all):
             return True

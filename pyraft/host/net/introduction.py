@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from typing import Final
 
 from pyraft.host.net.collaborators import Collaborators
 from pyraft.host.net.connection import Connection
@@ -15,6 +16,15 @@ from pyraft.host.net.frames import CONTROL_BYTES, Kind, Lane, decode_nodes
 from pyraft.host.net.handshake import FAILURES
 from pyraft.host.net.nodes import PeerRefusedError, Refusal, RefusedByPeerError
 from pyraft.host.net.problems import describe
+
+_FOR_GOOD: Final = (
+    Refusal.OTHER_NAME,
+    Refusal.OTHER_CLUSTER,
+    Refusal.OTHER_DIRECTORY,
+    Refusal.SAME_ID,  # clusters that were founded with the same settings have the same id
+    Refusal.STALE,
+    Refusal.REMOVED,
+)
 
 
 async def introduce(addresses: list[str], shared: Collaborators, is_done: Callable[[], bool]) -> None:
@@ -48,7 +58,8 @@ async def introduce(addresses: list[str], shared: Collaborators, is_done: Callab
 
 async def ask_all(addresses: list[str], shared: Collaborators) -> dict[str, str]:
     """Ask the nodes at `addresses` to let this one in, all at once. Return the answers of those that do not say that
-    they wait too, under the address that they were asked at.
+    they wait too, under the address that they were asked at. If all do, this node's own address must lead to
+    itself: otherwise two that advertise the same one could each take itself for the founder.
     """
     answers = {}
     failures = await asyncio.gather(*(_ask(address, shared) for address in addresses))
@@ -57,7 +68,25 @@ async def ask_all(addresses: list[str], shared: Collaborators) -> dict[str, str]
             answers[address] = "it is a member" if failure is None else describe(failure)
         elif (said := failure.text.partition(" ")[0]) != address:
             answers[address] = f"the node there advertises {said}: correct that address, or this one"
+    if not answers:
+        own = shared.nodes.me.address
+        failure = await _ask(own, shared)
+        if not isinstance(failure, PeerRefusedError):
+            reason = "a member answers" if failure is None else describe(failure)
+            answers[own] = f"this node advertises that address, and does not reach itself there ({reason})"
+        elif failure.code is not Refusal.WRONG_NODE:  # to a question for any member, only this node itself says so
+            answers[own] = "this node advertises that address, and another one answers there: give each its own"
     return answers
+
+
+async def find_refusals(addresses: list[str], shared: Collaborators) -> dict[str, str]:
+    """Return the answers of the nodes at `addresses` that refuse this node's directory, by address."""
+    failures = await asyncio.gather(*(_ask(address, shared) for address in addresses))
+    return {
+        address: failure.text
+        for address, failure in zip(addresses, failures, strict=True)
+        if isinstance(failure, PeerRefusedError) and failure.code in _FOR_GOOD
+    }
 
 
 async def _pause(shared: Collaborators) -> None:

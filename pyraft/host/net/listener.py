@@ -107,9 +107,10 @@ class Listener:
 
     async def _serve(self, connection: Connection, place: str) -> None:
         """Shake hands with whoever has connected from `place`, and take what is sent."""
-        known = 0
+        known, asker = 0, None
         try:
             lane, hello = await self._read_hello(connection)
+            asker = None if hello.to else hello.node
             check_name(connection, hello.node.id, self._tls)
             node = await self._nodes.judge(hello)
             known = node.id
@@ -121,7 +122,7 @@ class Listener:
             self._refused(refusal.code)
             if isinstance(refusal, RefusedByPeerError):
                 self._verdict(known, refusal.code)
-            if refusal.code is not Refusal.WAITING:  # each of the two asks, and logs the answer
+            if asker is None or not (refusal.code is Refusal.WAITING or asker == self._nodes.me):  # both ends ask
                 self._log.warn(known, f"no connection with {place}: {refusal.text}")
             speaks_http = (name_stranger(connection.peek()) or "").startswith("HTTP")
             connection.finish(_TO_HTTP if speaks_http else encode_refusal(refusal.code, refusal.text))

@@ -25,7 +25,7 @@ from pyraft.host.net.connection import Connection
 from pyraft.host.net.frames import encode_nodes, encode_note, pack_message
 from pyraft.host.net.handshake import Dialer
 from pyraft.host.net.incoming import Incoming, Offered, Receiver
-from pyraft.host.net.introduction import ask_all, introduce
+from pyraft.host.net.introduction import ask_all, find_refusals, introduce
 from pyraft.host.net.limits import Limits
 from pyraft.host.net.link import Link
 from pyraft.host.net.listener import Listener
@@ -267,6 +267,10 @@ class Transport:
         if self._shared is None:
             return dict.fromkeys(self._members, "this node is not running")
         return await ask_all(self._members, self._shared)
+
+    async def find_refusals(self) -> dict[str, str]:
+        """Ask the same nodes; see `pyraft.host.net.introduction.find_refusals`."""
+        return {} if self._shared is None else await find_refusals(self._members, self._shared)
 
     def _is_let_in(self) -> bool:
         return bool(self._nodes.identity.cluster_id)

@@ -114,6 +114,8 @@ REASONS: Final[Mapping[str, str]] = {
     "Client.wait(query) ClientServer.add(hold) ClientServer.serve_reads(client) Group.level_status()": (
         "a service calls them: `sim-host --parts` draws its watches and levels"
     ),
+    "Host.ask_to_join() Host.find_refusals() Host.found()": "a service calls them: `sim-host --replicas` draws that",
+    "Host.open_ports()": "a simulated network has no open ports",
     "Host.release_of(id)": "all simulated hosts are of one release",
     "HostOptions(cluster node founders join listen advertise client_address)": "they say which node it is, and where",
     "HostOptions(data_dir log tls)": "real disks and TLS: the world of real hosts draws them",

@@ -1,0 +1,450 @@
+"""Replicas with one template, under virtual time: founding, replacing, scaling, and what those say that wait."""
+
+import asyncio
+import functools
+import logging
+from dataclasses import replace
+from itertools import count
+
+import pytest
+from shops import Shop
+
+from pyraft.host import GroupOptions
+from pyraft.host.log.interface import Admission
+from pyraft.service import NotServedError, RemovedError, Service, Table
+from pyraft.service.levels import LEVELS
+from rafttest.service import run
+from rafttest.service.replicas import Replicas
+
+APP = Service(Shop)
+QUICK = GroupOptions(election_ticks=5, request_seconds=2.0)
+
+
+def virtual(test):
+    @functools.wraps(test)
+    def running(*args, **kwargs):
+        run(test(*args, **kwargs), seconds=300)
+
+    return running
+
+
+async def ready(cluster, replicas=None, seconds=10):
+    async with asyncio.timeout(seconds):
+        while not await cluster.are_ready(replicas or cluster.all):
+            await asyncio.sleep(0.05)
+
+
+async def founded(listed=3):
+    """A cluster that has acknowledged three of tea."""
+    cluster = Replicas(APP, listed, QUICK)
+    await cluster.start()
+    await ready(cluster)
+    await cluster[1].call(Shop.add, "tea", 3)
+    return cluster
+
+
+async def check_whole(cluster):
+    """All are ready and have the tea; the listed ones vote, and there is no other member."""
+    await ready(cluster)
+    await cluster.until(lambda: cluster.members().goal is None)
+    assert cluster.members().voters == {one.id for one in cluster if one.is_listed}
+    assert cluster.members().ids == {one.id for one in cluster}
+    assert [await one.call(Shop.count, "tea") for one in cluster] == [3] * len(cluster)
+
+
+async def check_waits(replica, *texts, advises_recovery=False):
+    reason = replica.node.why_not_ready
+    for text in texts:
+        assert text in reason
+    assert ("pyraft recover" in reason) == advises_recovery, reason
+    assert not await replica.is_ready()
+    with pytest.raises((NotServedError, RemovedError)):
+        await replica.call(Shop.add, "tea")
+
+
+def address(replica):
+    return replica.settings.advertise
+
+
+def cluster_ids(cluster):
+    return {one.node.host.cluster_id for one in cluster if one.is_up}
+
+
+# -- founding
+
+
+@pytest.mark.parametrize("late", [1, 3])
+@virtual
+async def test_all_wait_for_a_silent_name_and_then_the_first_founds_once(late, caplog):
+    cluster, entered = Replicas(APP, 3, QUICK), []
+    cluster.wrote = lambda one, records: entered.extend(one.number for each in records if isinstance(each, Admission))
+    early = [one for one in cluster if one.number != late]
+    for one in early:
+        await one.restart()
+    await asyncio.sleep(20)
+    assert entered == []
+    for one in early:
+        await check_waits(one, f"waits for {address(cluster[late])}", "Start those that are down")
+    assert sum(f"waits for {address(cluster[late])}" in text for text in caplog.messages) == 2
+    await cluster.start()
+    await ready(cluster)
+    assert (entered[0], sorted(entered), len(cluster_ids(cluster))) == (1, [1, 2, 3], 1)
+
+
+@pytest.mark.parametrize("listed", [1, 2, 5])
+@virtual
+async def test_a_new_cluster_has_the_newest_level_and_its_tables_work(listed):
+    cluster = Replicas(APP, listed, QUICK)
+    await cluster.start()
+    await ready(cluster)
+    assert {one.node.level for one in cluster} == {LEVELS.newest}
+    assert {len(str(one.id)) for one in cluster} == {9}
+    prices = Table("prices/", int)
+    await cluster.client().table(prices).set("tea", 4)
+    assert await cluster[listed].table(prices).get("tea") == 4
+
+
+@virtual
+async def test_nothing_is_served_until_a_majority_of_the_list_votes():
+    cluster = Replicas(APP, 5, QUICK)
+    await cluster.start()
+    await cluster.until(lambda: cluster[1].node.host.cluster_id)
+    cluster.partition([1, 2])
+    await cluster.until(lambda: len(cluster.members().voters) == 2)
+    await asyncio.sleep(1)
+    for number in (1, 2):
+        await check_waits(cluster[number], "majority of PYRAFT_FOUNDERS", "start 10.0.0.3:9021, 10.0.0.4:9021")
+    client = cluster.client(seconds=2)
+    for call in (client.call(Shop.add, "tea"), client.call(Shop.items)):
+        with pytest.raises(NotServedError):
+            await call
+    cluster.partition([1, 2, 3])
+    await ready(cluster, cluster.all[:3], seconds=20)
+    assert await cluster[1].call(Shop.add, "tea") == 1
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("victim", "loses_power"), [(1, True), (2, False)])
+def test_a_crash_after_each_write_of_the_founding(victim, loses_power):
+    async def crashes_at(write):
+        cluster, writes, ids = Replicas(APP, 2, QUICK), count(1), set()
+
+        def wrote(replica, records):
+            ids.update(one.cluster_id for one in records if isinstance(one, Admission))
+            if replica.number == victim and next(writes) == write:
+                replica.kill(loses_power=loses_power)
+
+        cluster.wrote = wrote
+        await asyncio.gather(*(one.restart() for one in cluster), return_exceptions=True)
+        await cluster.until(lambda: not cluster[victim].is_up or not any(one.node.why_not_ready for one in cluster))
+        cluster.wrote = lambda *_: None
+        has_crashed = not cluster[victim].is_up
+        await cluster.start()
+        await ready(cluster, seconds=20)
+        await cluster[1].call(Shop.add, "tea", 3)
+        await check_whole(cluster)
+        assert len(ids | cluster_ids(cluster)) == 1
+        assert {one.node.level for one in cluster} == {LEVELS.newest}
+        return has_crashed
+
+    assert next(write for write in count(1) if not run(crashes_at(write))) > 5
+
+
+@virtual
+async def test_the_founders_volume_is_lost_while_founding():
+    cluster = Replicas(APP, 3, QUICK)
+
+    def lose_founder(replica, records):
+        if replica.number != 1 and any(isinstance(one, Admission) for one in records):
+            cluster[1].kill()
+
+    cluster.wrote = lose_founder
+    await cluster.start()
+    await cluster.until(lambda: not cluster[1].is_up)
+    cluster.wrote = lambda *_: None
+    cluster[1].empty()
+    await cluster.start()
+    await asyncio.sleep(10)
+    let_in = [one for one in cluster if one.node.host.cluster_id]
+    assert cluster[1] not in let_in
+    await check_waits(let_in[0], "the founder's volume was lost", "empty all volumes")
+    for one in cluster:
+        one.empty()
+    await cluster.start()
+    await ready(cluster)
+
+
+@virtual
+async def test_new_cluster_no_forbids_founding_but_not_replacing():
+    cluster = await founded()
+    for one in cluster:
+        one.settings = replace(one.settings, new_cluster=False)
+    volumes = [one.empty() for one in cluster]
+    await cluster.start()
+    await asyncio.sleep(5)
+    for one in cluster:
+        await check_waits(one, "PYRAFT_NEW_CLUSTER forbids", "mount their volumes")
+    cluster[2].mount(volumes[1])
+    cluster[3].mount(volumes[2])
+    await cluster.start()
+    await check_whole(cluster)
+
+
+@virtual
+async def test_a_new_cluster_beside_a_surviving_learner_leaves_its_volume_alone():
+    cluster = await founded()
+    learner = cluster.scale_up()
+    await cluster.start()
+    await check_whole(cluster)
+    for one in cluster.all[:3]:
+        one.empty()
+    await cluster.start()
+    await ready(cluster, cluster.all[:3])
+    await asyncio.sleep(5)
+    await check_waits(learner, "refuses this volume", "Keep this one")
+    assert learner.state(Shop).stock == {"tea": 3}
+
+
+@virtual
+async def test_a_wrong_advertised_address_is_named_and_nothing_is_founded():
+    cluster = Replicas(APP, 3, QUICK)
+    cluster[3].settings = replace(cluster[3].settings, advertise=address(cluster[2]))
+    await cluster.start()
+    await asyncio.sleep(5)
+    assert cluster_ids(cluster) == {""}
+    await check_waits(cluster[1], "10.0.0.3:9021: the node there advertises 10.0.0.2:9021")
+
+
+@pytest.mark.parametrize("listed", [1, 3])
+@virtual
+async def test_two_that_advertise_the_first_address_do_not_both_found(listed):
+    cluster = Replicas(APP, listed, QUICK)
+    twin = cluster.scale_up()
+    twin.settings = replace(twin.settings, advertise=address(cluster[1]))
+    for one in cluster.all[1:]:
+        await one.restart()
+    await asyncio.sleep(3)
+    await check_waits(twin, "does not reach itself")
+    await cluster.start()
+    await ready(cluster, cluster.all[:listed])
+    await asyncio.sleep(5)
+    assert twin.node.host.cluster_id == ""
+    await check_waits(twin, "another one answers there" if listed == 1 else "its log")
+
+
+@virtual
+async def test_a_joiner_does_not_replace_a_member_that_is_connected(caplog):
+    cluster = await founded()
+    twin, before = cluster.scale_up(), cluster.members()
+    twin.settings = replace(twin.settings, advertise=address(cluster[2]))
+    await cluster.start()
+    await asyncio.sleep(10)
+    assert cluster.members() == before
+    await check_waits(twin)
+    warnings = [one.message for one in caplog.records if one.levelno == logging.WARNING]
+    assert 1 <= sum("give each replica its own PYRAFT_ADVERTISE" in text for text in warnings) <= 3
+
+
+# -- replacing
+
+
+@virtual
+async def test_each_is_emptied_as_soon_as_all_are_ready_and_one_twice_running():
+    cluster = await founded()
+    for number in (1, 2, 3, 3, 1):
+        before = cluster[number].empty()
+        await cluster.start()
+        await ready(cluster, seconds=5)
+        members = cluster[number].node.group.members
+        assert (members.voters, members.goal) == ({one.id for one in cluster}, None)
+        assert before.node in members.removed
+    await check_whole(cluster)
+
+
+@virtual
+async def test_a_restart_keeps_the_id_and_a_stop_does_not_leave():
+    cluster = await founded()
+    before = cluster.members()
+    for one in cluster:
+        await one.stop()
+        await asyncio.sleep(10)
+        await one.restart()
+        await check_whole(cluster)
+    assert cluster.members() == before
+
+
+@virtual
+async def test_two_are_emptied_while_the_third_is_away_and_then_it_returns():
+    cluster = await founded()
+    cluster[3].kill()
+    volume = cluster[1].empty()
+    cluster[2].empty()
+    await asyncio.gather(cluster[1].restart(), cluster[2].restart())
+    await asyncio.sleep(10)
+    assert cluster_ids(cluster) == {""}
+    await check_waits(cluster[1], f"waits for {address(cluster[3])}")
+    await cluster.start()
+    await asyncio.sleep(10)
+    await check_waits(cluster[1], "its log and its /-/ready")
+    away = f"node {volume.node} at {address(cluster[1])}"
+    await check_waits(cluster[3], away, "Only if the volumes of a quorum are lost for good", advises_recovery=True)
+    cluster[1].mount(volume)
+    await cluster.start()
+    await check_whole(cluster)
+
+
+@pytest.mark.parametrize("cure", ["empty", "successor"])
+@virtual
+async def test_a_replaced_volume_returns(cure):
+    cluster = await founded()
+    old = cluster[1].empty()
+    await cluster.start()
+    await check_whole(cluster)
+    successor, before = cluster[1].mount(old), cluster.members()
+    await cluster.start()
+    await asyncio.sleep(5)
+    await check_waits(cluster[1], f"refuses this volume, that of node {old.node}", "Mount the volume")
+    assert await cluster.are_ready(cluster.all[1:])
+    assert cluster.members() == before
+    _ = cluster[1].empty() if cure == "empty" else cluster[1].mount(successor)
+    await cluster.start()
+    await check_whole(cluster)
+
+
+async def kill_once_it_is_being_added(cluster, replica):
+    await replica.restart()
+    await cluster.until(lambda: (goal := cluster.members().goal) and replica.id in goal.voters)
+    replica.kill()
+    await asyncio.sleep(2)
+    assert replica.id in cluster.members().learners
+
+
+@virtual
+async def test_the_old_volume_returns_before_its_successor_has_taken_over():
+    cluster = await founded()
+    old = cluster[2].empty()
+    await kill_once_it_is_being_added(cluster, cluster[2])
+    cluster[2].mount(old)
+    await cluster.start()
+    await check_whole(cluster)
+
+
+@virtual
+async def test_a_volume_returns_that_was_replaced_before_it_had_a_log():
+    cluster = await founded()
+    cluster[2].empty()
+    cluster.wrote = lambda one, records: any(isinstance(each, Admission) for each in records) and one.kill()
+    await asyncio.gather(cluster[2].restart(), return_exceptions=True)
+    await cluster.until(lambda: not cluster[2].is_up)
+    cluster.wrote = lambda *_: None
+    await cluster.until(lambda: cluster[2].id in cluster.members().learners)
+    let_in = cluster[2].empty()
+    await cluster.start()
+    await check_whole(cluster)
+    cluster[2].mount(let_in)
+    await cluster.start()
+    await asyncio.sleep(33)  # for 30 s, members still speak to a node that they have removed
+    await check_waits(cluster[2], "refuses this volume", "has been removed")
+
+
+@virtual
+async def test_recovery_is_not_advised_during_an_election():
+    cluster = await founded()
+    (await cluster.leader()).kill()
+    for _ in range(100):
+        await asyncio.sleep(0.02)
+        assert not any(one.node.why_not_ready for one in cluster if one.is_up)
+
+
+@virtual
+async def test_a_successor_that_is_added_after_the_old_volume_is_ready_again_is_taken_out():
+    cluster = await founded()
+    late = cluster[1].node.group.change(add={7: address(cluster[2])}, remove=[cluster[2].id], wait=False)
+    await cluster[1].run(late)
+    await check_whole(cluster)
+
+
+@virtual
+async def test_a_successor_is_emptied_twice_before_it_votes():
+    cluster = await founded()
+    for _ in range(2):
+        cluster[2].empty()
+        await kill_once_it_is_being_added(cluster, cluster[2])
+    assert await cluster.are_ready([cluster[1], cluster[3]])
+    await cluster[3].restart()
+    await asyncio.sleep(3)
+    reason = cluster[3].node.why_not_ready
+    assert f"node {cluster[2].id} at {address(cluster[2])}" in reason
+    assert "Start" in reason
+    cluster[2].empty()
+    await cluster.start()
+    await check_whole(cluster)
+
+
+# -- scaling
+
+
+@virtual
+async def test_further_replicas_are_learners_and_can_go_at_once():
+    cluster = await founded()
+    added = [cluster.scale_up() for _ in range(3)]
+    await cluster.start()
+    await check_whole(cluster)
+    added[0].empty()
+    await cluster.start()
+    await check_whole(cluster)
+    gone = [cluster.scale_down().id for _ in added]
+    await asyncio.sleep(3)
+    assert await cluster.are_ready(cluster.all)
+    await cluster[1].run(cluster[1].node.group.change(remove=gone))
+    await check_whole(cluster)
+
+
+async def roll(cluster, listed):
+    cluster.set_list(listed)
+    for one in reversed(cluster.all):
+        await one.stop()
+        await one.restart()
+        await ready(cluster)
+
+
+@pytest.mark.parametrize(("short", "long"), [(1, 3), (3, 5)])
+@virtual
+async def test_the_list_is_lengthened_and_shortened(short, long):
+    cluster = await founded(short)
+    await roll(cluster, long)
+    assert await cluster.client().call(Shop.count, "tea") == 3
+    added = [cluster.scale_up() for _ in range(long - short)]
+    await cluster.start()
+    await check_whole(cluster)
+    await cluster[1].run(cluster[1].node.group.change(remove=[one.id for one in added]))
+    for _ in added:
+        cluster.scale_down()
+    await roll(cluster, short)
+    await check_whole(cluster)
+
+
+@virtual
+async def test_three_clusters_of_one_say_so_and_serve_nothing():
+    cluster = Replicas(APP, 3, QUICK)
+    for one in cluster:
+        one.settings = replace(one.settings, founders=[address(one)])
+        await one.restart()
+        await ready(cluster, [one])
+        await one.call(Shop.add, "tea", one.number)
+        await one.stop()
+    cluster.set_list(3)
+    await cluster.start()
+    assert not any([await one.is_ready() for one in cluster])
+    await asyncio.sleep(2)
+    for one in cluster:
+        await check_waits(one, "another cluster", "empty volumes", *(address(it) for it in cluster if it is not one))
+    client = cluster.client(seconds=2)
+    for call in (client.call(Shop.add, "tea"), client.call(Shop.items)):
+        with pytest.raises(NotServedError):
+            await call
+    for number in (1, 2):  # in turn: the first must not join the second
+        cluster[number].empty()
+        await cluster.start()
+        await asyncio.sleep(3)
+    await check_whole(cluster)
