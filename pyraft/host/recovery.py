@@ -265,6 +265,11 @@ class _Plan:
 def _plan(directory: Path, view: View, names: Collection[str] | None, new_id: int | None) -> list[_Plan]:
     """Return the plan of each group that needs one. Raises as `recover`."""
     identity = view.contents.identity
+    if not identity.cluster_id:
+        raise ValueError(
+            f"{directory} has no data: its node was never let into a cluster. Recover the directory of a member; "
+            "`pyraft show` compares them"
+        )
     node = identity.node if new_id is None else new_id
     is_renamed = node != identity.node
     if is_renamed:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from real_hosts import Cluster, cluster, free_addresses, run, until
 
-from pyraft.host import recovery
+from pyraft.host import Host, HostOptions, recovery
 from pyraft.host.__main__ import main
 from pyraft.host.log.interface import Write
 from pyraft.host.log.offline import changing
@@ -220,3 +220,19 @@ def test_a_node_that_runs_is_left_alone(tmp_path: Path) -> None:
             await nodes.close()
 
     run(scenario())
+
+
+def test_a_directory_that_was_never_let_in_is_not_recovered(tmp_path: Path) -> None:
+    """It would become a cluster without members, and the survivor would be taken for recovered."""
+    own, other = free_addresses(2)
+
+    async def wait_to_join() -> None:
+        host = await Host.open(HostOptions(cluster="waits", node=4, join=[other], listen=own, data_dir=tmp_path))
+        await host.close()
+
+    run(wait_to_join())
+    before = show(tmp_path)
+    with pytest.raises(ValueError, match="has no data"):
+        recover(tmp_path)
+    assert main(["recover", str(tmp_path), "--yes"]) != 0
+    assert show(tmp_path) == before
