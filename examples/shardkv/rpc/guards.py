@@ -78,5 +78,19 @@ def node_credentials(tls: TlsFiles) -> Any:
         certificate, key, authority = usable_pem(tls)
         return grpc.ssl_server_certificate_configuration([(key, certificate)], authority)
 
-    files = Reloading(read, *tls.paths)
-    return grpc.dynamic_ssl_server_credentials(files.current(), files.current, require_client_authentication=True)
+    return renewing_credentials(Reloading(read, *tls.paths), demands_certificate=True)
+
+
+def renewing_credentials(files: Reloading[Any], *, demands_certificate: bool) -> Any:
+    """Return the credentials of a server that follows the certificate configuration in `files`."""
+    in_use = files.current()
+
+    def renewed() -> Any:
+        """Return None unless the files have changed. gRPC frees what it has for each other answer, and crashes if a
+        handshake in another thread is about to use that.
+        """
+        nonlocal in_use
+        before, in_use = in_use, files.current()
+        return None if in_use is before else in_use
+
+    return grpc.dynamic_ssl_server_credentials(in_use, renewed, require_client_authentication=demands_certificate)

@@ -29,7 +29,7 @@ from ..routes import Routes
 from ..shard.commands import Kind, Operation
 from ..slots import META
 from . import eraftkv_pb2 as pb
-from .guards import server_options, why_unusable
+from .guards import renewing_credentials, server_options, why_unusable
 
 logger = logging.getLogger(__name__)
 
@@ -246,7 +246,7 @@ def read_credentials(certificate: Path | None, key: Path | None, authority: Path
             raise ValueError("gRPC over TLS needs a certificate and its key; one of them was not given")
         return None
     files = Reloading(lambda: _configuration(certificate, key, authority), *filter(None, (certificate, key, authority)))
-    return grpc.dynamic_ssl_server_credentials(files.current(), files.current, authority is not None)
+    return renewing_credentials(files, demands_certificate=authority is not None)
 
 
 def _configuration(certificate: Path, key: Path, authority: Path | None) -> Any:
