@@ -1,11 +1,8 @@
-"""Addresses of admin ports, and the names in certificates."""
+"""Addresses of admin ports."""
 
 from __future__ import annotations
 
 import ipaddress
-import re
-from collections.abc import Mapping
-from typing import Any
 from urllib.parse import urlsplit
 
 from pyraft.user_input import quoted, typed_text
@@ -43,16 +40,3 @@ def is_loopback(host: str) -> bool:
 def is_wildcard(host: str) -> bool:
     """Return True if `host` means every address of a machine."""
     return host in ("0.0.0.0", "::")
-
-
-def certificate_names(certificate: Mapping[str, Any] | None) -> set[str]:
-    """Return the DNS names and IP addresses among the subjectAltNames of what `getpeercert` has returned."""
-    names = (certificate or {}).get("subjectAltName", ())
-    addresses = {str(ipaddress.ip_address(name.strip())) for kind, name in names if kind == "IP Address"}
-    return addresses | {name.lower() for kind, name in names if kind == "DNS"}
-
-
-def names_a_node(names: set[str], node_name: str) -> bool:
-    """Return True if one of `names` is a node's, by the pattern of `TlsFiles.node_name`."""
-    pattern = r"\d+".join(map(re.escape, node_name.lower().split("{id}")))
-    return bool(node_name) and any(re.fullmatch(pattern, name) for name in names)

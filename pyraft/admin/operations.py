@@ -12,7 +12,6 @@ from typing import Annotated, Final
 import msgspec
 from aiohttp import web
 
-from pyraft.admin.addresses import join_address
 from pyraft.admin.answers import HEADERS, ProblemError, answer_json
 from pyraft.admin.directory import in_turns
 from pyraft.admin.state import Change, Changed, Upgraded, describe
@@ -68,12 +67,10 @@ class Operations:
             raise ProblemError(HTTPStatus.NOT_FOUND, "no_group", f"node {self._host.node} has no open group{name}")
         return group
 
-    async def status(self, request: web.Request, query: Query) -> web.Response:
-        """Answer with what this node knows, also without a quorum."""
-        place = request.get_extra_info("sockname")
-        admin = f"{request.scheme}://{join_address(*place[:2])}" if place else ""
+    async def status(self, _: web.Request, query: Query, url: str) -> web.Response:
+        """Answer with what this node knows, also without a quorum. `url`: where the admin port listens."""
         names = () if query.group is None else [query.group]
-        return answer_json(await describe(self._host, names, self.problem(), admin))
+        return answer_json(await describe(self._host, names, self.problem(), url))
 
     async def members(self, _: web.Request, query: Query) -> web.Response:
         """Answer with the members, as a quorum has confirmed them."""

@@ -6,6 +6,7 @@ import asyncio
 import logging
 import socket
 from collections.abc import Awaitable, Callable, Collection, Iterable
+from functools import partial
 from http import HTTPStatus
 from types import TracebackType
 from typing import Any, Final
@@ -134,7 +135,7 @@ class AdminServer:
         }
         """Paths for browsers and monitors, which may send any parameters."""
         self._handlers: dict[tuple[str, str], _Handler] = {
-            ("GET", "/-/status"): operations.status,
+            ("GET", "/-/status"): partial(operations.status, url=self.url),
             ("GET", "/-/overview"): self._show_overview,
             ("GET", "/-/members"): operations.members,
             ("PATCH", "/-/members"): operations.change,

@@ -118,7 +118,7 @@ class NodeState(msgspec.Struct, frozen=True):
 
 async def describe(host: Host, names: Collection[str], problem: str = "", admin: str = "") -> NodeState:
     """Return the state of a node with the groups `names`, or with all. Asks no other node. `admin`: the URL at which
-    the admin port was reached; the one that it announces counts too.
+    the admin port listens; the one that it announces counts too.
     """
     groups = []
     urls: dict[int, str] = {}

@@ -183,6 +183,8 @@ class ClientServer(ClientPort):
                 self.refuse(connection, Refusal.BUSY, text)
             elif not connection.has_ended:
                 serve(connection)
+                return
+        await connection.wait_ended()  # until then a refused one counts among the strangers
 
     def _find(self, name: str) -> Callable[[Connection], object]:
         """Return what serves a client of `name`; without a name, the only one. Raises FrameError, PeerRefusedError."""

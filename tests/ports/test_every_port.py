@@ -47,7 +47,7 @@ async def status(url, **headers):
 def test_strangers_neither_use_up_files_nor_push_out_known_callers(tmp_path, name):
     """They say nothing, begin a handshake, or are refused and stay."""
     refused = b"GET /-/status HTTP/1.1\r\nHost: other.example\r\n\r\n"
-    sayings = [b"", b"\x16\x03\x01"] if name in WITH_TLS else [b""] if name == "client" else [b"", refused]
+    sayings = [b"", b"\x16\x03\x01"] if name in WITH_TLS else [b"", refused]
 
     async def scenario():
         async with opened(name, tmp_path) as port:
