@@ -130,7 +130,8 @@ class SimulatedCluster(Cluster):
             patch.object(backup, "find_kind", lambda _: SimpleNamespace(open=open_log)),
             patch.object(new_directory, "snapshots_in", lambda _: _snapshots_of(node)),
         ):
-            backup.restore(path, directory, cluster=settings.cluster, node=node.id, founders=settings.founders)
+            founders = settings.host_options().founders
+            backup.restore(path, directory, cluster=settings.cluster, node=node.id, founders=founders)
 
     # -- snapshots
 
