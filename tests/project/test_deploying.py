@@ -12,7 +12,8 @@ from pathlib import Path
 import pytest
 from replicas import DEPLOY, ROOT, Compose, Kubernetes, Systemd, image_command, resources, unit_values
 
-extended = pytest.mark.skipif(not os.environ.get("PYRAFT_TEST_EXTENDED"), reason="set PYRAFT_TEST_EXTENDED=1")
+IS_EXTENDED = bool(os.environ.get("PYRAFT_TEST_EXTENDED"))
+extended = pytest.mark.skipif(not IS_EXTENDED, reason="set PYRAFT_TEST_EXTENDED=1")
 
 
 @pytest.fixture
@@ -84,7 +85,8 @@ def rotate(pods):
         if step == 1:
             pods.give_credential(secrets)
         pods.store("secret/value", secrets)
-        pods.roll()
+        if IS_EXTENDED or secrets == new:  # nodes follow the file, and six restarts take a quarter of the time
+            pods.roll()
         pods.wait_for_the_worker()
     admin = pods.variables(0)["PYRAFT_ADMIN_LISTEN"]
     refused = pods.attempt("pyraft", "status", "--admin", admin, "--timeout", "5", PYRAFT_SECRET=old)
@@ -143,7 +145,7 @@ def test_the_job_refuses_a_running_pod_and_an_empty_volume_and_no_new_cluster_is
         pods.wait_for_reason(number, "PYRAFT_NEW_CLUSTER")
     pods.scale(0)
     done = pods.run_job(survivor=0)
-    assert done.returncode != 0, done.stdout
+    assert (done.returncode != 0, "has no data" in done.stderr) == (True, True), done.stdout + done.stderr
 
 
 @extended

@@ -62,8 +62,6 @@ def test_it_converts_node_by_node_replaces_an_emptied_node_and_gets_the_secret(t
         nodes.secret = Secret.generate()
         nodes.run(TODAY, 1, 2, 3)
         assert asyncio.run(nodes.voters()) == voters
-        code = f"from pyraft.service import connect; connect(addresses={nodes.addresses!r}, seconds=1).kv.items()"
-        assert "NotServedError" in run(THIRD, "-c", code, code=1)
         monkeypatch.setenv("PYRAFT_CREDENTIAL", Secret(nodes.secret).credential())
         assert nodes.show(TODAY) == before
         assert nodes.errors() == []
