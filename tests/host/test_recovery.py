@@ -9,7 +9,7 @@ from real_hosts import Cluster, cluster, free_addresses, run, until
 
 from pyraft.host import Host, HostOptions, recovery
 from pyraft.host.__main__ import main
-from pyraft.host.log.interface import Write
+from pyraft.host.log.interface import Admission, GroupRecord, Write
 from pyraft.host.log.offline import changing
 from pyraft.host.membership import Context
 from pyraft.host.recovery import Recovered, move, recover, show
@@ -222,7 +222,8 @@ def test_a_node_that_runs_is_left_alone(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_a_directory_that_was_never_let_in_is_not_recovered(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_let_in", [False, True])
+def test_a_directory_without_data_is_not_recovered(tmp_path: Path, is_let_in: bool) -> None:
     """It would become a cluster without members, and the survivor would be taken for recovered."""
     own, other = free_addresses(2)
 
@@ -231,6 +232,10 @@ def test_a_directory_that_was_never_let_in_is_not_recovered(tmp_path: Path) -> N
         await host.close()
 
     run(wait_to_join())
+    if is_let_in:
+        with changing(tmp_path) as store, store.transaction(sync=True) as transaction:
+            transaction.add(Admission("c" * 32))
+            transaction.add(GroupRecord(1, "waits", 0))
     before = show(tmp_path)
     with pytest.raises(ValueError, match="has no data"):
         recover(tmp_path)
