@@ -14,8 +14,9 @@ PROFILE ?= fast
 LONG_fast := long or histories or hypothesis
 LONG_sample := long
 REPLICA_MINUTES_sample := 0.15
-# The search for each planted bug of the service takes minutes in all; .ci/extended does it.
-LEFT_OUT_sample := --deselect tests/service/test_parts_laws.py::test_a_law_fails_for_a_planted_bug
+# The search for each planted bug of the service, and the conversion of a released cluster, take minutes; .ci/extended does them.
+LEFT_OUT_sample := --deselect tests/service/test_parts_laws.py::test_a_law_fails_for_a_planted_bug \
+	--deselect tests/releases/test_service_without_ids.py
 JOBS ?= $(shell nproc 2>/dev/null || echo 1)
 # Many tests wait for processes and timers, so there is one process more than processors. The tests of a file stay together,
 # because they share what it sets up; tests/conftest.py has the order.
