@@ -243,7 +243,7 @@ class Node(AsyncParts):
         """Return the id under which the state begins here; empty while a joiner does not know it. A recovery of the
         group alone keeps the id of the cluster, and may have lost tokens all the same.
         """
-        if not self._known_cluster and (founding := self.host.founding_of(GROUP)):
+        if not self._known_cluster and self.host.cluster_id and (founding := self.host.founding_of(GROUP)):
             self._known_cluster = f"{self.host.cluster_id}-{founding:x}"
         return self._known_cluster
 

@@ -151,6 +151,20 @@ def test_a_crash_after_each_write_of_the_founding(victim, loses_power):
 
 
 @virtual
+async def test_a_probe_in_the_midst_of_the_founding_changes_nothing():
+    cluster = Replicas(APP, 3, QUICK)
+    await cluster.start()
+
+    def probe(times):
+        if cluster[1].node.why_not_ready and times:
+            asyncio.get_running_loop().call_soon(probe, times - 1)
+
+    cluster.wrote = lambda one, _: one.node.host.cluster_id or probe(20)
+    await ready(cluster)
+    assert cluster[1].node.machine.cluster.startswith(cluster[1].node.host.cluster_id)
+
+
+@virtual
 async def test_the_founders_volume_is_lost_while_founding():
     cluster = Replicas(APP, 3, QUICK)
 
