@@ -268,7 +268,7 @@ def _plan(directory: Path, view: View, names: Collection[str] | None, new_id: in
     logs = view.contents.logs.values()
     if not identity.cluster_id or (names is None and logs and not any(log.last for log in logs)):
         raise ValueError(
-            f"{directory} has no data: its node has received nothing from a cluster. Recover the directory of a member; "
+            f"{directory} has no data: its node got nothing from a cluster. Recover the directory of a member; "
             "`pyraft show` compares them"
         )
     node = identity.node if new_id is None else new_id

@@ -101,7 +101,7 @@ class Settings:
             values["tls"] = tls
         settings = cls(**(values := {**defaults, **values}))
         known = [_PREFIX + name for name in (*_READERS, *VARIABLES)]
-        check_strays(os.environ if environ is None else environ, known, not (settings.founders or settings.join))
+        check_strays(os.environ if environ is None else environ, known, settings._missed())
         if settings.listed:
             if "node" in values:
                 raise SettingsError(_NO_IDS.format("PYRAFT_NODE"))
@@ -130,6 +130,15 @@ class Settings:
         if twice := [one for one, following in pairwise(addresses) if one == following]:
             raise SettingsError(f"PYRAFT_FOUNDERS names {twice[0]} twice")
         return tuple(addresses)
+
+    def _missed(self) -> list[str]:
+        """Return the settings that are not given, and that a node must not overlook in a misspelled variable."""
+        return [
+            *(() if self.founders or self.join else ("FOUNDERS", "JOIN")),
+            *(() if self.tls is not None else ("SECRET", "SECRET_FILE")),
+            *(("DATA_DIR",) if self.listed and not self.data_dir else ()),
+            *(("NEW_CLUSTER",) if self.new_cluster else ()),
+        ]
 
     def _others_listed(self) -> list[str]:
         """Return the listed addresses but this replica's. Raises SettingsError for settings that conflict."""

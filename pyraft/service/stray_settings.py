@@ -1,7 +1,8 @@
 """Stray settings: variables that a service does not read, though they seem to be meant for it.
 
-Other programs may have variables with the same prefix, so these are warnings. It is an error only if the node would run
-alone for want of the one that was meant: each such node is a cluster, and all of them hold the same lock.
+Other programs may have variables with the same prefix, so these are warnings. It is an error only if the node would
+come to harm for want of the one that was meant: run alone as a cluster of its own, be open though it was given a
+secret, or keep the data of a replica outside its volume.
 """
 
 from __future__ import annotations
@@ -27,16 +28,17 @@ _GUESSES: Final = {
     **dict.fromkeys(("PEERS", "MEMBERS", "NODES", "REPLICAS", "SEEDS", "SERVERS", "INITIAL_CLUSTER"), "FOUNDERS"),
     **dict.fromkeys(("ID", "NODE_ID"), "NODE"),
     **dict.fromkeys(("DATA", "DIR", "DIRECTORY"), "DATA_DIR"),
-    **dict.fromkeys(("PASSWORD", "KEY"), "SECRET"),
+    **dict.fromkeys(("PASSWORD", "CLUSTER_SECRET", "SECRET_PATH"), "SECRET"),
     **dict.fromkeys(("TOKEN", "TOKENS"), "ADMIN_TOKEN"),
 }
 _ADDRESS: Final = re.compile(r":\d+/?\s*(?:[,;\s]|$)")
 
 
-def check_strays(environ: Mapping[str, str], known: Collection[str], is_alone: bool) -> None:
-    """Log the variables of `environ` that are not `known`, or have a value that is meant for another one. `is_alone`:
-    no setting names other nodes. Raises SettingsError.
+def check_strays(environ: Mapping[str, str], known: Collection[str], missed: Collection[str]) -> None:
+    """Log the variables of `environ` that are not `known`, or have a value that is meant for another one. Raise
+    SettingsError for one that is meant for a setting in `missed`.
     """
+    is_alone = "FOUNDERS" in missed
     names = [name.removeprefix(_PREFIX) for name in known]
     for variable, text in sorted(environ.items()):
         name, lists_nodes = variable.removeprefix(_PREFIX), len(_ADDRESS.findall(text)) > 1
@@ -50,7 +52,7 @@ def check_strays(environ: Mapping[str, str], known: Collection[str], is_alone: b
             if _OF_OTHERS.fullmatch(name) or text.startswith("tcp://"):
                 continue
             close = _GUESSES.get(name) or next(iter(difflib.get_close_matches(name.upper(), names, 1, 0.8)), "")
-            if is_alone and close in ("FOUNDERS", "JOIN"):
-                raise SettingsError(f"{variable} is no setting; write {_PREFIX}{close}, or unset it to run alone")
+            if close in missed:
+                raise SettingsError(f"{variable} is no setting; write {_PREFIX}{close}, or unset it to do without")
             meant = close or ("FOUNDERS" if lists_nodes and is_alone else "")
             logger.warning("%s is not used%s", printable(variable), f"; is {_PREFIX}{meant} meant?" if meant else "")

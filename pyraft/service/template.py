@@ -119,7 +119,9 @@ class Template:
         change = partial(self._group.change, version=members.version, wait=False)
         if goal is None or me in goal.voters | goal.learners:
             if is_listed and me in (members.learners if goal is None else goal.learners):
-                await change(add={me: ""})
+                # It has a predecessor only if it has joined under another address.
+                before = self._others_at(self._host.address, me, members) - self._host.reachable()
+                await change(add={me: ""}, remove=before)
                 return False
         elif successors := self._others_at(self._host.address, me, members) & (goal.voters | goal.learners):
             # The old volume is back before its successor has taken over, which would be awaited for ever.
@@ -196,7 +198,8 @@ class Template:
             return f"there is no quorum; start the voters that cannot be reached: {self._away(members)}. {advice}"
         if host.node not in members.ids:
             return (
-                "this replica was let in, and waits for the leader's log. Only if every listed replica goes on saying "
+                f"this replica was let in, and waits for the leader's log at {host.address}: check that "
+                "PYRAFT_ADVERTISE leads to it. Only if every listed replica goes on saying "
                 "this, or that it is empty, and none had data: the founder's volume was lost, so empty all volumes"
             )
         if not self.may_serve(has_begun):
@@ -223,9 +226,9 @@ class Template:
         if self._answers:
             answers = "; ".join(f"{address}: {answer}" for address, answer in self._answers.items())
             return (
-                f"this replica is empty, and waits for {answers}. Start those that are down: a quorum of members adds "
-                "it, and a new cluster is founded only when all of PYRAFT_FOUNDERS answer that they are empty. If a "
-                "member runs, its log and its /-/ready say why it does not add this replica"
+                f"this replica is empty, and waits for {answers}. Start those that are down, and correct the others: "
+                "a quorum of members adds it, and a new cluster is founded only when all of PYRAFT_FOUNDERS answer "
+                "that they are empty. If a member runs, its log and its /-/ready say why it does not add this replica"
             )
         if not self._may_found:
             return (

@@ -40,6 +40,9 @@ def test_a_replica_joins_the_other_listed_ones():
         ({"FOUNDERS": "a.shop:1,A.shop:1"}, "names a.shop:1 twice"),
         ({"FOUNDERS": "a.shop,b.shop"}, "PYRAFT_FOUNDERS: expected an address host:port"),
         ({"FOUNDERS": "1=a.shop:1,b.shop:1"}, "PYRAFT_FOUNDERS: expected ID=HOST:PORT"),
+        ({"SECRETFILE": "secret"}, "write PYRAFT_SECRET_FILE"),
+        ({"DATADIR": "/data"}, "write PYRAFT_DATA_DIR"),
+        ({"NEWCLUSTER": "no"}, "write PYRAFT_NEW_CLUSTER"),
         ({"FOUNDERS": ","}, "PYRAFT_FOUNDERS"),
         ({"TLS_CERTIFICATE": "c", "TLS_KEY": "k", "TLS_AUTHORITY": "a"}, "use PYRAFT_SECRET"),
     ],
@@ -68,7 +71,7 @@ def test_a_node_does_not_run_alone_beside_a_list_of_nodes(environ):
     ("given", "said"),
     [
         ({"ID": "2"}, ["PYRAFT_ID is not used; is PYRAFT_NODE meant?"]),
-        ({"SECRETS": "x"}, ["PYRAFT_SECRETS is not used; is PYRAFT_SECRET meant?"]),
+        ({"DATADIR": "x"}, ["PYRAFT_DATADIR is not used; is PYRAFT_DATA_DIR meant?"]),
         ({"OTHERS": LISTED}, ["PYRAFT_OTHERS is not used; is PYRAFT_FOUNDERS meant?"]),
         ({"COLOUR": "red"}, ["PYRAFT_COLOUR is not used"]),
         (

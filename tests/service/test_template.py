@@ -462,3 +462,17 @@ async def test_three_clusters_of_one_say_so_and_serve_nothing():
         await cluster.start()
         await asyncio.sleep(3)
     await check_whole(cluster)
+
+
+@virtual
+async def test_a_replica_that_has_joined_under_a_wrong_address_replaces_its_predecessor_once_that_is_corrected():
+    cluster = await founded()
+    one, right = cluster[2], cluster[2].settings
+    one.settings = replace(right, advertise=right.advertise.replace("9021", "9029"))
+    one.empty()
+    await one.restart()
+    await asyncio.sleep(5)
+    await check_waits(one, ":9029: check that PYRAFT_ADVERTISE")
+    one.settings = right
+    await one.restart()
+    await check_whole(cluster)

@@ -98,14 +98,16 @@ def explain(error: OSError, uses_tls: bool) -> OSError:
     """Return the failure of a handshake in words that say what to do, if `error` is one that TLS may have caused."""
     if isinstance(error, ssl.SSLCertVerificationError):
         text = f"its certificate is not one of this cluster's authority ({error.verify_message})"
+        text += ": compare the secret, credential or authority of both sides"
     elif isinstance(error, ssl.SSLError) and error.reason in _NO_TLS:
         text = "it does not speak TLS, and this node does"
     elif isinstance(error, ssl.SSLError) and error.reason == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
         text = "it shows no certificate"
     elif isinstance(error, ConnectionResetError) and uses_tls:
         text = "it hung up in the handshake: see its log, it may not trust the certificate of this node"
+        text += ", as with another secret or a revoked credential"
     elif isinstance(error, ConnectionResetError):
-        text = "it hung up in the handshake: see its log, it may expect TLS"
+        text = "it hung up in the handshake: see its log, it may expect TLS, so that a secret or credential is needed"
     else:
         return error
     return ConnectionResetError(text)
