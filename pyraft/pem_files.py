@@ -275,6 +275,8 @@ def _unnamed_file(data: bytes) -> Iterator[str]:
             file.write(data)
             file.flush()
             yield f"/proc/self/fd/{file.fileno()}"
+    elif sys.platform == "win32":
+        raise _refusal("PEM", "Windows cannot load a key from memory; give it as a file")
     else:
         reading, writing = os.pipe()
         with open(reading, "rb"):

@@ -15,6 +15,7 @@ from __future__ import annotations
 import logging
 import os
 import stat
+import sys
 from pathlib import Path
 from typing import Final
 
@@ -41,6 +42,8 @@ def check_secret(path: StrPath) -> None:
 
 
 def _check(path: str, found: os.stat_result) -> None:
+    if sys.platform == "win32":  # its modes do not say who may read
+        return
     mode = stat.S_IMODE(found.st_mode)
     of_others = stat.S_IRWXO | (stat.S_IWGRP if found.st_uid == 0 else stat.S_IRWXG)
     if not mode & of_others or not stat.S_ISREG(found.st_mode) or os.statvfs(path).f_flag & os.ST_RDONLY:

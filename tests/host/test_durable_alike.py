@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sqlite3
 from contextlib import asynccontextmanager, closing, suppress
 from types import SimpleNamespace
@@ -161,9 +162,10 @@ def test_an_unfinished_write_does_not_stop_the_node(sql):
 
 def size_of(directory):
     total = 0
-    for path in directory.rglob("*"):
-        with suppress(FileNotFoundError):
-            total += path.stat().st_size
+    for folder, folders, files in os.walk(directory):  # it passes over folders that are removed meanwhile
+        for name in (*folders, *files):
+            with suppress(FileNotFoundError):
+                total += os.stat(os.path.join(folder, name)).st_size
     return total
 
 

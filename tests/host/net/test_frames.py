@@ -135,6 +135,7 @@ def test_codes_stay() -> None:
         "BUSY": 11,
         "OTHER_CERTIFICATE": 12,
         "UNKNOWN_GROUP": 13,
+        "WAITING": 14,
     }
 
 
