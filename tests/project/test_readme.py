@@ -1,16 +1,17 @@
-"""The programs in README.md and the loop in docs/ready.md run as they stand: the service on three nodes, the
+"""The programs in README.md and the loop in docs/ready.md run as they stand: the service as processes, the
 loop one round after the other.
 """
 
 from __future__ import annotations
 
-import asyncio
+import os
 import re
-import socket
+import subprocess
+import sys
 from collections import deque
 from pathlib import Path
 from random import Random
-from types import CodeType, SimpleNamespace
+from types import CodeType
 from typing import Any
 
 import pytest
@@ -18,6 +19,7 @@ import pytest
 import pyraft
 import raftpb
 from pyraft import Config, MemoryStorage, NullLogger, Progress, ProgressState, RawNode, ReadDropReason, Role
+from pyraft.processes import free_ports
 from raftpb import ConfChange, ConfChangeType, ConfState, Entry, EntryType, Snapshot, SnapshotMetadata, decode_message
 
 README = Path(__file__).parents[2] / "README.md"
@@ -247,37 +249,14 @@ def test_an_impossible_change_of_an_older_leader_is_skipped(capsys: pytest.Captu
     assert member.applied == [b"next"]
 
 
-def test_the_counter_survives_any_request() -> None:
-    scope: dict[str, Any] = {}
-    exec(code_of(README, "A replicated service").partition("\nasyncio.run")[0], scope)
-    requests = [SimpleNamespace(data=data) for data in (b"+2", b"abc", b"", b"\xff", b"9" * 5000, b"-1")]
-    assert scope["Counter"]().apply(requests) == [b"2", *[b"not a number"] * 4, b"1"]
-
-
-def test_the_service_counts(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    section = README.read_text(encoding="utf-8").partition("## A replicated service")[2]
-    found = re.search(r"```python\n(.*?)^asyncio\.run", section, re.DOTALL | re.MULTILINE)
-    assert found is not None
-    scope: dict[str, Any] = {}
-    exec(found[1], scope)
-    monkeypatch.chdir(tmp_path)
-    sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(3)]
-    founders = {id: f"127.0.0.1:{one.getsockname()[1]}" for id, one in enumerate(sockets, 1)}
-    for one in sockets:
-        one.close()
-
-    async def scenario() -> None:
-        printed = ""
-        nodes = [asyncio.create_task(scope["main"](id, founders)) for id in founders]
-        async with asyncio.timeout(30):
-            while printed.count("\n") < 3:
-                await asyncio.sleep(0.05)
-                printed += capsys.readouterr().out
-        for node in nodes:
-            node.cancel()
-        await asyncio.gather(*nodes, return_exceptions=True)
-        assert sorted(printed.split()) == ["1", "2", "3"]
-
-    asyncio.run(scenario())
+def test_the_service_counts_across_a_restart(tmp_path: Path) -> None:
+    nodes, clients = (f"127.0.0.1:{port}" for port in free_ports(2))
+    environ = {**os.environ, "PYRAFT_LISTEN": nodes, "PYRAFT_CLIENT_LISTEN": clients, "PYRAFT_ADDRESSES": clients}
+    program = [sys.executable, "-W", "error", "-c", code_of(README, "A replicated service")]
+    for number in (1, 2):
+        with subprocess.Popen([sys.executable, "-m", "pyraft", "serve"], cwd=tmp_path, env=environ) as node:
+            try:
+                printed = subprocess.check_output(program, env=environ, text=True, timeout=60)
+            finally:
+                node.kill()
+        assert printed == f"{number}\nno other process is in here\n"
