@@ -76,6 +76,7 @@ nav:
       - Traces: traces.md
       - The simulator: simulator.md
       - Hosts by seed: host-simulator.md
+      - Laws: laws.md
       - The viewer: viewer.md
       - Glossary: glossary.md
       - Decisions: decisions/index.md

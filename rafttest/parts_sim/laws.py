@@ -13,9 +13,17 @@ from rafttest.host_sim.system.loop import VirtualLoop
 from rafttest.host_sim.system.process import PROCESS, Process
 from rafttest.sim.checker.violation import Violation
 
+FAILING_LAWS: Final[Mapping[str, str]] = {
+    "P25": "no command that was acknowledged, or that a query has shown, is skipped",
+    "P26": "a command that was reported as skipped has no effect, not even in part",
+    "P27": "members stay equal when a command fails on one, some or all of them",
+    "P28": "a command that fails on all members is skipped within a second; corrected programs always go on",
+}
+"""Those of the second cluster, whose commands fail (`failing`)."""
+
 LAWS: Final[Mapping[str, str]] = {
     "P1": "a lock has one holder at a time, by the holders' own clocks",
-    "P2": "each holder of a lock has a higher token than the one before",
+    "P2": "each holder of a lock has a higher token than the one before, also after a restore",
     "P3": "no key expires before its time, and no job runs more often than its period allows",
     "P4": "a turn of a job is claimed once, and turns come in order",
     "P5": "a watch has every change below its prefix, once and in order",
@@ -30,18 +38,15 @@ LAWS: Final[Mapping[str, str]] = {
     "P14": "a snapshot holds exactly the state of its index, and no node reports a problem with one",
     "P15": "no update is lost: a key that a transaction reads and writes has not changed before its commit",
     "P16": "there is no write skew: a key that a transaction only reads has not changed before its commit",
-    "P17": "there are no phantoms: a range that a transaction reads has the same keys at its commit",
+    "P17": "there are no phantoms: a range or page that a transaction reads has the same keys at its commit",
     "P18": "no read is torn: all that an attempt has read was there at one moment, also if it does not commit",
     "P19": "a call of transact commits at most once",
     "P20": "a commit applies all its writes and no others, and a record does not expire before its time",
     "P21": "a transaction that was reported as without effect is never applied",
     "P22": "an acknowledged commit is in the log, and each later transaction sees it",
     "P23": "a fenced commit is applied only while its token holds the lock",
-    "P24": "without faults, a slow transaction commits although others keep writing its key",
-    "P25": "no command that was acknowledged, or that a query has shown, is skipped",
-    "P26": "a command that was reported as skipped has no effect, not even in part",
-    "P27": "members stay equal when a command fails on one, some or all of them",
-    "P28": "a command that fails on all members is skipped within a second; corrected programs always go on",
+    "P24": "without faults, a slow transaction commits within 12 attempts, although others keep writing its key",
+    **FAILING_LAWS,
 }
 
 COVERAGE_POINTS: Final[Mapping[str, str]] = {

@@ -17,7 +17,8 @@ LAWS: Final = {
     "T2": "no answer lacks a write that was acknowledged before",
     "T3": "nothing is served before a majority of the list votes",
     "T4": "taking away a volume only while all other replicas are ready never loses the quorum",
-    "T5": "without faults, and with a quorum of volumes, every replica is ready in time, in its role",
+    "T5": "with a quorum of volumes, every replica is ready in its role 15 s after the last fault "
+    "(50 s if a replaced volume is mounted)",
     "T6": "no node fails, and all have the same state",
 }
 COVERAGE_POINTS: Final = {

@@ -6,7 +6,6 @@ import asyncio
 import os
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
@@ -384,8 +383,3 @@ def test_nothing_is_wrong_where_nothing_goes_wrong() -> None:
 
 def test_each_law_is_broken_by_something() -> None:
     assert {*WRITTEN.values(), *WRONG.values()} == LAWS.keys()
-
-
-def test_the_page_has_the_laws() -> None:
-    page = (Path(__file__).parents[2] / "docs" / "host-simulator.md").read_text()
-    assert [name for name, text in LAWS.items() if f"| {name} | {text} |\n" not in page] == []

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 
 from pyraft.host.replica.leading import election_clock, transfers
@@ -11,7 +9,7 @@ from pyraft.host.replica.requests import retries
 from rafttest.host_sim.seeded_run import SeededRun, simulate
 from rafttest.host_sim.slow import run
 from rafttest.host_sim.slow.plan import Plan
-from rafttest.host_sim.slow.run import LAWS, run_plan
+from rafttest.host_sim.slow.run import run_plan
 
 ALL = (1, 2, 3)
 SLOW_DISKS = Plan(sync_seconds=dict.fromkeys(ALL, 1.2), burst=4)
@@ -81,8 +79,3 @@ def test_other_slow_seeds_have_faults_and_more_that_is_slow() -> None:
     assert plain.faults.keys() < slow.faults.keys()
     assert not SeededRun(18, is_slow=True).is_only_slow
     assert not SeededRun(20, until=30, is_slow=True).is_only_slow
-
-
-def test_the_page_has_the_laws() -> None:
-    page = (Path(__file__).parents[2] / "docs" / "host-simulator.md").read_text()
-    assert [name for name, text in LAWS.items() if f"| {name} | {text} |\n" not in page] == []

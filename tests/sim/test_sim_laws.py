@@ -99,8 +99,3 @@ def test_what_is_raised_is_a_law() -> None:
 def test_each_law_is_raised_somewhere() -> None:
     named = {name for path in sources() if path.name != "laws.py" for name in NAME.findall(path.read_text())}
     assert set(LAWS) - named == set()
-
-
-def test_the_documentation_lists_them() -> None:
-    rows = re.findall(r"^\| ([SDNL]\d+) \| (.*?) \|", (ROOT / "docs/simulator.md").read_text(), re.M)
-    assert dict(rows) == dict(LAWS)

@@ -138,12 +138,6 @@ def test_a_wrong_storage_is_refused_by_the_law_that_it_breaks(make: type[SavedMe
     assert caught.value.law == law
 
 
-@pytest.mark.parametrize(("law", "meaning"), [*READ_LAWS.items(), *LOG_LAWS.items()])
-def test_the_guide_has_every_law(law: str, meaning: str) -> None:
-    guide = (Path(__file__).parents[2] / "docs" / "storage.md").read_text().replace("`", "")
-    assert f"| {law} | {meaning} |" in guide
-
-
 # -- the command line
 
 

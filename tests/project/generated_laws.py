@@ -1,0 +1,33 @@
+"""The tables of docs/laws.md, from the declarations that the checkers use."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+
+from rafttest import streams
+from rafttest.host_sim.checker import laws as hosts
+from rafttest.host_sim.slow import run as slow
+from rafttest.parts_sim import laws as parts
+from rafttest.replica_sim import laws as replicas
+from rafttest.sim.checker import laws as core
+from rafttest.storage import laws as storage
+
+
+def _list(laws: Mapping[str, str]) -> str:
+    return "\n".join(f"- **{name}**: {text}" for name, text in laws.items())
+
+
+_LAWS: dict[str, Mapping[str, str]] = {
+    "core": core.LAWS,
+    "hosts": hosts.LAWS,
+    "slow": slow.LAWS,
+    "parts": {name: text for name, text in parts.LAWS.items() if name not in parts.FAILING_LAWS},
+    "failing": parts.FAILING_LAWS,
+    "replicas": replicas.LAWS,
+    "storages": storage.READ_LAWS,
+    "log-stores": storage.LOG_LAWS,
+    "streams": {name: str(check.__doc__) for name, check in streams.CHECKS.items()},
+}
+
+BLOCKS = {"docs/laws.md": {name: partial(_list, laws) for name, laws in _LAWS.items()}}

@@ -1,0 +1,37 @@
+"""The generated blocks of the manual say what the code declares."""
+
+import shutil
+
+import generate_docs
+import pytest
+from generate_docs import COMMAND, ROOT, filled, outdated
+
+
+def test_the_generated_pages_are_up_to_date():
+    stale = [str(path.relative_to(ROOT)) for path in outdated()]
+    assert not stale, f"{', '.join(stale)}: out of date; run `make generate` or `{COMMAND}`"
+
+
+def test_an_edited_block_is_noticed_and_restored(tmp_path):
+    shutil.copytree(ROOT / "docs", tmp_path / "docs", ignore=shutil.ignore_patterns("images"))
+    generate_docs.main(tmp_path)
+    page = tmp_path / "docs" / "laws.md"
+    right = page.read_text()
+    page.write_text(right.replace("at most one leader", "two leaders"))
+    assert list(outdated(tmp_path)) == [page]
+    generate_docs.main(tmp_path)
+    assert page.read_text() == right
+
+
+@pytest.mark.parametrize(
+    ("text", "complaint"),
+    [
+        ("nothing\n", r"marks the blocks \[\]"),
+        ("<!-- generated: b -->\n<!-- end: b -->\n", r"marks the blocks \['b'\]"),
+        ("<!-- generated: a -->\n<!-- end: a -->\n" * 2, r"marks the blocks \['a', 'a'\]"),
+        ("<!-- generated: a -->\nthe rest of the page\n", "lacks the line <!-- end: a -->"),
+    ],
+)
+def test_wrong_markers_are_refused(text, complaint):
+    with pytest.raises(ValueError, match=complaint):
+        filled("page.md", text, {"a": lambda: "new"})
