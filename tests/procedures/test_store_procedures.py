@@ -139,7 +139,7 @@ def present(port, keys, query=""):
 
 def back_up_and_restore(terminal, writer):
     backup, restore = (
-        line.partition(" #")[0] for line in blocks(section("raftexample.md", "Backups"), "")[0].splitlines()
+        line.partition(" #")[0] for line in blocks(section("raftexample.md", "Back up and restore"), "")[0].splitlines()
     )
     with writer:
         let_one_lag(terminal, writer)
