@@ -21,6 +21,9 @@ class State(msgspec.Struct):
     Snapshots are made of the fields. A class that keeps other data defines `capture(self)`, which returns a function
     that returns bytes, and the class method `from_snapshot(cls, data)`. A large one defines `digest(self)`, which
     returns bytes that are equal for equal states, to spare the members a pass over all fields.
+
+    The three can be added later: old snapshots still load, members report different states until all have the new
+    `digest`, and a node cannot go back after its next snapshot.
     """
 
 
@@ -47,6 +50,7 @@ def command(method: F, /) -> F: ...
 def command(*, raises: Raises = (), since: int = 1, internal: bool = False) -> Callable[[F], F]: ...
 def command(method: Any = None, /, *, raises: Raises = (), since: int = 1, internal: bool = False) -> Any:
     """Mark a method that changes the state. It runs on every node, so it may use only the state and its arguments.
+    It runs in a copy of the context in which the service was started.
 
     `raises`: exceptions that are raised again at the caller; what the method has changed before stays changed. Any
     other exception undoes the call, and the caller gets CommandError; a node on which alone it is raised stops.

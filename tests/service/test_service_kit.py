@@ -190,7 +190,7 @@ def test_the_plugin_disturbs_no_other_project(tmp_path):
 def test_the_test_in_the_manual_passes(tmp_path):
     page = (Path(__file__).parents[2] / "docs" / "service.md").read_text()
     blocks = re.findall(r"^```py(?:thon)?\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
-    (tmp_path / "shop.py").write_text(blocks[0])
+    (tmp_path / "shop.py").write_text(next(block for block in blocks if "app = Service(Shop)" in block))
     assert "1 passed" in (said := run_pytest(tmp_path, blocks[-1])), said
 
 

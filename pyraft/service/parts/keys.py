@@ -154,6 +154,15 @@ class Watch(Generic[V]):
     """An endless iterator of changes. It needs no closing, and can be used further after a NotServedError.
 
     Raises HistoryLostError if the next change is not kept any more, or the service was restored from a backup.
+
+    Beside the replicated history, each node keeps the changes below each prefix that was watched there in the last 30
+    seconds: 32 MiB together, and the prefixes with the most lose their older changes first. It also keeps 8 MiB of the
+    keys that the history has forgotten (about 50,000, or those of 500 MiB of large values), so a watch from another
+    node goes on if it has missed nothing.
+
+    A write wakes only the watches of its key, as soon as the node has applied it. For a client, the leader holds a read
+    on the client's connection until there is a change, five seconds at a time. A client polls, at most a quarter of a
+    second apart, only beyond 32,768 watches or if the leader's release holds no reads.
     """
 
     def __init__(self, caller: Caller, position: Position) -> None:
