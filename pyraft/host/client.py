@@ -10,6 +10,9 @@ proposals belong to a session of the client, so each is applied once. `pyraft.ho
     propose, read ─> unsent ─> under way, no more than the window ─> answers
                        └──────── again, after a lost connection or a refusal
 
+After a refusal it keeps fewer requests in flight. It leaves a node that serves no request for 10 s, or answers no hello
+or ping for 2 s; both plus 1 s for each 64 KiB in flight. The next node gets twice as long, up to 16 times.
+
 Source: thesis §6.3.
 """
 

@@ -2,6 +2,9 @@
 
 A copy serves twice: the connection to an installed snapshot gets that of the connection before it, and what a request
 has changed is put back at its end.
+
+The settings are pragmas, functions, collations, the authorizer, handlers, limits, extensions, `row_factory`,
+`text_factory`, TEMP tables and attached databases.
 """
 
 from __future__ import annotations

@@ -16,38 +16,38 @@ import pytest
 from virtual_time import run
 
 import pyraft
-from pyraft import Config, EncodeError, MemoryStorage, NullLogger, Peer, RawNode
+from pyraft import Config, EncodeError, MemoryStorage, NullLogger
 from pyraft.host import Host, HostOptions
 from pyraft.processes import free_ports
 from raftpb.codec import encode_message
-from raftpb.confchange import ConfChange
-from raftpb.enums import ADD_NODE, MSG_STORAGE_APPEND
+from raftpb.enums import MSG_STORAGE_APPEND
 from raftpb.message import LOCAL_APPEND_THREAD, Message
 from rafttest.record import RecordingNode
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
 BLOCK = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
+AFTER_HOST = ("members.md", "threads.md")
+"""Pages whose code goes on from that of host.md."""
+HOST_PAGES = ("host.md", *AFTER_HOST)
 CODE = [
     (path.name, number, text)
     for path in sorted(DOCS.glob("*.md"))
-    if path.name not in ("host.md", "service-parts.md", "tables.md")
+    if path.name not in (*HOST_PAGES, "service-parts.md", "tables.md")
     for number, text in enumerate(BLOCK.findall(path.read_text()))
 ]
 FOLLOWED = ("first-service", "backup", "fastapi")
-PROGRAMS = [path for path in (*sorted((DOCS / "guide").glob("*.md")), DOCS / "host.md") if path.stem not in FOLLOWED]
+GUIDES = [*sorted((DOCS / "guide").glob("*.md")), *(DOCS / name for name in HOST_PAGES)]
+PROGRAMS = [path for path in GUIDES if path.stem not in FOLLOWED]
 """Pages whose blocks are one program. Tests of their own follow those that are left out."""
+
+
+def _whole_text(page: Path) -> str:
+    return ((DOCS / "host.md").read_text() if page.name in AFTER_HOST else "") + page.read_text()
 
 
 def _config() -> Config:
     return Config(id=1, storage=MemoryStorage(), random=Random(1), logger=NullLogger())
-
-
-def _with_a_node(folder: Path) -> dict[str, Any]:
-    node = RawNode(_config())
-    node.bootstrap([Peer(1)])
-    node.apply_conf_change(ConfChange(ADD_NODE, 1))
-    return {"node": node, "change": ConfChange(ADD_NODE, 2)}
 
 
 def _with_a_log(folder: Path) -> dict[str, Any]:
@@ -70,7 +70,6 @@ def _with_a_recording(folder: Path) -> dict[str, Any]:
 
 PREPARE: dict[tuple[str, int], Callable[[Path], dict[str, Any]]] = {
     ("ready.md", 0): _with_a_log,
-    ("ready.md", 2): _with_a_node,
     ("recording.md", 0): _with_a_config,
     ("recording.md", 1): _with_a_recording,
 }
@@ -98,7 +97,7 @@ def test_the_code_of_a_guide_is_one_program(path: Path, tmp_path: Path, monkeypa
     ports = dict(zip(("9021", "9022"), free_ports(2), strict=True))
 
     async def program() -> None:
-        page = re.sub(r"(?<=127\.0\.0\.1:)(9021|9022)\b", lambda found: str(ports[found[1]]), path.read_text())
+        page = re.sub(r"(?<=127\.0\.0\.1:)(9021|9022)\b", lambda found: str(ports[found[1]]), _whole_text(path))
         for number, text in enumerate(BLOCK.findall(page)):
             code = compile(text, f"{path.name}, block {number}", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
             ended = eval(code, given)
@@ -115,7 +114,7 @@ MISTYPED = [
 ]
 MACHINES = [
     (path.stem, one.name)
-    for path in (ROOT / "README.md", DOCS / "host.md", *sorted((DOCS / "guide").glob("*.md")))
+    for path in (ROOT / "README.md", *GUIDES)
     for text in BLOCK.findall(path.read_text())
     for one in ast.parse(text if "\nclass " in f"\n{text}" else "").body
     if isinstance(one, ast.ClassDef) and re.search(r"def (apply|apply_request|add)\(", ast.unparse(one))
@@ -126,7 +125,7 @@ MACHINES = [
 def _defined_in(page: Path) -> dict[str, Any]:
     """Run the imports and the classes of a page, and nothing else."""
     given: dict[str, Any] = {}
-    for text in BLOCK.findall(page.read_text()):
+    for text in BLOCK.findall(_whole_text(page)):
         kept = [one for one in ast.parse(text).body if isinstance(one, ast.Import | ast.ImportFrom | ast.ClassDef)]
         exec(compile(ast.Module(list(kept), []), page.name, "exec"), given)
     return given

@@ -13,6 +13,8 @@ Many awake groups get their tick in slices, and the event loop does what follows
 a round takes longer than a tick, their cores get one tick for it all the same: on a host that is short of processor
 time, heartbeats and election timeouts slow down alike. Nor does such a host begin the next round at once:
 heartbeats would take the processor from the writes that elections, and requests, wait for.
+
+Slices begin above 64 awake groups, and the queue above 256.
 """
 
 from __future__ import annotations

@@ -13,6 +13,9 @@ after its start gives way to any other.
 
 A group at rest is not woken to be watched: the members that rest with it have its whole log, and their hosts are heard.
 These are ordinary transfers, so nothing here can break more than liveness.
+
+A host makes about one transfer per tick, or 64 at a time while it drains. The time for which a node has to keep up
+grows to at most 192 election timeouts.
 """
 
 from __future__ import annotations

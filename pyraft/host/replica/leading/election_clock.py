@@ -6,6 +6,8 @@ stands still during this node's own writes, and runs more slowly if they were sl
 A slower clock can only delay a campaign: leases belong to leaders, whose clock is never changed.
 
 The first answers to a new leader take as long as its votes did. It is not to step down for lack of a quorum before.
+
+The election timeout grows at most eightfold.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ than an election timeout. Meanwhile the receiver makes up the heartbeat, or the 
 index and no context, so they commit nothing, confirm no read and renew no lease: they only keep elections away.
 
 The data may be another group's, and this group may have lost its leader. So that is done only for a limited time.
+
+That time is a minute. Data of a node that has closed the group does not count.
 """
 
 from __future__ import annotations

@@ -8,6 +8,10 @@ election timeouts. That holds whether it has failed or the leadership has come b
 only after a failure, and an operator never does.
 
 A new reason gets its place in `Reason`, and a call of `want` from whatever notices it.
+
+With the default election timeout, a leader with a slow disk retries after 2 s, doubling up to 64 s, and gets no
+leadership by priority or balancing for ten times that back-off. A leader that is being removed needs a successor that
+gets all committed entries within 4 s; it retries after 1 s, doubling up to 32 s.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 Nothing else happens on the event loop during a call, so calls are sized by the time that the last ones took. An entry
 is never divided between calls: its requests share an index, and a state is saved and compared at an index. So entries
 are kept short, too, and a member whose state machine is slow announces how many requests one may have.
+
+A call gets as many requests as took about 10 ms before: 16 at first, and about 128 at most. After 10 ms the remaining
+entries wait for another turn. A member announces a limit if it needs more than 2 ms for a request.
 """
 
 from __future__ import annotations

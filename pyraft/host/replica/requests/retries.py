@@ -6,7 +6,12 @@
     silence                                 after a back-off that doubles
 
 Connections keep their order and report what they lose, so silence nearly always means that something is slow, and a
-copy would make it slower. docs/slowness.md has the whole policy.
+copy would make it slower.
+
+A loss is a broken connection to or from the leader, a full queue, or the leader's report that it dropped a proposal;
+repeated losses delay the retry by up to 2 s. Silence is 3 s without any answer, plus 1 s for each 64 KiB that waits,
+doubling up to a minute. The member then retries once it has applied the log that it had by then, and no data of the
+leader is arriving. A read is retried for the first two reasons, and after 1 s of silence, doubling up to 16 s.
 """
 
 from __future__ import annotations

@@ -15,6 +15,8 @@ The core tells each follower of a new commit index at once, and the follower ans
 that is half of all messages, and the next append says the same.
 
 To Raft each of these is a message that is late, or lost. Those to one node keep their order.
+
+A follower that has forwarded a request, or asks for a read, is told of a commit at once.
 """
 
 from __future__ import annotations

@@ -8,6 +8,9 @@ synced its own, and `state_files` makes files of the whole state when a follower
 A snapshot costs as much as the state is large. So a limit that nobody has set is only a minimum, and the log first
 grows to a multiple of the last snapshot (thesis §5.1.2), as long as a start replays it soon. That is only done where
 a long log costs no memory, and where a snapshot is a copy of the state.
+
+The replay is estimated for each group: the time that `apply` took, plus 25 microseconds for each entry, plus the bytes
+at 200 MB/s.
 """
 
 from __future__ import annotations
