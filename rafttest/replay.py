@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import traceback
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -19,7 +19,7 @@ from rafttest.arithmetic.quorum_env import QuorumEnv
 from rafttest.interaction import env
 from rafttest.interaction.env import InteractionEnv
 from rafttest.interaction.ready import RestlessError
-from rafttest.trace.command import CommandError, Shape
+from rafttest.trace.command import CommandError, Shape, unknown_command
 from rafttest.trace.comparison import significant_lines, unified_diff, visible
 from rafttest.trace.environment import Environment
 from rafttest.trace.file import Directive, MalformedTraceError, Trace, read_trace
@@ -94,7 +94,7 @@ def replay(trace: Trace, environment: Environment | None = None) -> Iterator[Out
     known = environment.shapes()
     for directive in trace.directives:
         if directive.command.name not in known:
-            raise _unknown(trace, directive)
+            raise _unknown(trace, directive, known)
     for directive in trace.directives:
         yield _run(trace, environment, directive)
 
@@ -106,12 +106,12 @@ def _fresh_environment(trace: Trace) -> Environment:
     for commands, environment in _ENVIRONMENTS:
         if first.command.name in commands:
             return environment()
-    raise _unknown(trace, first)
+    raise _unknown(trace, first, [name for commands, _ in _ENVIRONMENTS for name in commands])
 
 
-def _unknown(trace: Trace, directive: Directive) -> MalformedTraceError:
+def _unknown(trace: Trace, directive: Directive, known: Iterable[str]) -> MalformedTraceError:
     name = directive.command.name
-    detail = f"unknown command {name!r}"
+    detail = unknown_command(name, known)
     if any(name in commands for commands, _ in _ENVIRONMENTS):
         detail = f"{name!r} belongs to another kind of trace than {trace.directives[0].command.name!r}"
     return MalformedTraceError(trace.path, directive.line, detail)

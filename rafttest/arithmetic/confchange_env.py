@@ -1,11 +1,7 @@
 """Traces of membership changes on one configuration, without any node.
 
-    simple                           the steps of the input at once, at most one voter among them
-    enter-joint [autoleave=BOOL]     the steps of the input, through a joint configuration
-    leave-joint                      leave it
-
-Each prints the configuration and the Progress of every member, or why the change is impossible. The log grows by one
-entry a command, failed ones too, so that `next` shows which command made a Progress.
+Each command prints the configuration and the Progress of every member, or why the change is impossible. The log grows
+by one entry a command, failed ones too, so that `next` shows which command made a Progress.
 
 Source: etcd confchange/datadriven_test.go.
 """
@@ -19,7 +15,7 @@ from pyraft.confchange.changer import Changer
 from pyraft.errors import ConfChangeError
 from pyraft.tracker.tracker import ProgressTracker
 from pyraft.types import NO_LIMIT
-from rafttest.trace.command import Command, CommandRefusedError, Shape, Spec, to_steps
+from rafttest.trace.command import Command, CommandRefusedError, Shape, Spec, declare, to_steps
 from rafttest.trace.environment import Environment
 
 _MAX_INFLIGHT: Final = 10
@@ -69,7 +65,10 @@ def _leave_joint(env: ConfigurationEnv, command: Command) -> None:
 
 
 COMMANDS: Final[Mapping[str, Spec[ConfigurationEnv]]] = {
-    "simple": Spec(handler=_simple, takes_input=True),
-    "enter-joint": Spec(handler=_enter_joint, options=("autoleave",), takes_input=True),
-    "leave-joint": Spec(handler=_leave_joint, takes_input=True),
+    "simple": declare(_simple, "", "Apply steps that change at most one voter.", takes_input=True),
+    "enter-joint": declare(
+        _enter_joint, "[autoleave=BOOL]", "Enter a joint configuration with these steps.", takes_input=True
+    ),
+    # The reference answers input with an output, so the handler refuses it.
+    "leave-joint": declare(_leave_joint, "", "Leave the joint configuration.", takes_input=True),
 }

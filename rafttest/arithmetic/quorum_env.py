@@ -1,8 +1,5 @@
 """Traces of quorum arithmetic: who decides, without any node.
 
-    committed cfg=(1, 2) [cfgj=(3)|cfgj=zero] idx=(13, _, 100)     what is committed, and a picture of it
-    vote      cfg=(1, 2) [cfgj=(3)|cfgj=zero] votes=(y, n, _)      how an election stands
-
 The values belong to the voters in the order of `cfg`, then those of `cfgj` not seen before; `_` is no answer, which
 differs from 0. `cfgj`, even empty (`zero`), asks the joint arithmetic.
 
@@ -21,7 +18,7 @@ from pyraft import quorum
 from pyraft.quorum import VoteResult
 from pyraft.types import NO_LIMIT
 from rafttest.arithmetic.bar_chart import bar_chart
-from rafttest.trace.command import Command, CommandError, Shape, Spec, to_number
+from rafttest.trace.command import Command, CommandError, Shape, Spec, declare, to_number
 from rafttest.trace.environment import Environment
 
 
@@ -174,6 +171,6 @@ def _show_index(index: int) -> str:
 
 
 COMMANDS: Final[Mapping[str, Spec[QuorumEnv]]] = {
-    "committed": Spec(handler=_committed, options=("cfg", "cfgj", "idx")),
-    "vote": Spec(handler=_vote, options=("cfg", "cfgj", "votes")),
+    "committed": declare(_committed, "cfg=(ID,...) [cfgj=(ID,...)] idx=(INDEX,...)", "Show the committed index."),
+    "vote": declare(_vote, "cfg=(ID,...) [cfgj=(ID,...)] votes=(y|n,...)", "Show the result of an election."),
 }

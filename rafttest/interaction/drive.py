@@ -1,15 +1,5 @@
 """Commands that ask something of one node, as its application or its clock would.
 
-    campaign ID                         start an election
-    tick-election ID                    let an election timeout pass, unrandomised
-    tick-heartbeat ID                   let a heartbeat interval pass
-    propose ID DATA                     propose one entry
-    propose-conf-change ID [v1=BOOL] [transition=auto|implicit|explicit], with steps like `v3 l4 r5` as input
-    read-index ID CONTEXT               ask for a linearizable read
-    transfer-leadership from=A to=B     let A hand its leadership to B
-    forget-leader ID                    let a follower forget whom it follows
-    report-unreachable A B              report to A that B did not get a message
-
 What a node wants to send or to store shows only in its next Ready. A dropped read and a leader that cannot be forgotten
 are no errors here.
 

@@ -6,7 +6,8 @@
     print(env.handle("stabilize"))
     assert env.nodes[0].raw.basic_status().soft_state.leader == 1
 
-The commands are functions in `setup`, `drive`, `messages`, `ready` and `show`; `COMMANDS` lists them.
+The commands are functions in `setup`, `drive`, `messages`, `ready` and `show`; `COMMANDS` declares them, and
+docs/traces.md is generated from it.
 Every node behaves as the reference's, whatever this library's own defaults are; election timeouts are the shortest.
 
 Source: etcd rafttest/interaction_env.go, interaction_env_handler.go.
@@ -15,6 +16,7 @@ Source: etcd rafttest/interaction_env.go, interaction_env_handler.go.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from typing import Final
 
 from pyraft.config import Config
@@ -43,7 +45,7 @@ from rafttest.interaction.setup import (
     set_randomized_election_timeout,
 )
 from rafttest.interaction.show import raft_log, raft_state, status
-from rafttest.trace.command import Command, Shape, Spec
+from rafttest.trace.command import Command, Shape, Spec, declare
 from rafttest.trace.environment import Environment
 
 
@@ -79,46 +81,57 @@ class InteractionEnv(Environment):
         COMMANDS[command.name].handler(self.cluster, command)
 
 
-_NODE_OPTIONS: Final = (
-    "voters",
-    "learners",
-    "index",
-    "inflight",
-    "max-committed-size-per-ready",
-    "prevote",
-    "checkquorum",
-    "async-storage-writes",
-    "read-only",
-    "step-down-on-removal",
-    "disable-conf-change-validation",
-)
-
 COMMANDS: Final[Mapping[str, Spec[InteractionCluster]]] = {
-    "_breakpoint": Spec(handler=breakpoint_here),
-    "add-nodes": Spec(handler=add_nodes, min_words=1, max_words=1, options=_NODE_OPTIONS),
-    "campaign": Spec(handler=campaign, min_words=1, max_words=1),
-    "compact": Spec(handler=compact, min_words=2, max_words=2),
-    "deliver-msgs": Spec(handler=deliver_msgs, max_words=None, options=("type", "drop")),
-    "forget-leader": Spec(handler=forget_leader, min_words=1, max_words=1),
-    "log-level": Spec(handler=set_log_level, min_words=1, max_words=1),
-    "process-append-thread": Spec(handler=process_append_thread, max_words=None),
-    "process-apply-thread": Spec(handler=process_apply_thread, max_words=None),
-    "process-ready": Spec(handler=process_ready, max_words=None),
-    "propose": Spec(handler=propose, min_words=2, max_words=2),
-    "propose-conf-change": Spec(
-        handler=propose_conf_change, min_words=1, max_words=None, options=None, takes_input=True
+    "add-nodes": declare(
+        add_nodes,
+        "COUNT [voters=(ID,...)] [learners=(ID,...)] [index=INDEX] [inflight=N] [max-committed-size-per-ready=N] "
+        "[prevote=BOOL] [checkquorum=BOOL] [async-storage-writes=BOOL] [read-only=safe|lease-based] "
+        "[step-down-on-removal=BOOL] [disable-conf-change-validation=BOOL]",
+        "Add nodes with the next ids.",
     ),
-    "raft-log": Spec(handler=raft_log, min_words=1, max_words=1),
-    "raft-state": Spec(handler=raft_state),
-    "read-index": Spec(handler=read_index, min_words=2, max_words=2),
-    "report-unreachable": Spec(handler=report_unreachable, max_words=None),
-    "send-snapshot": Spec(handler=send_snapshot, min_words=2, max_words=2),
-    "set-randomized-election-timeout": Spec(
-        handler=set_randomized_election_timeout, min_words=1, max_words=1, options=("timeout",)
+    "campaign": declare(campaign, "ID", "Start an election."),
+    "propose": declare(propose, "ID DATA", "Propose one word as an entry."),
+    # The reference ignores further words and answers an unknown option with an output, so the handler judges them.
+    "propose-conf-change": replace(
+        declare(
+            propose_conf_change,
+            "ID [v1=BOOL] [transition=auto|implicit|explicit]",
+            "Propose the steps on the next line; without steps, leave a joint configuration.",
+            takes_input=True,
+        ),
+        max_words=None,
+        options=None,
     ),
-    "stabilize": Spec(handler=stabilize, max_words=None, options=("log-level",)),
-    "status": Spec(handler=status, min_words=1, max_words=1),
-    "tick-election": Spec(handler=tick_election, min_words=1, max_words=1),
-    "tick-heartbeat": Spec(handler=tick_heartbeat, min_words=1, max_words=1),
-    "transfer-leadership": Spec(handler=transfer_leadership, options=("from", "to")),
+    "read-index": declare(read_index, "ID CONTEXT", "Ask for a linearizable read."),
+    "transfer-leadership": declare(transfer_leadership, "from=ID to=ID", "Start a transfer of leadership."),
+    "forget-leader": declare(forget_leader, "ID", "Make a follower forget its leader."),
+    # The reference answers a wrong number of words with an output.
+    "report-unreachable": replace(
+        declare(report_unreachable, "ID PEER", "Tell a node that a peer is unreachable."), min_words=0, max_words=None
+    ),
+    "tick-election": declare(tick_election, "ID", "Tick for one election timeout (3 ticks)."),
+    "tick-heartbeat": declare(tick_heartbeat, "ID", "Tick for one heartbeat interval (1 tick)."),
+    "set-randomized-election-timeout": declare(
+        set_randomized_election_timeout, "ID timeout=TICKS", "Set the election timeout until the node changes its role."
+    ),
+    "stabilize": declare(
+        stabilize,
+        "[ID...] [log-level=LEVEL]",
+        "Run these nodes, or all, and deliver their messages until no work is left.",
+    ),
+    "process-ready": declare(process_ready, "[ID...]", "Handle one Ready of each listed node."),
+    "process-append-thread": declare(process_append_thread, "[ID...]", "Do one asynchronous write on each."),
+    "process-apply-thread": declare(process_apply_thread, "[ID...]", "Apply one asynchronous batch on each."),
+    "deliver-msgs": declare(
+        deliver_msgs, "[ID...] [type=TYPE] [drop=(ID,...)]", "Deliver or drop the messages for these recipients."
+    ),
+    "send-snapshot": declare(send_snapshot, "ID PEER", "Queue the node's snapshot for a peer, bypassing the core."),
+    "compact": declare(compact, "ID INDEX", "Discard the log up to and including the index."),
+    "raft-log": declare(raft_log, "ID", "Show the stored entries."),
+    "raft-state": declare(raft_state, "", "Show each node's role, term and leader."),
+    "status": declare(status, "ID", "Show a leader's progress for each member."),
+    "log-level": declare(
+        set_log_level, "DEBUG|INFO|WARN|ERROR|FATAL|NONE", "Set the log level; NONE hides all output."
+    ),
+    "_breakpoint": declare(breakpoint_here, "", "Do nothing; a place for a debugger's breakpoint."),
 }

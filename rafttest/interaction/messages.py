@@ -1,8 +1,5 @@
 """Commands that move messages.
 
-    deliver-msgs [ID...] [type=MsgX] [drop=(ID...)]     deliver what waits for the IDs, drop what waits for the others
-    send-snapshot FROM TO                               let FROM's application send a snapshot behind the core's back
-
 Recipients are served in the order written. What is dropped may be addressed to a node that does not exist yet.
 
 Source: etcd rafttest/interaction_env_handler_deliver_msgs.go, ..._send_snapshot.go.
@@ -16,7 +13,7 @@ from raftpb.enums import MSG_SNAP, MessageType
 from raftpb.message import Message
 from rafttest.interaction.cluster import InteractionCluster
 from rafttest.interaction.node import InteractionNode
-from rafttest.trace.command import Command, CommandError, to_number
+from rafttest.trace.command import Command, CommandError, suggest, to_number
 from rafttest.trace.environment import error_text, is_fatal
 
 
@@ -67,7 +64,7 @@ def _drop_for(cluster: InteractionCluster, id: int, type: MessageType | None) ->
 
 def _to_type(name: str | None) -> MessageType | None:
     if name is not None and name not in MessageType.__members__:
-        raise CommandError(f"there is no message type {name!r}")
+        raise CommandError(f"there is no message type {name!r}{suggest(name, MessageType.__members__)}")
     return None if name is None else MessageType[name]
 
 

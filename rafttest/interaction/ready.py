@@ -1,10 +1,5 @@
 """Commands that do what nodes ask for: store, send, apply.
 
-    process-ready ID...              handle one Ready of each node
-    process-append-thread ID...      with asynchronous writes: do one piece of each append thread's work
-    process-apply-thread ID...       the same for the apply threads
-    stabilize [ID...] [log-level=L]  all of it, and deliver messages, until the nodes (or all of them) are at rest
-
 With several IDs each one's part stands under a heading. The order inside a Ready is: store, apply, send, advance.
 
 Source: etcd rafttest/interaction_env_handler_process_ready.go, ..._process_append_thread.go,

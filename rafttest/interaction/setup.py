@@ -1,17 +1,5 @@
 """Commands that prepare a scene.
 
-    add-nodes N [voters=(..)] [learners=(..)] [index=I] [inflight=N] [max-committed-size-per-ready=N] [prevote=BOOL]
-              [checkquorum=BOOL] [async-storage-writes=BOOL] [read-only=safe|lease-based] [step-down-on-removal=BOOL]
-              [disable-conf-change-validation=BOOL]
-    log-level DEBUG|INFO|WARN|ERROR|FATAL|NONE
-    set-randomized-election-timeout ID timeout=T
-    compact ID INDEX
-    _breakpoint
-
-`voters`, `learners` and `index` are where a bootstrapped node starts; without them it is empty and waits to be caught
-up by a snapshot. A time-out that was set holds until the node changes its role. `compact` forgets the log up to and
-with INDEX and shows what is left. `_breakpoint` does nothing, and is a place to stop at.
-
 Source: etcd rafttest/interaction_env_handler_add_nodes.go and others of those names.
 """
 

@@ -1,9 +1,5 @@
 """Commands that only show.
 
-    raft-log ID      the entries in the node's storage
-    raft-state       the role, the term and the leader of every node
-    status ID        how far each follower is, as the node sees it; nothing (`ok`) if it is not the leader
-
 Source: etcd rafttest/interaction_env_handler_raft_log.go, ..._raftstate.go, ..._status.go.
 """
 

@@ -6,12 +6,13 @@
 A word has no value. `key=` and `key=()` both mean one empty value; parentheses nest, and only top-level commas split.
 Whatever a command does not accept is a `CommandError`: the trace is at fault, not the core.
 
-Source: cockroachdb datadriven line_parser.go; docs of each command in its module.
+Source: cockroachdb datadriven line_parser.go; each kind of trace declares its commands in a table `COMMANDS`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import difflib
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
@@ -95,11 +96,14 @@ class Shape:
         if len(words) < self.min_words:
             raise CommandError(f"{command.name} needs at least {self.min_words} plain argument(s), not {len(words)}")
         if self.max_words is not None and len(words) > self.max_words:
-            raise CommandError(f"{command.name} does not take {words[self.max_words]!r}")
+            word = words[self.max_words]
+            hint = suggest(word, [f"{option}=" for option in self.options or ()])
+            raise CommandError(f"{command.name} does not take {word!r}{hint}")
         if self.options is not None:
             for argument in command.arguments:
                 if argument.values and argument.key not in self.options:
-                    raise CommandError(f"{command.name} has no option {argument.key!r}")
+                    hint = suggest(argument.key, self.options)
+                    raise CommandError(f"{command.name} has no option {argument.key!r}{hint}")
         if command.input and not self.takes_input:
             raise CommandError(f"{command.name} takes no input; is the ---- after it missing?")
         if "\n" in command.input:
@@ -111,6 +115,51 @@ class Spec(Shape, Generic[E]):
     """A shape and who answers the command: a function of the environment and the command, which writes its output."""
 
     handler: Callable[[E, Command], None]
+    usage: str = ""
+    """The arguments, as the manual shows them."""
+    summary: str = ""
+    """One sentence for the manual."""
+
+    def check(self, command: Command) -> None:
+        """Raise CommandError, which ends with the usage, unless `command` fits."""
+        try:
+            Shape.check(self, command)
+        except CommandError as error:
+            if not self.usage:
+                raise
+            raise CommandError(f"{error} (usage: {command.name} {self.usage})") from None
+
+
+def declare(handler: Callable[[E, Command], None], usage: str, summary: str, *, takes_input: bool = False) -> Spec[E]:
+    """Declare a command. Its shape is read from `usage`, so the manual shows what is accepted.
+
+    `ID` is a required word, `[ID...]` any number of words, and `key=VALUE` or `[key=VALUE]` an option. The handler
+    complains if an option that it needs is missing.
+    """
+    parts = usage.split()
+    required = sum("=" not in part and not part.startswith("[") for part in parts)
+    return Spec(
+        handler=handler,
+        usage=usage,
+        summary=summary,
+        min_words=required,
+        max_words=None if "[ID...]" in parts else required,
+        options=tuple(part.lstrip("[").partition("=")[0] for part in parts if "=" in part),
+        takes_input=takes_input,
+    )
+
+
+def suggest(given: str, known: Iterable[str]) -> str:
+    """The end of an error message that names the nearest of `known`; empty if none is similar."""
+    names = {name.lower(): name for name in known}
+    near = difflib.get_close_matches(given[:80].lower(), names, n=1)
+    return f"; did you mean {names[near[0]]!r}?" if near else ""
+
+
+def unknown_command(name: str, known: Iterable[str]) -> str:
+    """The error message for a command that does not exist. It names the nearest command, or else all of them."""
+    names = sorted(known)
+    return f"unknown command {name!r}" + (suggest(name, names) or f"; the commands are {', '.join(names)}")
 
 
 def parse_command(line: str, input: str = "") -> Command:

@@ -27,7 +27,7 @@ from pyraft.errors import (
     StorageError,
     UnavailableError,
 )
-from rafttest.trace.command import Command, CommandError, CommandRefusedError, Shape, parse_command
+from rafttest.trace.command import Command, CommandError, CommandRefusedError, Shape, parse_command, unknown_command
 from rafttest.trace.output import Output
 
 _REFERENCE_TEXTS: Final[tuple[tuple[type[RaftError], str], ...]] = (
@@ -76,7 +76,7 @@ class Environment(ABC):
         """Run a parsed command; return what it says, or raise as `handle` does."""
         shape = self.shapes().get(command.name)
         if shape is None:
-            raise CommandError(f"unknown command {command.name!r}")
+            raise CommandError(unknown_command(command.name, self.shapes()))
         shape.check(command)
         self.output.clear()
         try:

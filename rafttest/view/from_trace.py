@@ -19,7 +19,7 @@ from rafttest.interaction.cluster import InteractionCluster
 from rafttest.interaction.env import COMMANDS, InteractionEnv
 from rafttest.interaction.node import EnvironmentStorage, InteractionNode
 from rafttest.interaction.ready import RestlessError
-from rafttest.trace.command import CommandError
+from rafttest.trace.command import CommandError, suggest
 from rafttest.trace.comparison import significant_lines, visible
 from rafttest.trace.file import Directive, MalformedTraceError, Trace, read_trace
 from rafttest.view.inspect import Inspector
@@ -49,7 +49,7 @@ def timeline_of_trace(path: str | os.PathLike[str]) -> Timeline:
     for directive in trace.directives:
         if directive.command.name not in COMMANDS:
             detail = f"{directive.command.name!r} is no command of a cluster; only such traces can be viewed"
-            raise MalformedTraceError(trace.path, directive.line, detail)
+            raise MalformedTraceError(trace.path, directive.line, detail + suggest(directive.command.name, COMMANDS))
     if not trace.directives:
         raise MalformedTraceError(trace.path, 1, "there is no command in this file")
     return _Run(trace).timeline()

@@ -1,0 +1,84 @@
+"""A trace can be written from docs/traces.md: its example runs, and a mistyped name gets the nearest right one."""
+
+import re
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from rafttest import CommandError, ConfigurationEnv, InteractionEnv, MalformedTraceError, QuorumEnv, run_trace
+from rafttest.trace.command import Shape, declare
+from rafttest.view.from_trace import timeline_of_trace
+
+PAGE = Path(__file__).parents[2] / "docs" / "traces.md"
+
+
+def first_block(language):
+    return re.search(rf"^```{language}\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL)[1]
+
+
+def test_the_example_is_filled_in_and_passes_its_test(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    whole, path, names = first_block("text"), Path("election.txt"), {}
+    exec(first_block("python"), names)
+    path.write_text(re.sub(r"----\n(.+\n)+", "----\n", whole))
+    with pytest.raises(AssertionError, match=r"election.txt:\d+: raft-log 3"):
+        names["test_election"]()
+    for line in first_block("sh").splitlines():
+        subprocess.run([sys.executable, "-m", *shlex.split(line)], check=True, timeout=60)
+    assert path.read_text() == whole
+    names["test_election"]()
+
+
+@pytest.mark.parametrize(
+    ("environment", "line", "nearest"),
+    [
+        (InteractionEnv, "stabilise", "stabilize"),
+        (InteractionEnv, "add_nodes 3", "add-nodes"),
+        (InteractionEnv, "CAMPAIGN 1", "campaign"),
+        (InteractionEnv, "add-nodes 3 pre_vote=true", "prevote"),
+        (InteractionEnv, "add-nodes 3 prevote", "prevote="),
+        (InteractionEnv, "deliver-msgs type=MsgAppend", "MsgApp"),
+        (ConfigurationEnv, "enter-join", "enter-joint"),
+        (ConfigurationEnv, "enter-joint auto-leave=true", "autoleave"),
+        (QuorumEnv, "commited", "committed"),
+        (QuorumEnv, "vote cfg=(1) vote=(y)", "votes"),
+    ],
+)
+def test_a_mistyped_name_gets_the_nearest(environment, line, nearest, tmp_path):
+    hint = f"did you mean '{nearest}'"
+    with pytest.raises(CommandError, match=hint):
+        environment().handle(line)
+    (path := tmp_path / "trace.txt").write_text(f"{line}\n----\nok\n")
+    with pytest.raises(MalformedTraceError, match=hint):
+        run_trace(path)
+
+
+@pytest.mark.parametrize("run", [run_trace, timeline_of_trace])
+def test_a_later_command_gets_the_nearest_too(run, tmp_path):
+    (path := tmp_path / "trace.txt").write_text("raft-state\n----\nok\n\ncampain 1\n----\nok\n")
+    with pytest.raises(MalformedTraceError, match=r"5: .*did you mean 'campaign'"):
+        run(path)
+
+
+def test_without_a_similar_name_the_error_shows_what_there_is():
+    with pytest.raises(CommandError, match="unknown command 'fly'; the commands are committed, vote"):
+        QuorumEnv().handle("fly")
+    with pytest.raises(CommandError, match=r"no option 'x' \(usage: transfer-leadership from=ID to=ID\)"):
+        InteractionEnv().handle("transfer-leadership x=1")
+
+
+@pytest.mark.parametrize(
+    ("usage", "shape"),
+    [
+        ("", Shape()),
+        ("ID DATA", Shape(min_words=2, max_words=2)),
+        ("ID a=N [b=(ID,...)]", Shape(min_words=1, max_words=1, options=("a", "b"))),
+        ("[ID...] [a=x|y]", Shape(max_words=None, options=("a",))),
+    ],
+)
+def test_the_usage_decides_what_is_accepted(usage, shape):
+    spec = declare(print, usage, "Print.")
+    assert (spec.min_words, spec.max_words, spec.options) == (shape.min_words, shape.max_words, shape.options)
