@@ -179,7 +179,7 @@ class MemoryStorage(LogReader):
         """Forget the entries up to and with `index`.
 
         The newest snapshot, `status().applied` and a durable commit index must have reached it, and so must what will
-        be given as `Config.applied`; docs/questions.md says why.
+        be given as `Config.applied`; docs/ready.md says why.
         Raises CompactedError if they are gone already, UnavailableError if `index` is beyond the log.
         """
         if index <= self._offset:

@@ -134,7 +134,7 @@ def test_the_smallest_loop_is_small() -> None:
 
 def test_the_guide_shows_the_calls_of_the_smallest_loop_in_their_order() -> None:
     calls = re.compile(r"(has_ready|ready|apply_snapshot|append|set_hard_state|send|apply|advance)\(")
-    page = (ROOT / "docs" / "ready.md").read_text().partition("## The loop written out")[2]
+    page = (ROOT / "docs" / "ready.md").read_text().partition("## Write the loop")[2]
     shown = calls.findall(page[page.index("while node.has_ready") : page.index("```\n")])
     source = LOOP.read_text()
     body = source[source.index("while self.node.has_ready") : source.index("    def send(")]

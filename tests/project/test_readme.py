@@ -37,7 +37,7 @@ def code_of(file: Path, heading: str) -> str:
 
 def loop_parts() -> tuple[CodeType, CodeType, CodeType]:
     """What comes before the functions, `while running()`, and the functions: all there is."""
-    text = code_of(READY, "The loop written out")
+    text = code_of(READY, "Write the loop")
     start, rest, loop = re.split(r"^(?=while running\(\)|def )", text, flags=re.MULTILINE)
     return compile(start, "start", "exec"), compile(loop, "loop", "exec"), compile(rest, "functions", "exec")
 
@@ -81,6 +81,10 @@ class Member:
     def round(self) -> None:
         self.left = 1
         exec(LOOP, self.scope)
+
+    def compact(self, spare: int) -> None:
+        exec(code_of(READY, "Make a snapshot and compact the log"), self.scope)
+        self.scope["snapshot_and_compact"](self.node, self.log, self.conf, b" ".join(self.applied), spare)
 
     def running(self) -> bool:
         self.left -= 1
@@ -148,7 +152,7 @@ class Group:
 
 
 @pytest.mark.parametrize(
-    ("file", "heading"), [(README, "Drive the core from your own loop"), (READY, "The loop of the library")]
+    ("file", "heading"), [(README, "Drive the core from your own loop"), (READY, "Let ReadyLoop run the loop")]
 )
 def test_a_program_prints_what_it_says(file: Path, heading: str, capsys: pytest.CaptureFixture[str]) -> None:
     text = code_of(file, heading)
@@ -175,8 +179,7 @@ def test_a_new_member_is_brought_up_to_date_by_a_snapshot() -> None:
     leader.node.propose(b"one")
     leader.node.propose_conf_change(ConfChange(ConfChangeType.ConfChangeAddLearnerNode, 4))
     group.rounds(5)
-    leader.log.create_snapshot(leader.node.basic_status().applied, leader.conf, b" ".join(leader.applied))
-    leader.log.compact(leader.node.basic_status().applied)
+    leader.compact(spare=0)
     group.members[4] = Member(group, 4, founds=False)
     group.cut = {4}
     group.rounds(30)
@@ -188,6 +191,26 @@ def test_a_new_member_is_brought_up_to_date_by_a_snapshot() -> None:
     assert group.members[4].conf == ConfState((1, 2, 3), (4,))
 
 
+@pytest.mark.parametrize("spare", [0, 2, 1000])
+def test_a_compacted_log_keeps_spare_entries_and_restarts(spare: int) -> None:
+    group = Group()
+    words = [b"%d" % number for number in range(5)]
+    for word in words:
+        group.leader.node.propose(word)
+    group.rounds(5)
+    for member in group.members.values():
+        member.compact(spare)
+        member.compact(spare)  # nothing was applied since
+        assert member.log.first_index() == max(1, member.applied_index - spare + 1)
+        member.applied = []
+        member.restore(member.log.snapshot())
+        member.scope["node"] = RawNode(member.config())
+    group.rounds(60)
+    group.leader.node.propose(b"later")
+    group.rounds(5)
+    assert group.applied == {id: [*words, b"later"] for id in (1, 2, 3)}
+
+
 def test_a_snapshot_that_does_not_leave_is_sent_again() -> None:
     group = Group()
     leader = group.leader
@@ -196,8 +219,7 @@ def test_a_snapshot_that_does_not_leave_is_sent_again() -> None:
     leader.node.propose(b"one")
     group.rounds(3)
     assert group.progress(follower).state is ProgressState.StateProbe, "it was told that the follower is unreachable"
-    leader.log.create_snapshot(leader.node.basic_status().applied, leader.conf, b" ".join(leader.applied))
-    leader.log.compact(leader.node.basic_status().applied)
+    leader.compact(spare=0)
     lost: list[raftpb.MessageType] = []
     send = leader.scope["send"]
 
