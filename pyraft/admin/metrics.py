@@ -1,4 +1,4 @@
-"""Metrics: the figures of a host for Prometheus, as docs/admin.md lists them.
+"""Metrics: the figures of a host for Prometheus, as docs/metrics.md lists them.
 
 Each row of a table below is a metric: name, help, labels, and the function that reads its values.
 Nothing is kept here: what counts, counts where it happens, and a scrape reads it.
@@ -73,7 +73,7 @@ _GROUP_GAUGES: Final[tuple[Row[GroupStatus], ...]] = (
     ("snapshot_index", "The entry that the last snapshot here goes up to.", (), lambda of: of.snapshot_index),
     (
         "follower_lag_entries",
-        "Entries that a follower has not confirmed; the leader has it.",
+        "On the leader: entries that a follower has not confirmed.",
         ("node",),
         lambda of: [((str(id),), lag) for id, lag in lags_of(of).items()],
     ),
@@ -146,15 +146,15 @@ _HOST_GAUGES: Final[tuple[Row[_Moment], ...]] = (
 
 _HOST_COUNTERS: Final[tuple[Row[_Moment], ...]] = (
     ("log_commits", "Commits of the log on the disk.", (), lambda at: at.figures["log_commits"]),
-    ("log_records", "Records in them.", (), lambda at: at.figures["log_records"]),
+    ("log_records", "Records written to the log.", (), lambda at: at.figures["log_records"]),
     (
         "sent_messages",
         "Messages of Raft to other nodes, without snapshots.",
         (),
         lambda at: at.figures["sent_messages"],
     ),
-    ("sent_frames", "Frames that carried them.", (), lambda at: at.figures["sent_frames"]),
-    ("sent_bytes", "Bytes of these frames.", (), lambda at: at.figures["sent_bytes"]),
+    ("sent_frames", "Frames sent to other nodes.", (), lambda at: at.figures["sent_frames"]),
+    ("sent_bytes", "Bytes sent, without snapshots.", (), lambda at: at.figures["sent_bytes"]),
     (
         "dropped_messages",
         "Messages that were not sent, by the node that they were for.",

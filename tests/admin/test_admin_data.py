@@ -146,7 +146,7 @@ def test_an_operator_sees_keys_locks_and_jobs(tmp_path):
             metrics = (await http("GET", f"http://{node.admin_address}/metrics"))[1]
             for line in ("keys 2.0", "jobs_failing 2.0", 'job_turn{name="report"} 1.0'):
                 assert f"pyraft_service_{line}\n" in metrics
-            page = (Path(__file__).parents[2] / "docs" / "admin.md").read_text()
+            page = (Path(__file__).parents[2] / "docs" / "metrics.md").read_text()
             assert set(re.findall(r"pyraft_service_\w+", metrics)) == set(re.findall(r"pyraft_service_\w+", page))
 
     run(scenario())

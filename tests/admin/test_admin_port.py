@@ -23,7 +23,7 @@ from pyraft.host import BlockingHost, HostOptions, TlsFiles
 from pyraft.processes import free_ports
 
 TOKEN = "0123456789abcdef"
-PAGE = Path(__file__).parents[2] / "docs" / "admin.md"
+PAGE = Path(__file__).parents[2] / "docs" / "metrics.md"
 
 
 def test_beyond_loopback_it_needs_credentials(tmp_path):
@@ -217,7 +217,7 @@ def test_metrics_are_by_group_until_there_are_too_many(tmp_path, monkeypatch):
             assert fewer["pyraft_groups_led"].samples[0].value == 2
             if PAGE.exists():
                 served = {name + "_total" * (one.type == "counter") for name, one in found.items() if "pyraft" in name}
-                assert served == set(re.findall(r"`(pyraft_(?!service_)\w+)`", PAGE.read_text()))
+                assert served == set(re.findall(r"\| `(pyraft_(?!service_)\w+)", PAGE.read_text()))
 
     run(scenario())
 

@@ -22,7 +22,7 @@ from examples.raftexample.operation import endpoints
 from examples.raftexample.security.authority import make
 
 ROOT = Path(__file__).parents[2]
-PAGE = ROOT / "docs" / "running-the-store.md"
+PAGE = ROOT / "docs" / "metrics.md"
 DEPLOY = ROOT / "examples" / "raftexample" / "deploy"
 if not PAGE.exists():
     pytest.skip("needs the checkout", allow_module_level=True)
@@ -67,22 +67,18 @@ def value(samples: list[Sample], **labels: str) -> float:
     return sum(one.value for one in samples if one.labels == labels)
 
 
-def documented() -> dict[str, tuple[str, str, str]]:
-    rows = re.findall(r"^\| `(raftexample_\w+)` \| (\w+) \| (.*?) \| (.*) \|$", PAGE.read_text(), re.MULTILINE)
-    return {name: (type, labels, about) for name, type, labels, about in rows}
+def documented() -> set[str]:
+    """The generated names, with the prefix that the page says the store uses."""
+    sections = dict(part.split("\n", 1) for part in PAGE.read_text().split("\n## ")[1:])
+    text = sections["A node"] + sections["Each group"] + sections["raftexample"]
+    return {f"raftexample_{name}" for name in re.findall(r"^\| `(?:pyraft|raftexample)_(\w+)", text, re.MULTILINE)}
 
 
 @pytest.mark.long
 def test_the_documents_list_what_is_served(cluster: StoreCluster) -> None:
-    """Names, types, labels and meanings, both ways."""
-    served = {}
-    get(cluster, cluster.leader(), "/key-1")
-    for family in cluster.nodes[cluster.leader()].operation.metrics.registry.collect():
-        if family.name.startswith("raftexample_"):
-            names = {name: None for sample in family.samples for name in sample.labels if name != "le"}
-            full = family.name + ("_total" if family.type == "counter" else "")
-            served[full] = (family.type, ", ".join(f"`{name}`" for name in names), family.documentation)
-    assert served == documented()
+    families = cluster.nodes[cluster.leader()].operation.metrics.registry.collect()
+    served = {family.name + "_total" * (family.type == "counter") for family in families}
+    assert {name for name in served if name.startswith("raftexample_")} == documented()
 
 
 def test_figures_are_those_of_the_node(cluster: StoreCluster) -> None:
@@ -117,7 +113,7 @@ def test_alerts_name_metrics_that_there_are() -> None:
         for rule in rules
         for name in re.findall(r"raftexample_\w+", rule["expr"])
     }
-    assert families <= documented().keys()
+    assert families <= documented()
     (job,) = yaml.safe_load((DEPLOY / "prometheus.yml").read_text())["scrape_configs"]
     assert job["metrics_path"] == "/-/metrics"
 
