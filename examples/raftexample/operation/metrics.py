@@ -1,5 +1,5 @@
 """Metrics: the figures of the store and its clients. `/-/metrics` has them after those of `pyraft.admin`, as
-docs/running-the-store.md lists them.
+docs/metrics.md lists them.
 
 Each row of a table below is a metric: name, help, labels, and the function that reads its values.
 """
