@@ -1,4 +1,4 @@
-"""PartsMetrics: the figures of keys, locks and jobs for Prometheus, as docs/admin.md lists them."""
+"""PartsMetrics: the figures of keys, locks and jobs for Prometheus, as docs/metrics.md lists them."""
 
 from __future__ import annotations
 
