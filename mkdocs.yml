@@ -40,6 +40,7 @@ nav:
       - In FastAPI and Flask: guide/fastapi.md
       - Deploying a service: deploying.md
       - Your first service: guide/first-service.md
+      - Your own loop: guide/own-loop.md
       - The host: host.md
       - Slow is not dead: slowness.md
       - Large and durable state: guide/state.md
@@ -84,6 +85,7 @@ nav:
       - Public import paths: api/index.md
       - pyraft: api/pyraft.md
       - pyraft.aio: api/aio.md
+      - pyraft.io: api/io.md
       - pyraft.host: api/host.md
       - pyraft.admin: api/admin.md
       - pyraft.service: api/service.md

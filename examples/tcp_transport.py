@@ -1,31 +1,31 @@
-"""A transport: messages as frames over TCP, between three nodes that each have their own tasks and connections.
+"""Three nodes in one process that talk over TCP, with a transport that has callbacks in place of a node.
 
 python -m examples.tcp_transport
+
+In a new program, take `pyraft.io.Transport`, which calls the node itself: see docs/guide/own-loop.md.
 """
 
 from __future__ import annotations
 
 import asyncio
+import secrets
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 from pyraft import Config, MemoryStorage, Peer, RawNode, Role, SnapshotStatus, StepError
-from raftpb import DecodeError, EntryType, MessageType, decode_change
-from raftpb.codec import decode_message, encode_message
-from raftpb.message import Message
+from pyraft.host import Limits
+from pyraft.io.network import Network
+from raftpb import EntryType, Message, MessageType, decode_change
 
 MAX_FRAME_BYTES = 16 << 20
-_QUEUED = 1024
-_RETRY_SECONDS = 0.1
 _TICK_SECONDS = 0.02
 
 
 class Transport:
-    """Sends to each peer over a connection of its own, and listens for what the peers send.
+    """The connections of `pyraft.io.Transport`, without TLS and without a check of who sends.
 
-    A frame is four bytes of length, big end first, and an encoded message. What cannot be sent is dropped: Raft asks
-    again. `received` is called with each message that arrives, `sent` with each one that left, `failed` with each one
-    that was dropped.
+    `received` is called with each message that arrives, `sent` with each one that left, `failed` with each one that was
+    dropped.
     """
 
     def __init__(
@@ -34,69 +34,40 @@ class Transport:
         sent: Callable[[Message], None],
         failed: Callable[[Message], None],
     ) -> None:
-        self._received = received
-        self._sent = sent
+        async def deliver(m: Message) -> None:
+            received(m)
+
         self._failed = failed
-        self._queues: dict[int, asyncio.Queue[Message]] = {}
-        self._tasks: list[asyncio.Task[None]] = []
-        self._server: asyncio.Server | None = None
+        self._addresses: dict[int, str] = {}
+        self._network = Network(
+            1 + secrets.randbits(62),
+            "example",
+            self._addresses,
+            tls=None,
+            limits=Limits(message_bytes=MAX_FRAME_BYTES, snapshot_bytes=MAX_FRAME_BYTES),
+            deliver=deliver,
+            report=lambda m, is_sent: sent(m) if is_sent else failed(m),
+            checks_ids=False,
+        )
 
     async def listen(self, host: str) -> int:
         """Accept connections; return the port."""
-        self._server = await asyncio.start_server(self._serve, host, 0)
-        return int(self._server.sockets[0].getsockname()[1])
+        return int((await self._network.start(f"{host or '0.0.0.0'}:0")).rpartition(":")[2])
 
     def connect(self, peers: Mapping[int, tuple[str, int]]) -> None:
-        """Keep a connection to each of `peers`, by id."""
-        for id, (host, port) in peers.items():
-            self._queues[id] = asyncio.Queue(_QUEUED)
-            self._tasks.append(asyncio.create_task(self._send_all(self._queues[id], host, port)))
+        """Send to each of `peers`, by id."""
+        self._addresses.update({id: f"{host}:{port}" for id, (host, port) in peers.items()})
 
     def send(self, m: Message) -> None:
         """Send `m` when its turn comes; dropped if its receiver is unknown or too far behind."""
-        queue = self._queues.get(m.to)
-        if queue is None or queue.full():
-            self._failed(m)
+        if m.to in self._addresses:
+            self._network.send(m)
         else:
-            queue.put_nowait(m)
+            self._failed(m)
 
     async def close(self) -> None:
         """End everything."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
-        if self._server is not None:
-            self._server.close()
-
-    async def _send_all(self, queue: asyncio.Queue[Message], host: str, port: int) -> None:
-        while True:
-            try:
-                _, writer = await asyncio.open_connection(host, port)
-            except OSError:
-                while not queue.empty():
-                    self._failed(queue.get_nowait())
-                await asyncio.sleep(_RETRY_SECONDS)
-                continue
-            m: Message | None = None
-            try:
-                while True:
-                    m = await queue.get()
-                    data = encode_message(m)
-                    writer.write(len(data).to_bytes(4, "big") + data)
-                    await writer.drain()
-                    self._sent(m)
-            except OSError:
-                if m is not None:
-                    self._failed(m)
-            finally:
-                writer.close()
-
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Read frames until the peer closes the connection or sends what is none."""
-        with suppress(asyncio.IncompleteReadError, OSError, DecodeError):
-            while (size := int.from_bytes(await reader.readexactly(4), "big")) <= MAX_FRAME_BYTES:
-                self._received(decode_message(await reader.readexactly(size)))
-        writer.close()
+        await self._network.close()
 
 
 class Server:

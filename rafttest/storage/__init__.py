@@ -4,6 +4,7 @@
 
     def test_my_storage():
         check_storage(MyStorage)                # what the core reads: pyraft.Storage
+        check_crashes(open_my_storage)          # as below; it opens the storage in a directory
 
     def test_my_log_store():
         check_log_store(open_my_store)          # what a host writes: pyraft.host.log.interface.LogStore
@@ -13,7 +14,8 @@
 guide.
 
 Read the modules in this order: `laws`, `model`, `moves`, `read_side` and `log_store` (the state machines of
-Hypothesis); then the crash explorer: `life` with `recorder.c`, `disk`, `promises`, `recording`, `crashes`.
+Hypothesis); then the crash explorer: `life` with `recorder.c`, `disk`, `promises`, `recording`, `crashes`;
+`as_log_store` shows it a Storage.
 """
 
 from __future__ import annotations

@@ -19,17 +19,18 @@ import tempfile
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass, field
-from functools import reduce
+from functools import partial, reduce
 from itertools import count, product
 from pathlib import Path
 from typing import Final
 
+from rafttest.storage.as_log_store import batch_for, open_as_log_store
 from rafttest.storage.disk import Change, Tree, write_tree
 from rafttest.storage.laws import BrokenLawError, demand
 from rafttest.storage.life import Life, OpenStore, load, module_path, name_of
-from rafttest.storage.moves import next_batch
 from rafttest.storage.promises import Promises, show
 from rafttest.storage.recording import FULL, KILL, SYNC, Moment, Recorder, Replay, Size
+from rafttest.storage.written_storage import WrittenStorage
 
 Arrived = Mapping[int, int]
 """Of each change, by its number, the mask of its sectors that are on the disk."""
@@ -70,14 +71,14 @@ class _Start:
 
 
 def check_crashes(
-    open_store: OpenStore | str,
+    open_store: OpenStore | Callable[[Path], WrittenStorage] | str,
     *,
     states: int = 500,
     seed: int = 0,
     has_journal: bool = False,
     progress: Callable[[CrashReport], None] = lambda _: None,
 ) -> CrashReport:
-    """Open a store on this many crash states.
+    """Open a log store, or a Storage with the methods of `WrittenStorage`, on this many crash states.
 
     `open_store` opens the store in a directory, which may not exist yet, as the same node each time. It is a function
     of a module, or its name, `module:function`, because another process must find it, too. `has_journal`: leave out
@@ -124,7 +125,7 @@ class _Explorer:
         self._target = target
         self._recorder = Recorder.of_process(os.getpid())
         self.report = CrashReport()
-        self._open_store = load(target)
+        self._open_store = partial(open_as_log_store, load(target))
         self._home = home
         self._wanted = states
         self._progress = progress
@@ -227,7 +228,7 @@ class _Explorer:
             with closing(store):
                 state = show(store)
                 promises.opening().judge(store.identity, state)
-                batch = next_batch(state, random.Random(self.report.states).randrange)
+                batch = batch_for(store, state, random.Random(self.report.states).randrange)
                 store.commit(batch)
                 expected = state.with_batch(batch)
             with closing(self._open_store(directory / _DIRECTORY)) as store:

@@ -25,8 +25,8 @@ from typing import Any
 
 from pyraft.host.identity import Identity
 from pyraft.host.log.interface import LogStore, Record
+from rafttest.storage.as_log_store import batch_for, open_as_log_store
 from rafttest.storage.model import StoreState, read
-from rafttest.storage.moves import next_batch
 
 OpenStore = Callable[[Path], LogStore]
 
@@ -111,7 +111,7 @@ def try_function(make: Callable[..., object], kind: type, *arguments: object) ->
         made.close()
 
 
-def name_of(open_store: OpenStore) -> str:
+def name_of(open_store: Callable[[Path], object]) -> str:
     """Return the name by which another process finds a function. Raises ValueError if there is none."""
     module, name = open_store.__module__, getattr(open_store, "__qualname__", "<")
     if "<" in name:
@@ -123,7 +123,7 @@ def live(open_store: OpenStore, life: Life, mark: Callable[[Mark], None]) -> Non
     """Live one life."""
     mark(Mark("opening"))
     try:
-        store = open_store(Path(life.directory))
+        store = open_as_log_store(open_store, Path(life.directory))
         state = read(store)
     except Exception as error:
         mark(Mark("failed", problem=f"{type(error).__name__}: {error}"))
@@ -131,7 +131,7 @@ def live(open_store: OpenStore, life: Life, mark: Callable[[Mark], None]) -> Non
     mark(Mark("opened", identity=store.identity, state=state))
     draw = random.Random(life.seed).randrange
     for _ in range(life.batches):
-        batch = next_batch(state, draw)
+        batch = batch_for(store, state, draw)
         mark(Mark("begun", batch=tuple(batch)))
         try:
             store.maintain()

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field, replace
 
 from pyraft.host.identity import Identity
 from pyraft.host.log.interface import Admission, GroupRecord, LogStore, NodesRecord, Record, Write
+from rafttest.storage.as_log_store import NO_IDENTITY
 from rafttest.storage.laws import BrokenLawError, demand
 from rafttest.storage.model import GroupState, StoreState, read
 
@@ -95,7 +96,7 @@ class Promises:
 
     def _judge_identity(self, found: Identity) -> None:
         old = self.identity
-        if old is None:
+        if old is None or old == NO_IDENTITY:
             return
         same = (old.cluster, old.node, old.directory) == (found.cluster, found.node, found.directory)
         demand("identity", same, f"it was {old}, and is {found}")

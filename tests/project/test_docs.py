@@ -36,7 +36,7 @@ CODE = [
     if path.name not in (*HOST_PAGES, "service-parts.md", "tables.md")
     for number, text in enumerate(BLOCK.findall(path.read_text()))
 ]
-FOLLOWED = ("first-service", "backup", "fastapi")
+FOLLOWED = ("first-service", "own-loop", "backup", "fastapi")
 GUIDES = [*sorted((DOCS / "guide").glob("*.md")), *(DOCS / name for name in HOST_PAGES)]
 PROGRAMS = [path for path in GUIDES if path.stem not in FOLLOWED]
 """Pages whose blocks are one program. Tests of their own follow those that are left out."""

@@ -17,7 +17,7 @@ import pytest
 
 ROOT: Final = Path(__file__).parents[2]
 
-OUTER: Final = ("pyraft.aio", "pyraft.host", "pyraft.blocks", "pyraft.admin", "pyraft.service")
+OUTER: Final = ("pyraft.aio", "pyraft.host", "pyraft.io", "pyraft.blocks", "pyraft.admin", "pyraft.service")
 """Packages above the core, from the lowest up. Each may import those before it, by their public names."""
 
 BESIDE: Final = (
@@ -35,6 +35,9 @@ RUN: Final = ("pyraft.__main__", "pyraft.serve_command", "pyraft.examples")
 
 OPEN_MODULES: Final = ("pyraft.host.backup", "pyraft.host.support", "pyraft.admin.support")
 """Public modules within these packages, which those above may import too."""
+
+HOST_PARTS: Final = ("pyraft.host.base.", "pyraft.host.net.", "pyraft.host.identity.", "pyraft.host.log.directory.")
+"""`pyraft.io` is made of these: they know no group and no host."""
 
 STANDARD: Final = sys.stdlib_module_names | {"annotationlib"}
 """What comes with Python; the last with 3.14."""
@@ -170,6 +173,8 @@ def test_what_stands_above_the_core_sees_of_it_what_users_see(module: str) -> No
     wrong = []
     for package, name in imported_names(HOUSE[module]):
         if outer_package(package) == own or package.split(".")[0] == "raftpb":
+            continue
+        if own == "pyraft.io" and f"{package}.".startswith(HOST_PARTS):
             continue
         if package in open_packages:
             if name not in public_names(package):

@@ -1,0 +1,19 @@
+"""A disk and a network for a loop of your own, with `RawNode`, `ReadyLoop` or `pyraft.aio`.
+
+    log = SqliteStorage("node-1.db")
+    node = RawNode(Config(id=1, storage=log))
+    async with Transport(node, group="demo", peers=addresses) as net:
+        async for ready in net.readies(tick_seconds=0.1):
+            log.save(ready)
+            net.send(ready.messages)
+            ...                                # apply
+            node.advance()
+
+docs/guide/own-loop.md is the tutorial. `import pyraft` does not load this package.
+"""
+
+from pyraft.io.log_file import StorageDamagedError, StorageLockedError
+from pyraft.io.storage import SqliteStorage
+from pyraft.io.transport import Transport
+
+__all__ = ["SqliteStorage", "StorageDamagedError", "StorageLockedError", "Transport"]

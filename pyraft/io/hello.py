@@ -1,0 +1,61 @@
+"""The handshake of `Transport`. Its frames are those of `pyraft.host.net.frames`, with bodies of its own.
+
+    HELLO, WELCOME    magic | sender u64 | receiver u64 | longest message u64 | largest snapshot u64 | group, UTF-8
+    REFUSED           the reason, UTF-8
+    MESSAGES          one encoded message
+    PIECE, ARRIVED    a part of an encoded MsgSnap, and its last part
+    PING, PONG        empty
+
+The receiver 0 stands for any. After HELLO and WELCOME both sides send messages.
+"""
+
+from __future__ import annotations
+
+from struct import Struct
+from typing import Final, NamedTuple
+
+from pyraft.host.identity import MAX_ID
+from pyraft.host.net.connection import Connection
+from pyraft.host.net.frames import TEXT_BYTES, FrameError, Kind, encode_frame
+from pyraft.host.net.nodes import PeerRefusedError
+from pyraft.host.net.tls import TlsFiles
+
+_MAGIC: Final = b"pyraft.io 1\n"
+_HEAD: Final = Struct(f"!{len(_MAGIC)}sQQQQ")
+
+
+class Hello(NamedTuple):
+    """What a node says about itself: who it is, and how much it takes."""
+
+    id: int
+    group: str
+    message_bytes: int
+    snapshot_bytes: int
+
+    def frame(self, kind: Kind, to: int) -> bytes:
+        """Return it as a HELLO or a WELCOME for node `to`."""
+        head = _HEAD.pack(_MAGIC, self.id, to, self.message_bytes, self.snapshot_bytes)
+        return encode_frame(kind, head + self.group.encode())
+
+
+async def read_hello(connection: Connection, expected: Kind, me: Hello, tls: TlsFiles | None) -> Hello:
+    """Read who the other side is. Raises FrameError if either side refuses the other, and OSError."""
+    kind, body = await connection.read()
+    if kind == Kind.REFUSED:
+        raise FrameError(f"it refuses this node: {body[:TEXT_BYTES].decode(errors='replace')!a}")
+    if kind != expected or len(body) < _HEAD.size or not body.startswith(_MAGIC):
+        raise FrameError(f"expected the hello of a pyraft.io.Transport, got {body[:20]!a}")
+    _, id, to, message_bytes, snapshot_bytes = _HEAD.unpack_from(body)
+    group = body[_HEAD.size :].decode(errors="replace")
+    if group != me.group:
+        raise FrameError(f"one side is of group {group[:255]!a}, the other of {me.group!a}; check the addresses")
+    if to not in (0, me.id):
+        raise FrameError(f"node {to} was expected at the address of node {me.id}; check the addresses")
+    if id == me.id or not 0 < id <= MAX_ID:
+        raise FrameError(f"a peer of node {me.id} cannot have the id {id}")
+    if tls is not None:
+        try:
+            tls.check_names(connection.certificate_names, id)
+        except PeerRefusedError as refusal:
+            raise FrameError(refusal.text) from None
+    return Hello(id, group, message_bytes, snapshot_bytes)

@@ -1,0 +1,199 @@
+"""Network: the port and the connections of a `Transport`. It knows messages, and no node."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Final
+
+from pyraft.host.net.acceptor import Acceptor
+from pyraft.host.net.connection import Connection
+from pyraft.host.net.frames import HELLO_BYTES, TEXT_BYTES, FrameError, Kind, encode_frame
+from pyraft.host.net.limits import Limits
+from pyraft.host.net.open_ports import _is_loopback
+from pyraft.host.net.problems import describe, report_crash
+from pyraft.host.net.quiet_log import QuietLog
+from pyraft.host.net.tcp import TcpStreams
+from pyraft.host.net.tls import TlsFiles, explain
+from pyraft.io.hello import Hello, read_hello
+from pyraft.io.link import PIECE_BYTES, Link
+from raftpb import DecodeError, Message, MessageType, decode_message
+
+logger = logging.getLogger("pyraft.io")
+
+_FORWARDED: Final = (MessageType.MsgProp, MessageType.MsgReadIndex, MessageType.MsgTransferLeader)
+"""Followers pass these on, so `from_` may name another node than the peer. None of them counts for a quorum."""
+_MOST: Final = 2**62
+
+
+class Network:
+    """`deliver` gets each message that arrives; `report` is as in Link. `addresses` belongs to the caller.
+
+    Without `checks_ids`, `id` need not be that of a node, and any peer may send in any name.
+    """
+
+    def __init__(
+        self,
+        id: int,
+        group: str,
+        addresses: dict[int, str],
+        *,
+        tls: TlsFiles | None,
+        limits: Limits,
+        deliver: Callable[[Message], Awaitable[None]],
+        report: Callable[[Message, bool], None],
+        checks_ids: bool = True,
+    ) -> None:
+        self.log = QuietLog(logger)
+        self._me = Hello(id, group, min(limits.message_bytes, _MOST), min(limits.snapshot_bytes, _MOST))
+        self._addresses = addresses
+        self._tls = tls
+        self._checks_ids = checks_ids
+        self._limits = limits
+        self._deliver = deliver
+        self._report = report
+        self._streams = TcpStreams(tls, limits, log=self.log)
+        self._connections: dict[Connection, None] = {}
+        self._accepted: dict[int, Connection] = {}
+        self._acceptor = Acceptor(self._serve, limits=limits, log=self.log, open_ones=self._connections)
+        self._links: dict[int, Link] = {}
+        """Of the peers with a connection or with messages that wait."""
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    async def start(self, listen: str) -> str:
+        """Listen, and return where. Raises OSError."""
+        address = await self._acceptor.start(listen, self._streams)
+        if self._tls is None and not _is_loopback(address):
+            logger.warning(
+                "the port %s is open: it has no TLS, so whoever reaches it can pose as a member, and so read and "
+                "change all data. Run `pyraft secret`, and give each Transport tls=Secret(...)",
+                address,
+            )
+        return address
+
+    async def close(self) -> None:
+        """Stop listening, and hang up on everybody."""
+        await self._acceptor.close()
+        while self._tasks:
+            for task in self._tasks:
+                task.cancel()
+            await asyncio.wait(self._tasks)
+        for connection in list(self._connections):
+            connection.end(ConnectionResetError("hung up"))
+            await connection.wait_ended()
+
+    def send(self, m: Message) -> None:
+        """Queue `m` for its receiver."""
+        link = self._link(m.to)
+        link.put(m)
+        if not link.is_sending:
+            link.is_sending = True
+            self._spawn(self._send_all(link))
+
+    def hang_up(self, id: int) -> None:
+        """Close the connections with node `id`, once what is queued now is written."""
+        if link := self._links.get(id):
+            for connection in link.connections:
+                asyncio.get_running_loop().call_soon(link.hang_up, connection)
+
+    def _link(self, id: int) -> Link:
+        if id not in self._links:
+            self._links[id] = Link(id, self._limits, self.log, self._dial, self._report)
+        return self._links[id]
+
+    def _forget_if_idle(self, link: Link) -> None:
+        if not link.connections and not link.is_sending and self._links.get(link.id) is link:
+            del self._links[link.id]
+
+    def _spawn(self, work: Coroutine[None, None, None]) -> None:
+        task = asyncio.ensure_future(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        task.add_done_callback(report_crash)
+
+    async def _send_all(self, link: Link) -> None:
+        await link.send_all()
+        self._forget_if_idle(link)
+
+    # -- one connection
+
+    async def _dial(self, link: Link) -> None:
+        """Connect to a peer. Raises OSError and FrameError."""
+        address = self._addresses.get(link.id)
+        if address is None:
+            raise ConnectionError("its address is unknown, and it has not connected; call add_peer()")
+        connection = Connection(self._limits, HELLO_BYTES, self._connections)
+        try:
+            async with asyncio.timeout(2 * self._limits.handshake_seconds):
+                await connection.open(self._streams.connect(address, lambda: connection))
+                connection.write(self._me.frame(Kind.HELLO, link.id if self._checks_ids else 0))
+                peer = await read_hello(connection, Kind.WELCOME, self._me, self._tls)
+            if self._checks_ids and peer.id != link.id:
+                raise FrameError(f"node {peer.id} answers at {address}; check the addresses")
+        except BaseException as error:
+            connection.end(ConnectionResetError("hung up"))
+            if isinstance(error, OSError):
+                raise ConnectionError(f"{address}: {describe(explain(error, self._tls is not None))}") from error
+            raise
+        link.attach(connection, peer)
+        self._spawn(self._receive(connection, link))
+
+    async def _serve(self, connection: Connection, place: str) -> None:
+        """Shake hands with whoever has connected, and take its messages."""
+        try:
+            async with asyncio.timeout(self._limits.handshake_seconds):
+                peer = await read_hello(connection, Kind.HELLO, self._me, self._tls)
+            if peer.id not in self._accepted and len(self._accepted) >= self._limits.connections:
+                raise FrameError(f"{len(self._accepted)} connections are open already; raise Limits.connections")
+        except (OSError, FrameError) as error:
+            self.log.warn(0, f"no connection with {place}: {describe(error)}")
+            connection.finish(encode_frame(Kind.REFUSED, describe(error).encode()[:TEXT_BYTES]))
+            await connection.wait_ended()  # until then it counts against the limit for strangers
+            return
+        self._acceptor.admit()
+        if older := self._accepted.get(peer.id):
+            older.end(ConnectionResetError("a newer connection has taken its place"))
+        self._accepted[peer.id] = connection
+        connection.write(self._me.frame(Kind.WELCOME, peer.id))
+        link = self._link(peer.id)
+        link.attach(connection, peer)
+        try:
+            await self._receive(connection, link)
+        finally:
+            if self._accepted.get(peer.id) is connection:
+                del self._accepted[peer.id]
+
+    async def _receive(self, connection: Connection, link: Link) -> None:
+        """Deliver the messages of a connection until it ends."""
+        connection.allow(1 + max(self._me.message_bytes, PIECE_BYTES))
+        connection.keep_alive(asks=True)
+        pieces = bytearray()
+        try:
+            while True:
+                kind, body = await connection.read()
+                if kind == Kind.PING and connection.is_writable:
+                    connection.write(encode_frame(Kind.PONG))
+                elif kind == Kind.MESSAGES:
+                    await self._take(body, link.id)
+                elif kind in (Kind.PIECE, Kind.ARRIVED):
+                    pieces += body
+                    if len(pieces) > self._me.snapshot_bytes + PIECE_BYTES:
+                        raise FrameError(f"expected a snapshot of at most {self._me.snapshot_bytes} bytes, got more")
+                    if kind == Kind.ARRIVED:
+                        body, pieces = bytes(pieces), bytearray()
+                        await self._take(body, link.id)
+        except (FrameError, DecodeError) as error:
+            self.log.warn(link.id, f"hung up on node {link.id}: {error}")
+        except OSError:
+            pass  # the next message dials again, and is reported if that fails
+        finally:
+            connection.end(ConnectionResetError("hung up"))
+            link.detach(connection)
+            self._forget_if_idle(link)
+
+    async def _take(self, data: bytes, sender: int) -> None:
+        m = decode_message(data)
+        if self._checks_ids and m.from_ != sender and m.type not in _FORWARDED:
+            raise FrameError(f"it has sent a {m.type.name} in the name of node {m.from_}")
+        await self._deliver(m)

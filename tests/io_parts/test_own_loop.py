@@ -1,0 +1,122 @@
+"""docs/guide/own-loop.md, by its own text."""
+
+import os
+import re
+import signal
+import socket
+import subprocess
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+from threading import Event
+
+import pytest
+
+from pyraft.processes import free_ports
+
+PAGE = (Path(__file__).parents[2] / "docs" / "guide" / "own-loop.md").read_text()
+NODE, WITH_AIO = re.findall(r"^```python\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
+SHELL = "".join(re.findall(r"^```sh\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL))
+MISTYPED = [b"", b"set", b"set a", b"get", b"add", b"add x", b"add 0", b"remove -1", b"add " + b"9" * 5000, b"\xff a"]
+
+
+def at(text, base):
+    return text.replace("7100", str(base)).replace("8100", str(base + 10))
+
+
+def test_the_node_is_short():
+    assert len(NODE.splitlines()) <= 60
+    assert max(map(len, NODE.splitlines())) <= 110
+    assert ";" not in NODE
+
+
+@pytest.mark.long
+def test_the_commands_print_what_the_page_says(tmp_path):
+    base = free_ports(20)[0]
+    logged = "import logging; logging.basicConfig(level=logging.INFO)\n"
+    (tmp_path / "node.py").write_text(logged + at(NODE, base))
+    script = re.sub(r"^(retry|ask)(.*?) +# (.*)$", r'echo "$(\1\2) == "', at(SHELL, base), flags=re.MULTILINE)
+    environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    with subprocess.Popen(
+        ["bash", "-c", script], cwd=tmp_path, env=environment, stdout=subprocess.PIPE, text=True, start_new_session=True
+    ) as shell:
+        try:
+            output = shell.communicate(timeout=120)[0]
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(shell.pid, signal.SIGKILL)
+    assert re.findall(r"^(.*) == $", output, re.MULTILINE) == re.findall(r"  # (.*)", SHELL)
+    assert "restored a snapshot" in (tmp_path / "node-4.log").read_text()
+    assert not any("Traceback" in log.read_text() for log in tmp_path.glob("*.log"))
+
+
+def ask(port, command):
+    with suppress(OSError), socket.create_connection(("127.0.0.1", port), 10) as end, end.makefile("rb") as answer:
+        end.sendall(command + b"\n")
+        return answer.readline()
+    return b""
+
+
+def retry(port, command):
+    deadline = time.monotonic() + 60
+    while not (answer := ask(port, command)).startswith(b"ok"):
+        assert time.monotonic() < deadline, answer
+        time.sleep(0.05)
+    return answer
+
+
+def with_aio():
+    text = NODE[: NODE.index("node = RawNode")] + WITH_AIO + NODE[NODE.index("net = Transport") :]
+    return text.replace("node.propose", "await node.propose").replace("        net.wake()\n", "")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("text", [NODE, with_aio()], ids=["RawNode", "aio"])
+def test_nothing_acknowledged_is_lost_when_all_are_killed_under_load(text, tmp_path):
+    base = free_ports(20)[0]
+    (tmp_path / "node.py").write_text(at(text, base).replace("tick_seconds=0.1", "tick_seconds=0.04"))
+    ports, nodes, acknowledged, stop = [base + 11, base + 12, base + 13], [], [], Event()
+
+    def start():
+        nodes[:] = [subprocess.Popen([sys.executable, "node.py", id], cwd=tmp_path) for id in "123"]
+
+    def kill():
+        for node in nodes:
+            node.kill()
+        for node in nodes:
+            node.wait()
+
+    def write(client):
+        number = 0
+        while not stop.is_set():
+            number += 1
+            key = b"%d-%d" % (client, number)
+            if ask(ports[client % 3], b"set %s %s" % (key, key)).startswith(b"ok"):
+                acknowledged.append(key)
+            else:
+                time.sleep(0.02)
+
+    with ThreadPoolExecutor(6) as pool:
+        try:
+            start()
+            retry(ports[0], b"get a")
+            for command in (*MISTYPED, b"x" * 100):
+                assert ask(ports[0], command).startswith(b"error: ValueError") or command == b"\xff a"
+            clients = [pool.submit(write, client) for client in range(6)]
+            deadline = time.monotonic() + 60
+            while len(acknowledged) < 100:
+                assert time.monotonic() < deadline
+                time.sleep(0.01)
+            assert [node.poll() for node in nodes] == [None] * 3
+            kill()
+            stop.set()
+            for client in clients:
+                client.result()
+            start()
+            found = pool.map(lambda n: retry(ports[n % 3], b"get " + acknowledged[n]), range(len(acknowledged)))
+            assert list(found) == [b"ok %s\n" % key for key in acknowledged]
+        finally:
+            stop.set()
+            kill()

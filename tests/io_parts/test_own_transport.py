@@ -1,0 +1,309 @@
+"""pyraft.io.Transport, by the ten rules of docs/transport.md. All ports are the tests' own, on loopback."""
+
+import asyncio
+import functools
+import os
+from contextlib import AsyncExitStack
+
+import pytest
+import trustme
+from certificates import files
+
+from pyraft import Config, Duties, MemoryStorage, MisuseError, Peer, RawNode, ReadyLoop, SnapshotStatus
+from pyraft.host import Limits, Secret
+from pyraft.host.net.frames import Kind, encode_frame
+from pyraft.io import SqliteStorage, Transport, network
+from pyraft.io.hello import Hello
+from raftpb import ConfState, Entry, Message, MessageType, Snapshot, SnapshotMetadata, encode_message
+from raftpb.message import LOCAL_APPEND_THREAD
+
+
+class Spy:
+    """Stands in for a node, and notes what the transport tells it."""
+
+    def __init__(self, id):
+        self.raw = RawNode(Config(id=id, storage=MemoryStorage()))
+        self.got, self.unreachable, self.outcomes = [], [], []
+        self.step, self.report_unreachable = self.got.append, self.unreachable.append
+
+    def report_snapshot(self, id, outcome):
+        self.outcomes.append(outcome)
+
+
+@pytest.fixture
+def start():
+    async def start(node, *peers, group="g", **options):
+        node = Spy(node) if isinstance(node, int) else node
+        addresses = {peer._id: peer.address for peer in peers}
+        net = Transport(node, group=group, listen="127.0.0.1:0", peers=addresses, **options)
+        return node, await start.stack.enter_async_context(net)
+
+    start.stack = AsyncExitStack()
+    return start
+
+
+def in_loop(test):
+    @functools.wraps(test)
+    def run(start, **given):
+        async def main():
+            async with start.stack, asyncio.timeout(30):
+                await test(start, **given)
+
+        asyncio.run(main())
+
+    return run
+
+
+async def until(holds):
+    while not holds():
+        await asyncio.sleep(0.002)
+
+
+def beat(to=2, from_=1, context=b""):
+    return Message(MessageType.MsgHeartbeat, to, from_, 1, context=context)
+
+
+def snap(size):
+    return Message(MessageType.MsgSnap, 2, 1, 1, snapshot=Snapshot(bytes(size), SnapshotMetadata(ConfState([2]), 5, 1)))
+
+
+@in_loop
+async def test_1_nothing_is_confirmed_before_it_is_saved(start):
+    with SqliteStorage(":memory:") as log:
+        node, net = await start(RawNode(Config(id=2, storage=log)))
+        for m in (
+            Message(MessageType.MsgVote, 2, 1, 1),
+            Message(MessageType.MsgApp, 2, 1, 1, entries=[Entry(term=1, index=1)]),
+        ):
+            node.step(m)
+            ready = node.ready()
+            with pytest.raises(MisuseError, match="before send"):
+                net.send(ready.messages)
+            log.save(ready)
+            net.send(ready.messages)
+            node.advance()
+
+
+@in_loop
+async def test_2_the_queue_of_a_slow_peer_is_bounded_and_holds_up_nobody(start):
+    fast, other = await start(3)
+    writers = []
+    async with await asyncio.start_server(lambda _, writer: writers.append(writer), "127.0.0.1", 0) as silent:
+        one, net = await start(1, other, limits=Limits(queued_messages=5))
+        net.add_peer(2, f"127.0.0.1:{silent.sockets[0].getsockname()[1]}")
+        net.send([beat()] * 8 + [beat(3)])
+        await until(lambda: fast.got and writers)
+        assert one.unreachable == [2] * 3
+        writers[0].close()
+
+
+@in_loop
+async def test_3_lost_messages_are_reported_and_wake_the_loop(start, caplog):
+    _, other = await start(2)
+    one, net = await start(1, other)
+    net.remove_peer(2)
+    net.send([beat()])
+    await net.wait()
+    assert one.unreachable == [2]
+    assert "call add_peer()" in caplog.text
+
+
+@in_loop
+async def test_4_each_snapshot_has_an_outcome_and_may_be_larger_than_a_frame(start, caplog):
+    two, other = await start(2, limits=Limits(message_bytes=1000, snapshot_bytes=2**21))
+    one, net = await start(1, other)
+    for count, m in enumerate((snap(2**21), snap(2**21 + 1), snap(2**21 + 1)), 1):
+        net.send([m])
+        await until(lambda: len(one.outcomes) == count)  # noqa: B023
+    await until(lambda: two.got)
+    assert two.got == [snap(2**21)]
+    assert caplog.text.count("start it with a higher Limits.snapshot_bytes") == 1
+    net.remove_peer(2)
+    await other.close()
+    await until(lambda: not net._network._links)
+    net.send([snap(1)])
+    await until(lambda: len(one.outcomes) == 4)
+    assert one.outcomes == [SnapshotStatus.SnapshotFinish] + [SnapshotStatus.SnapshotFailure] * 3
+
+
+@in_loop
+async def test_5_the_order_is_kept_but_a_snapshot_holds_up_no_heartbeat(start):
+    two, other = await start(2)
+    _, net = await start(1, other)
+    messages = [beat(context=b"%d" % number) for number in range(500)]
+    net.send([snap(2**21), *messages])
+    await until(lambda: len(two.got) == 501)
+    assert two.got == [*messages, snap(2**21)]
+
+
+@in_loop
+async def test_6_nothing_is_sent_again_over_a_new_connection(start):
+    two, other = await start(2)
+    _, net = await start(1, other)
+    net.send([beat(context=b"a")])
+    await until(lambda: two.got)
+    other.remove_peer(1)
+    await until(lambda: not net._network._links)
+    net.send([beat(context=b"b")])
+    await until(lambda: len(two.got) > 1)
+    assert [m.context for m in two.got] == [b"a", b"b"]
+
+
+@in_loop
+async def test_7_a_message_that_step_refuses_stops_nothing(start):
+    node, other = await start(RawNode(Config(id=2, storage=MemoryStorage())))
+    _, net = await start(1, other)
+    net.send([Message(MessageType.MsgHup, 2, 1), beat()])
+    await until(lambda: node.basic_status().soft_state.leader == 1)
+    assert node.status().anomalies.refused_messages == 1
+
+
+@pytest.mark.parametrize(
+    ("wrong", "text"),
+    [
+        ("group", "of group 'other'"),
+        ("address", "node 3 was expected at the address of node 2"),
+        ("certificate", "expected a certificate for node-1"),
+        ("no TLS", "does not speak TLS"),
+        ("from_", "in the name of node 3"),
+    ],
+)
+@in_loop
+async def test_8_a_peer_is_who_it_says(start, wrong, text, tmp_path, caplog):
+    authority = trustme.CA()
+    two, other = await start(2, tls=files(tmp_path, "node-2", authority))
+    tls = None if wrong == "no TLS" else files(tmp_path, "node-3" if wrong == "certificate" else "node-1", authority)
+    _, net = await start(1, other, tls=tls, group="other" if wrong == "group" else "g")
+    net.add_peer(3, other.address)
+    net.send([beat(3 if wrong == "address" else 2, 3 if wrong == "from_" else 1)])
+    await until(lambda: text in caplog.text)
+    assert two.got == []
+
+
+@in_loop
+async def test_8_forwarded_requests_pass_and_a_joiner_answers_a_leader_without_its_address(start):
+    secret = Secret(Secret.generate())
+    two, joiner = await start(2, tls=secret)
+    one, net = await start(1, joiner, tls=secret)
+    kinds = (MessageType.MsgProp, MessageType.MsgReadIndex, MessageType.MsgTransferLeader)
+    net.send([Message(kind, 2, 3) for kind in kinds])
+    await until(lambda: len(two.got) == 3)
+    joiner.send([beat(1, 2)])
+    await until(lambda: one.got == [beat(1, 2)])
+
+
+HELLO = Hello(1, "g", 1000, 1000).frame(Kind.HELLO, 2)
+
+
+@pytest.mark.parametrize(
+    ("data", "text"),
+    [
+        (encode_frame(Kind.HELLO, bytes(5000))[:20], "a frame of 1 to 4096 bytes"),
+        (HELLO + b"\x7f\xff\xff\xff" + bytes(5), "a frame of 1 to"),
+        (HELLO + encode_frame(Kind.MESSAGES, encode_message(beat()))[:-1] + b"\x7f", "damaged on its way"),
+        (HELLO + encode_frame(Kind.MESSAGES, b"\xff"), "hung up on node 1"),
+        (HELLO + encode_frame(Kind.PIECE, bytes(2**18)) * 2, "a snapshot of at most 1000 bytes"),
+        (b"", "no answer in time"),
+    ],
+    ids=["long hello", "long frame", "checksum", "no message", "long snapshot", "silence"],
+)
+@in_loop
+async def test_9_frames_are_limited_and_checked(start, data, text, caplog):
+    two, net = await start(2, limits=Limits(snapshot_bytes=1000, handshake_seconds=5 if data else 0.05))
+    _, writer = await asyncio.open_connection(*net.address.split(":"))
+    writer.write(data)
+    await until(lambda: text in caplog.text)
+    writer.close()
+    assert two.got == []
+
+
+@in_loop
+async def test_9_a_message_that_the_peer_would_not_take_is_reported(start, caplog):
+    two, other = await start(2, limits=Limits(message_bytes=100))
+    one, net = await start(1, other)
+    net.send([beat(context=bytes(200)), beat()])
+    await until(lambda: two.got)
+    assert (one.unreachable, two.got) == ([2], [beat()])
+    assert "Limits.message_bytes" in caplog.text
+
+
+@in_loop
+async def test_10_local_messages_are_refused(start):
+    _, net = await start(1)
+    for m in (Message(MessageType.MsgStorageAppend, LOCAL_APPEND_THREAD, 1), beat(1)):
+        with pytest.raises(MisuseError, match="stays in this process"):
+            net.send([beat(), m])
+    assert not net._network._links
+
+
+@in_loop
+async def test_a_port_beyond_loopback_without_tls_is_logged(start, caplog, monkeypatch):
+    await start(1)
+    assert not caplog.text
+    monkeypatch.setattr(network, "_is_loopback", lambda _: False)
+    await start(2, tls=Secret(Secret.generate()))
+    await start(3)
+    assert caplog.text.count("is open: it has no TLS") == 1
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+@in_loop
+async def test_a_forked_child_has_neither_the_port_nor_the_connections(start):
+    two, other = await start(2)
+    _, net = await start(1, other)
+    net.send([beat()])
+    await until(lambda: two.got)
+    fds = [one._transport.get_extra_info("socket").fileno() for one in net._network._connections]
+    fds.append(net._network._acceptor._server._socket.fileno())
+    if (child := os.fork()) == 0:
+        os._exit(0 if all(os.path.samestat(os.fstat(fd), os.stat(os.devnull)) for fd in fds) else 1)
+    assert os.waitpid(child, 0)[1] == 0
+
+
+@in_loop
+async def test_it_serves_a_ready_loop(start):
+    class Sending(Duties):
+        def channel(self, to):
+            return self.net.send
+
+        def apply(self, entries):
+            self.last = entries[-1].data
+
+    loop, duties, nets = ReadyLoop(), [Sending(), Sending()], []
+    for id, one in zip((2, 1), duties, strict=True):
+        node = RawNode(Config(id=id, storage=(log := MemoryStorage())))
+        node.bootstrap([Peer(1), Peer(2)])
+        _, one.net = await start(loop.add(node, log, one), *nets)
+        one.last = None
+        nets.append(one.net)
+    loop.run()
+    node.campaign()
+    while any(one.last is None for one in duties):
+        loop.run()
+        await nets[0].wait(0.005)
+    assert node.basic_status().soft_state.leader == 1
+
+
+@pytest.mark.parametrize(
+    ("error", "options"),
+    [
+        (TypeError, {"node": None}),
+        (TypeError, {"group": 1}),
+        (ValueError, {"group": ""}),
+        (TypeError, {"peers": {"2": "127.0.0.1:1"}}),
+        (ValueError, {"peers": {0: "127.0.0.1:1"}}),
+        (ValueError, {"peers": {2: "no port"}}),
+        (TypeError, {"peers": {2: ("127.0.0.1", 1)}}),
+        (ValueError, {"listen": None}),
+        (TypeError, {"tls": "a secret"}),
+        (TypeError, {"limits": 5}),
+    ],
+)
+def test_bad_arguments_are_refused(error, options):
+    with pytest.raises(error):
+        Transport(**{"node": Spy(1), "group": "g", "listen": "127.0.0.1:0", **options})
+
+
+def test_it_sends_only_while_it_runs():
+    with pytest.raises(MisuseError, match="async with"):
+        Transport(Spy(1), group="g", listen="127.0.0.1:0").send([])

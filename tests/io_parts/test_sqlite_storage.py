@@ -1,0 +1,256 @@
+"""pyraft.io.SqliteStorage, by the rules of docs/storage.md."""
+
+import os
+import shutil
+import sqlite3
+import subprocess
+import sys
+from contextlib import ExitStack, closing
+from dataclasses import replace
+from threading import Event, Thread
+
+import pytest
+from hypothesis import settings
+
+from pyraft import (
+    NO_LIMIT,
+    Config,
+    Duties,
+    MisuseError,
+    Peer,
+    RawNode,
+    Ready,
+    ReadyLoop,
+    SnapshotOutOfDateError,
+    StorageError,
+    UnavailableError,
+)
+from pyraft.io import SqliteStorage, StorageDamagedError, StorageLockedError
+from raftpb import ConfState, Entry, EntryType, HardState, Message, MessageType, Snapshot, SnapshotMetadata
+from raftpb import decode_change as decode
+from raftpb.codec import encode_hard_state, encode_snapshot
+from rafttest.storage import CrashError, check_crashes, check_storage
+
+needs_recorder = pytest.mark.skipif(shutil.which("cc") is None or sys.platform != "linux", reason="needs Linux and cc")
+
+
+def entries(first, last, term=1):
+    return [Entry(EntryType.EntryNormal, term, index, b"value %d" % index) for index in range(first, last + 1)]
+
+
+def fill(log):
+    log.save(Ready(entries=entries(1, 5), hard_state=HardState(1, 1, 4), must_sync=True))
+    log.keep_snapshot(3, ConfState([1]), b"the state", keep=1)
+
+
+class Keeping(SqliteStorage):
+    def keep_snapshot(self, index, conf_state, data):
+        super().keep_snapshot(index, conf_state, data, keep=index % 3)
+
+
+class NeverSyncs(SqliteStorage):
+    def save(self, ready):
+        super().save(Ready(None, ready.hard_state, ready.entries, ready.snapshot, must_sync=False))
+
+
+def open_keeping(directory):
+    return Keeping(directory / "raft.db")
+
+
+def open_without_sync(directory):
+    return NeverSyncs(directory / "raft.db")
+
+
+def test_the_core_reads_what_was_written():
+    with ExitStack() as stack:
+        options = settings(max_examples=10, deadline=None, database=None, derandomize=True)
+        check_storage(lambda: stack.enter_context(Keeping(":memory:")), options)
+
+
+@pytest.mark.long
+@needs_recorder
+def test_it_survives_power_failures_and_a_missing_sync_is_found():
+    assert check_crashes(open_keeping, states=300).states == 300
+    with pytest.raises(CrashError, match="were not synced, and were lost"):
+        check_crashes(open_without_sync, states=300)
+
+
+def test_it_syncs_only_when_asked(tmp_path):
+    with SqliteStorage(tmp_path / "log") as log:
+        for must_sync, level in ((False, 1), (True, 2)):
+            log.save(Ready(hard_state=HardState(1, 0, 0), must_sync=must_sync))
+            assert log._file._db.execute("PRAGMA synchronous").fetchone() == (level,)
+
+
+def test_the_write_ahead_log_does_not_grow_for_ever(tmp_path):
+    with SqliteStorage(tmp_path / "log") as log:
+        for index in range(1, 21):
+            log.save(Ready(entries=[Entry(EntryType.EntryNormal, 1, index, bytes(2**20))]))
+        assert (tmp_path / "log-wal").stat().st_size < 8 * 2**20
+
+
+def test_a_file_of_the_released_example_opens(tmp_path):
+    snapshot = Snapshot(b"old", SnapshotMetadata(ConfState([1]), 2, 1))
+    with closing(sqlite3.connect(tmp_path / "log")) as db:
+        db.executescript(
+            "PRAGMA journal_mode = WAL; CREATE TABLE state (name TEXT PRIMARY KEY, value BLOB NOT NULL);"
+            "CREATE TABLE entry (idx INTEGER PRIMARY KEY, term INTEGER NOT NULL, type INTEGER NOT NULL, data BLOB);"
+        )
+        db.executemany("INSERT INTO entry VALUES (?, 1, 0, ?)", [(e.index, e.data) for e in entries(3, 4)])
+        state = [("snapshot", encode_snapshot(snapshot)), ("hard state", encode_hard_state(HardState(1, 1, 3)))]
+        db.executemany("INSERT INTO state VALUES (?, ?)", state)
+        db.commit()
+    for _ in range(2):
+        with SqliteStorage(tmp_path / "log") as log:
+            assert (log.snapshot(), log.initial_state()[0]) == (snapshot, HardState(1, 1, 3))
+            assert log.entries(log.first_index(), log.last_index() + 1, NO_LIMIT) == entries(3, 4)
+
+
+@pytest.mark.parametrize(
+    ("damage", "error", "text"),
+    [
+        ("UPDATE entry SET data = x'00' WHERE idx = 4", StorageDamagedError, "checksum of entry 4"),
+        ("UPDATE entry SET data = NULL WHERE idx = 4", StorageDamagedError, "cannot be read"),
+        ("DELETE FROM entry WHERE idx = 5", StorageDamagedError, "entries 3 to 5"),
+        ("UPDATE state SET value = x'' WHERE name = 'hard state'", StorageDamagedError, "hard state"),
+        ("DELETE FROM state WHERE name = 'snapshot'", StorageDamagedError, "snapshot is missing"),
+        ("PRAGMA user_version = 2", StorageError, "has format 2"),
+        ("DROP TABLE entry", StorageError, "another program"),
+    ],
+)
+def test_damage_is_found_at_the_start(damage, error, text, tmp_path):
+    with SqliteStorage(tmp_path / "log") as log:
+        fill(log)
+    with closing(sqlite3.connect(tmp_path / "log", isolation_level=None)) as db:
+        db.execute(damage)
+    for _ in range(2):  # and the lock is given back
+        with pytest.raises(error, match=text):
+            SqliteStorage(tmp_path / "log")
+
+
+def test_damage_in_the_write_ahead_log_is_found(tmp_path):
+    with SqliteStorage(tmp_path / "a" / "log") as log:
+        fill(log)
+        shutil.copytree(tmp_path / "a", tmp_path / "b")
+    wal = tmp_path / "b" / "log-wal"
+    wal.write_bytes(wal.read_bytes().replace(b"value 4", b"value 9"))
+    with pytest.raises(StorageDamagedError, match="log-synced counts"):
+        SqliteStorage(tmp_path / "b" / "log")
+
+
+def test_a_file_has_one_owner(tmp_path):
+    with SqliteStorage(tmp_path / "log"):
+        with pytest.raises(StorageLockedError):
+            SqliteStorage(tmp_path / "log")
+        code = "import pyraft.io; pyraft.io.SqliteStorage('log')"
+        other = subprocess.run([sys.executable, "-c", code], cwd=tmp_path, capture_output=True, text=True, check=False)
+        assert "StorageLockedError" in other.stderr
+    fill(SqliteStorage(tmp_path / "log"))  # never closed, but forgotten
+    assert SqliteStorage(tmp_path / "log").last_index() == 5
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_forked_child_cannot_use_it(tmp_path):
+    with SqliteStorage(tmp_path / "log") as log:
+        if (child := os.fork()) == 0:
+            try:
+                log.close()
+                fill(log)
+            except MisuseError:
+                os._exit(0)
+            finally:
+                os._exit(1)
+        assert os.waitpid(child, 0)[1] == 0
+        fill(log)
+
+
+def test_a_failed_write_ends_all_use(tmp_path):
+    with SqliteStorage(tmp_path / "log") as log:
+        fill(log)
+        log._file._db.execute("PRAGMA max_page_count = 1")
+        with pytest.raises(StorageError, match="full"):
+            log.save(Ready(entries=[Entry(EntryType.EntryNormal, 1, 6, bytes(2**20))], hard_state=HardState(2, 0, 4)))
+        for call in (log.last_index, lambda: log.save(Ready(entries=entries(6, 6)))):
+            with pytest.raises(StorageError, match="a write has failed"):
+                call()
+    with SqliteStorage(tmp_path / "log") as log:
+        assert (log.first_index(), log.last_index(), log.initial_state()[0]) == (3, 5, HardState(1, 1, 4))
+
+
+def test_reads_do_not_wait_for_a_write(tmp_path):
+    with SqliteStorage(tmp_path / "log") as log:
+        fill(log)
+        writing, read = Event(), Event()
+        log._file._db.set_trace_callback(lambda sql: sql == "COMMIT" and (writing.set(), read.wait(20)))
+        writer = Thread(target=log.save, args=[Ready(entries=entries(5, 6, term=2))])
+        writer.start()
+        assert writing.wait(20)
+        seen = log.entries(4, 6, NO_LIMIT)
+        read.set()
+        writer.join()
+        assert (seen, log.term(5)) == (entries(4, 5), 2)
+
+
+def test_bad_input_changes_nothing(tmp_path):
+    with SqliteStorage(tmp_path / "log") as log:
+        fill(log)
+        for error, call in [
+            (TypeError, lambda: log.save([])),
+            (ValueError, lambda: log.save(Ready(entries=entries(7, 7)))),
+            (ValueError, lambda: log.save(Ready(entries=entries(3, 7)))),
+            (ValueError, lambda: log.save(Ready(entries=entries(6, 6, term=0)))),
+            (TypeError, lambda: log.keep_snapshot(4, ConfState([1]), "text")),
+            (ValueError, lambda: log.keep_snapshot(4, ConfState([1]), b"", keep=-1)),
+            (UnavailableError, lambda: log.keep_snapshot(6, ConfState([1]), b"")),
+            (SnapshotOutOfDateError, lambda: log.keep_snapshot(2, ConfState([1]), b"")),
+            (TypeError, lambda: log.make_snapshot(None, b"")),
+            (StorageError, lambda: SqliteStorage(tmp_path)),
+        ]:
+            with pytest.raises(error):
+                call()
+        assert (log.last_index(), log.snapshot().data) == (5, b"the state")
+
+
+def test_a_snapshot_has_the_index_and_the_members_that_were_applied():
+    with SqliteStorage(":memory:") as log:
+        config = Config(id=1, storage=log)
+        node = RawNode(config)
+        node.bootstrap([Peer(1), Peer(2)])
+        log.save(ready := node.ready())
+        for entry in ready.committed_entries:
+            node.apply_conf_change(decode(entry))
+        with pytest.raises(MisuseError, match="after advance"):
+            log.make_snapshot(node, b"early")
+        node.advance()
+        received = Snapshot(b"far", SnapshotMetadata(ConfState([1, 2, 3]), 9, 2))
+        node.step(Message(MessageType.MsgSnap, 1, 2, 2, snapshot=received))  # the node has its members at once
+        assert log.needs_snapshot(node)
+        log.make_snapshot(node, b"two")
+        assert log.snapshot().metadata == SnapshotMetadata(ConfState([1, 2]), 2, 1)
+        log.save(node.ready())
+        node.advance()
+        for one in (node, RawNode(replace(config))):
+            assert not log.needs_snapshot(one, every=0)
+            log.make_snapshot(one, b"nothing new")
+            assert log.snapshot() == received
+
+
+def test_it_serves_a_ready_loop():
+    class Saving(Duties):
+        def persist(self, write):
+            log.save(write)
+            write.finish()
+
+        def apply(self, entries):
+            with pytest.raises(MisuseError, match="within a duty"):
+                log.make_snapshot(driven, b"")
+
+    with SqliteStorage(":memory:") as log:
+        loop, node = ReadyLoop(), RawNode(Config(id=1, storage=log, async_storage_writes=True))
+        node.bootstrap([Peer(1)])
+        driven = loop.add(node, None, Saving())
+        loop.run()
+        node.campaign()
+        loop.run()
+        log.make_snapshot(driven, b"state", keep=1)
+        assert (log.first_index(), log.snapshot().metadata) == (2, SnapshotMetadata(ConfState([1]), 2, 2))
