@@ -12,7 +12,7 @@
 docs/guide/own-loop.md is the tutorial. `import pyraft` does not load this package.
 """
 
-from pyraft.io.log_file import StorageDamagedError, StorageLockedError
+from pyraft.io.errors import StorageDamagedError, StorageLockedError
 from pyraft.io.storage import SqliteStorage
 from pyraft.io.transport import Transport
 

@@ -26,6 +26,7 @@ from pyraft import StorageError
 from pyraft.host.base import forks
 from pyraft.host.base.checksum import crc32
 from pyraft.host.log.directory import make_directory, sync_directory
+from pyraft.io.errors import StorageDamagedError, StorageLockedError
 from raftpb import Entry, EntryType, HardState, Snapshot
 from raftpb.codec import decode_hard_state, decode_snapshot, encode_hard_state, encode_snapshot
 
@@ -45,14 +46,6 @@ _COMMIT_BYTES: Final = 3 * 4096
 """About what a commit adds to the write-ahead log besides its data."""
 _BOUNDS: Final = Struct("!QQQQ")
 _MARK: Final = Struct("!QI")
-
-
-class StorageLockedError(StorageError):
-    """Another SqliteStorage has the file open. Who acts: the operator, who gives each node its own file."""
-
-
-class StorageDamagedError(StorageError):
-    """The file has lost or changed data. Who acts: the operator, who replaces the member by one with a new id."""
 
 
 class Bounds(NamedTuple):
