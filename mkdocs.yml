@@ -31,56 +31,68 @@ validation:
     unrecognized_links: warn
     anchors: warn
 nav:
-  - Start: index.md
-  - Installing: install.md
-  - Guides:
-      - A replicated service: service.md
+  - Start:
+      - Overview: index.md
+      - Installing: install.md
+      - Troubleshooting: troubleshooting.md
+  - A service:
+      - In FastAPI and Flask: guide/fastapi.md
       - Tables and transactions: tables.md
       - Keys, locks and jobs: service-parts.md
-      - In FastAPI and Flask: guide/fastapi.md
-      - Deploying a service: deploying.md
-      - Your first service: guide/first-service.md
-      - Your own loop: guide/own-loop.md
-      - The host: host.md
-      - Slow is not dead: slowness.md
-      - Large and durable state: guide/state.md
-      - Back up and restore: guide/backup.md
-      - Operating a cluster: operating.md
+      - Nodes, clients and commands: service.md
+      - Deploying: deploying.md
       - One secret: secret.md
-      - The admin port: admin.md
+  - The host:
+      - Your first host: guide/first-service.md
+      - Requests, reads and clients: host.md
+      - Members and leaders: members.md
+      - Logs and snapshots: logs.md
+      - Large and durable state: guide/state.md
+      - Threads and forks: threads.md
+      - Slowness and overload: slowness.md
       - A network of your own: streams.md
+  - The core:
+      - Your own loop: guide/own-loop.md
       - The Ready contract: ready.md
-      - Writing a Storage: storage.md
-      - Writing a transport: transport.md
-      - Files and values that you give: input.md
+      - Storage: storage.md
+      - Transport: transport.md
       - Questions: questions.md
-      - From etcd's raft: guide/from-etcd.md
-      - From braft: guide/from-braft.md
-      - From JRaft: guide/from-jraft.md
-      - From floyd: guide/from-floyd.md
-      - From eraft: guide/from-eraft.md
+  - Operating:
+      - The admin port: admin.md
+      - Procedures: operating.md
+      - Back up and restore: guide/backup.md
+      - Metrics: metrics.md
+      - Upgrading: upgrading.md
+      - Converting directories of 0.1: converting.md
+      - Files and values that you give: input.md
+  - The stores:
       - raftexample: raftexample.md
       - Running the store: running-the-store.md
       - Operating the store: operating-the-store.md
-      - Converting old directories: converting.md
       - shardkv: shardkv.md
       - Backups of shardkv: shardkv-backup.md
-      - Recordings of real nodes: recording.md
-      - Upgrading: upgrading.md
-  - How it is made:
-      - Design: design.md
-      - What differs from etcd: differences.md
-      - Mixing with Go: interop.md
-      - The protocol between hosts: wire.md
-      - Speed: performance.md
-      - Tests: testing.md
+  - Testing:
+      - Overview: testing.md
       - Traces: traces.md
       - The simulator: simulator.md
-      - Hosts by seed: host-simulator.md
+      - Simulated hosts: host-simulator.md
       - Laws: laws.md
+      - Recordings: recording.md
       - The viewer: viewer.md
-      - Glossary: glossary.md
+  - Coming from:
+      - etcd's raft: guide/from-etcd.md
+      - Differences from etcd: differences.md
+      - Mixing with Go: interop.md
+      - braft: guide/from-braft.md
+      - JRaft: guide/from-jraft.md
+      - floyd: guide/from-floyd.md
+      - eraft: guide/from-eraft.md
+  - How it is made:
+      - Design: design.md
       - Decisions: decisions/index.md
+      - Performance: performance.md
+      - Protocols and stored formats: wire.md
+      - Glossary: glossary.md
   - API:
       - Public import paths: api/index.md
       - pyraft: api/pyraft.md

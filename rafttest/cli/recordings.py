@@ -141,7 +141,7 @@ class _RecordingSession:
             self.counts.differing += 1
             if player.segment.version == FIRST_VERSION:
                 print(
-                    "Release ae89cbd recorded this segment; docs/upgrading.md lists what the core does otherwise now."
+                    "Release 0.1 recorded this segment; docs/upgrading.md lists what the core does otherwise now."
                 )
         else:
             self.counts.same += 1
