@@ -26,6 +26,7 @@ from pyraft import StorageError
 from pyraft.host.base import forks
 from pyraft.host.base.checksum import crc32
 from pyraft.host.log.directory import make_directory, sync_directory
+from pyraft.host.log.watch import FileWatch
 from pyraft.io.errors import StorageDamagedError, StorageLockedError
 from raftpb import Entry, EntryType, HardState, Snapshot
 from raftpb.codec import decode_hard_state, decode_snapshot, encode_hard_state, encode_snapshot
@@ -72,17 +73,23 @@ class LogFile:
         self._path = path
         self._resources = ExitStack()
         self._mark: int | None = None
+        self._watch: FileWatch | None = None
         self._commits = 0
         self._unmerged = 0
         """About the bytes in the write-ahead log."""
 
-    def open(self) -> Contents:
+    def open(self, create: bool) -> Contents:
         """Lock the file, check all of it, and make durable what was read. Raises StorageError."""
         on_disk = str(self._path) != ":memory:"
         if on_disk:
             self._path = self._path.resolve()  # as SQLite does; all names of the file lead to one lock
             if self._path.is_dir():
                 raise StorageError(f"{self._path} is a directory; expected the name of a file")
+            if not (create or (self._path.exists() and self._path.stat().st_size)):
+                raise StorageError(
+                    f"{self._path} is missing or empty, and this is not the node's first start. Check the path. If the "
+                    "file is lost, replace this member by one with a new id: under its old id it could vote twice"
+                )
             make_directory(self._path.parent)
             self._lock()
         self._db = db = sqlite3.connect(self._path, timeout=0, isolation_level=None, check_same_thread=False)
@@ -113,6 +120,9 @@ class LogFile:
         self.write(contents.bounds, sync=True)
         if on_disk:
             sync_directory(self._path.parent)
+            self._watch = FileWatch(self._path.parent, lambda path, problem: OSError(f"{path} {problem}"))
+            for suffix in ("", "-wal", "-synced"):
+                self._watch.add(self._path.name + suffix)
         return contents
 
     def close(self) -> None:
@@ -130,6 +140,8 @@ class LogFile:
     ) -> None:
         """Write one transaction, after which the log has these `bounds`."""
         db = self._db
+        if self._watch is not None:
+            self._watch.check()
         if self._unmerged > _CHECKPOINT_BYTES:
             db.execute("PRAGMA wal_checkpoint(RESTART)")
             self._unmerged = 0

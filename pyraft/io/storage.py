@@ -19,7 +19,8 @@ from raftpb import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
 
 
 class SqliteStorage:
-    """The log of one node in an SQLite file, which is created if it is missing; `":memory:"` keeps no file.
+    """The log of one node in an SQLite file; `":memory:"` keeps no file. A missing file is created unless `create` is
+    false. Pass True only at the node's first start: a node that has lost its file must not run under its id again.
 
     The snapshot and the entries that are not compacted are in memory, too. So any thread may read, and no read waits
     for the disk. After a failed write every call raises StorageError, until the file is opened again.
@@ -28,7 +29,7 @@ class SqliteStorage:
     StorageError if it cannot be opened for another reason.
     """
 
-    def __init__(self, path: StrPath) -> None:
+    def __init__(self, path: StrPath, *, create: bool = True) -> None:
         self._path = as_path(path, "path")
         self._file = LogFile(self._path)
         self._writing = Lock()
@@ -37,7 +38,7 @@ class SqliteStorage:
         self._problem = ""
         """Why it cannot be used any more."""
         try:
-            bounds, entries, self._hard_state, self._snapshot = self._file.open()
+            bounds, entries, self._hard_state, self._snapshot = self._file.open(create)
         except BaseException as error:
             self._file.close()
             if isinstance(error, OSError | sqlite3.Error):
@@ -112,6 +113,8 @@ class SqliteStorage:
         and what `keep_snapshot` raises.
         """
         index, conf_state = applied_of(node)
+        if index > self.last_index():
+            raise MisuseError(f"entry {index} is applied, but not in {self._path}; call save(ready) for every Ready")
         if index > self.snapshot().metadata.index:
             self.keep_snapshot(index, conf_state, data, keep)
 

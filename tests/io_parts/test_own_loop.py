@@ -79,8 +79,8 @@ def test_nothing_acknowledged_is_lost_when_all_are_killed_under_load(text, tmp_p
     (tmp_path / "node.py").write_text(at(text, base).replace("tick_seconds=0.1", "tick_seconds=0.04"))
     ports, nodes, acknowledged, stop = [base + 11, base + 12, base + 13], [], [], Event()
 
-    def start():
-        nodes[:] = [subprocess.Popen([sys.executable, "node.py", id], cwd=tmp_path) for id in "123"]
+    def start(*more):
+        nodes[:] = [subprocess.Popen([sys.executable, "node.py", id, *more], cwd=tmp_path) for id in "123"]
 
     def kill():
         for node in nodes:
@@ -100,7 +100,7 @@ def test_nothing_acknowledged_is_lost_when_all_are_killed_under_load(text, tmp_p
 
     with ThreadPoolExecutor(6) as pool:
         try:
-            start()
+            start("new")
             retry(ports[0], b"get a")
             for command in (*MISTYPED, b"x" * 100):
                 assert ask(ports[0], command).startswith(b"error: ValueError") or command == b"\xff a"

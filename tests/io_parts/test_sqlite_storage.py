@@ -254,3 +254,30 @@ def test_it_serves_a_ready_loop():
         loop.run()
         log.make_snapshot(driven, b"state", keep=1)
         assert (log.first_index(), log.snapshot().metadata) == (2, SnapshotMetadata(ConfState([1]), 2, 2))
+
+
+@pytest.mark.parametrize("suffix", ["", "-wal", "-synced"])
+def test_nothing_is_saved_to_a_file_that_was_deleted(suffix, tmp_path):
+    with SqliteStorage(tmp_path / "log") as log:
+        fill(log)
+        (tmp_path / f"log{suffix}").unlink()
+        with pytest.raises(StorageError, match="was deleted or renamed while it was in use"):
+            log.save(Ready(entries=entries(6, 6)))
+
+
+def test_a_lost_file_is_not_taken_for_a_new_one(tmp_path):
+    with pytest.raises(StorageError, match="one with a new id"):
+        SqliteStorage(tmp_path / "log", create=False)
+    assert list(tmp_path.iterdir()) == []
+    SqliteStorage(tmp_path / "log").close()
+    SqliteStorage(tmp_path / "log", create=False).close()
+
+
+def test_a_snapshot_of_what_was_not_saved_names_the_forgotten_call():
+    with SqliteStorage(":memory:") as log:
+        node = RawNode(Config(id=1, storage=log))
+        node.bootstrap([Peer(1)])
+        node.apply_conf_change(decode(node.ready().committed_entries[0]))
+        node.advance()
+        with pytest.raises(MisuseError, match="call save"):
+            log.make_snapshot(node, b"")

@@ -36,7 +36,13 @@ RUN: Final = ("pyraft.__main__", "pyraft.serve_command", "pyraft.examples")
 OPEN_MODULES: Final = ("pyraft.host.backup", "pyraft.host.support", "pyraft.admin.support")
 """Public modules within these packages, which those above may import too."""
 
-HOST_PARTS: Final = ("pyraft.host.base.", "pyraft.host.net.", "pyraft.host.identity.", "pyraft.host.log.directory.")
+HOST_PARTS: Final = (
+    "pyraft.host.base.",
+    "pyraft.host.net.",
+    "pyraft.host.identity.",
+    "pyraft.host.log.directory.",
+    "pyraft.host.log.watch.",
+)
 """`pyraft.io` is made of these: they know no group and no host."""
 
 STANDARD: Final = sys.stdlib_module_names | {"annotationlib"}
