@@ -140,9 +140,7 @@ class _RecordingSession:
         if difference is not None or lines:
             self.counts.differing += 1
             if player.segment.version == FIRST_VERSION:
-                print(
-                    "Release 0.1 recorded this segment; docs/upgrading.md lists what the core does otherwise now."
-                )
+                print("Release 0.1 recorded this segment; docs/upgrading.md lists what the core does otherwise now.")
         else:
             self.counts.same += 1
             if player.is_at_end():

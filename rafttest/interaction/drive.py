@@ -8,6 +8,7 @@ Source: etcd rafttest/interaction_env_handler_*.go of those names; read-index is
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from pyraft.errors import MisuseError, ReadDroppedError
@@ -59,6 +60,8 @@ def propose(cluster: InteractionCluster, command: Command) -> None:
 def propose_conf_change(cluster: InteractionCluster, command: Command) -> None:
     """Propose a membership change; without steps, leave a joint configuration."""
     node = cluster.node(command.words()[0])
+    if steps := [word for word in command.words()[1:] if re.fullmatch(r"[vlru]\d+", word)]:
+        raise CommandError(f"write the steps, such as {steps[0]}, on the line after the command")
     v1 = False
     transition = TRANSITION_AUTO
     for argument in command.arguments:

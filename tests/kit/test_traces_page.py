@@ -82,3 +82,10 @@ def test_without_a_similar_name_the_error_shows_what_there_is():
 def test_the_usage_decides_what_is_accepted(usage, shape):
     spec = declare(print, usage, "Print.")
     assert (spec.min_words, spec.max_words, spec.options) == (shape.min_words, shape.max_words, shape.options)
+
+
+def test_a_step_on_the_line_of_its_command_is_not_ignored():
+    environment = InteractionEnv()
+    environment.handle("add-nodes 1 voters=(1) index=2")
+    with pytest.raises(CommandError, match="v4, on the line after"):
+        environment.handle("propose-conf-change 1 v4")
