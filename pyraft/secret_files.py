@@ -50,8 +50,8 @@ def _check(path: str, found: os.stat_result) -> None:
         return
     if mode & stat.S_IWOTH:
         raise ValueError(f"{path} has secrets, and every user may change it (mode {mode:04o}): chmod 600 {path}")
-    if (path, mode) not in _warned:
-        _warned.add((path, mode))
+    if (key := (os.path.abspath(path), mode)) not in _warned:
+        _warned.add(key)
         name = printable(path)
         logger.warning("%s has secrets, and is open to other users (mode %04o): chmod 600 %s", name, mode, name)
 
