@@ -204,7 +204,7 @@ class Site(ABC):
             if self.is_listening or self.is_closing:
                 return
             await self.server.close()  # a cancelled call may have left it in any state
-            tls = self.world.client_tls
+            tls = self.host.options.tls
             if self.machine(first) is None:
                 await self.server.start(self.client_address, tls)
             else:
