@@ -45,6 +45,7 @@ from raftpb.enums import (
     MSG_VOTE_RESP,
     MessageType,
 )
+from raftpb.errors import with_cause
 from raftpb.message import LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, Entry, Message, Snapshot
 
 MAX_POSITION: Final = 2**62 - 1
@@ -165,7 +166,9 @@ def _check_conf_change(entry: Entry, reason: InvalidReason) -> None:
     try:
         conf_change_of(entry)
     except DecodeError as error:
-        raise InvalidMessageError(reason, f"{entry.type} whose data is none: {error.detail}") from error
+        raise with_cause(
+            InvalidMessageError(reason, f"{entry.type} whose data is none: {error.detail}"), error
+        ) from error
 
 
 def _check_proposal(m: Message) -> None:
@@ -231,7 +234,9 @@ def _check_snapshot(m: Message) -> None:
     try:
         check_conf_state(metadata.conf_state)
     except ConfChangeError as error:
-        raise InvalidMessageError(InvalidReason.BAD_SNAPSHOT, f"its configuration is impossible: {error}") from error
+        raise with_cause(
+            InvalidMessageError(InvalidReason.BAD_SNAPSHOT, f"its configuration is impossible: {error}"), error
+        ) from error
 
 
 def history_refusal(r: Raft, snapshot: Snapshot, from_: u64) -> StepError | None:

@@ -17,6 +17,7 @@ from pyraft.errors import ConfChangeError, ConfigError, StorageError
 from pyraft.log_reader import UNKNOWN
 from pyraft.types import MAX_INTEGER, NONE_ID, u64
 from raftpb.enums import ENTRY_NORMAL
+from raftpb.errors import with_cause
 from raftpb.message import ConfState, HardState
 
 _CHECKED_ENTRIES: Final = 1024
@@ -107,7 +108,7 @@ def _restore_configuration(r: Raft, conf_state: ConfState) -> None:
     try:
         config, progress = restore(conf_state, r.log.last_index(), tracker.max_inflight, tracker.max_inflight_bytes)
     except ConfChangeError as error:
-        raise StorageError(f"initial_state() gave an impossible configuration: {error}") from error
+        raise with_cause(StorageError(f"initial_state() gave an impossible configuration: {error}"), error) from error
     membership.switch_to(r, config, progress)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import importlib.util
 import inspect
+import runpy
 from collections.abc import Callable, Iterator
 from importlib import import_module
 from pathlib import Path
@@ -200,3 +201,19 @@ def test_help_tells_how_to_call(name: str, path: Path) -> None:
 def test_help_tells_of_attributes() -> None:
     applied = vars(pyraft.BasicStatus)["applied"]
     assert inspect.getdoc(applied) == "Highest index that the application has acknowledged as applied."
+
+
+def test_compiled_modules_set_the_causes_of_their_errors_themselves():
+    """Without its cause, a full disk passes for a damaged directory."""
+    root = Path(__file__).parents[2]
+    if not (root / "setup.py").exists():
+        pytest.skip("needs the checkout")
+    setup = runpy.run_path(str(root / "setup.py"))
+    lacking = [
+        f"{module}:{node.lineno}"
+        for module in (*setup["MODULES"], *setup["MORE_MODULES"])
+        for node in ast.walk(ast.parse((root / module.replace("pyraft/examples", "examples")).read_text()))
+        if isinstance(node, ast.Raise) and node.cause is not None and not isinstance(node.cause, ast.Constant)
+        if not ast.unparse(node.exc).startswith("with_cause(")
+    ]
+    assert lacking == []

@@ -18,6 +18,7 @@ from pyraft import CompactedError, MemoryStorage, SnapshotOutOfDateError, Unavai
 from pyraft.host.errors import LogError
 from pyraft.host.log.directory import DataDirectoryError
 from raftpb import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
+from raftpb.errors import with_cause
 
 MEMORY_BYTES: int = 16 << 20
 """Bytes of entries that the tails of all groups of a store may have."""
@@ -114,7 +115,7 @@ class TailStorage:
         try:
             found = self._read(lo, min(hi, first), max_size)
         except (OSError, DataDirectoryError) as error:
-            raise LogError("reading old entries", str(error)) from error
+            raise with_cause(LogError("reading old entries", str(error)), error) from error
         if hi > first and found[-1].index == first - 1:
             left = max_size - sum(entry.encoded_size() for entry in found)
             if tail.entries(first, first + 1, 0)[0].encoded_size() <= left:

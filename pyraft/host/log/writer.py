@@ -26,6 +26,7 @@ from pyraft.host.errors import LogError
 from pyraft.host.log.interface import LogStore, Record
 from pyraft.host.log.thread import LogThread
 from pyraft.host.log.transaction import needs_sync
+from raftpb.errors import with_cause
 
 T = TypeVar("T")
 Work = asyncio.Future[None]
@@ -113,7 +114,7 @@ class LogWriter:
         except Exception as error:
             failure = self._fail(error)
             self._failed(failure)
-            raise failure from error
+            raise with_cause(failure, error) from error
 
     async def close(self) -> None:
         """Finish what is being written, and close the store.
@@ -127,7 +128,7 @@ class LogWriter:
         try:
             await self._in_thread(self.store.close)
         except Exception as error:
-            raise self._fail(error) from error
+            raise with_cause(self._fail(error), error) from error
         finally:
             if self._own is not None:
                 self._own.shutdown(wait=False)

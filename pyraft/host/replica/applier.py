@@ -32,6 +32,7 @@ from pyraft.host.replica.snapshots.making import Snapshots
 from pyraft.host.replica.steps import needed_from
 from pyraft.host.snapshots.store import SnapshotStore
 from raftpb import Entry, Message, Snapshot
+from raftpb.errors import with_cause
 
 logger = logging.getLogger("pyraft.host.driver")
 
@@ -166,7 +167,7 @@ class Applier:
             decisions = state.apply_requests(entries, self.pace.requests)
         except (Exception, asyncio.CancelledError) as raised:
             error = as_error(raised)
-            raise self._apply_error(entries[: max(1, state.index - first + 1)], error) from error
+            raise with_cause(self._apply_error(entries[: max(1, state.index - first + 1)], error), error) from error
         seconds = self._clock() - began
         if state.requests_applied != count:
             self.pace.note_call(state.requests_applied - count, seconds)
@@ -284,7 +285,7 @@ class Applier:
             if message.snapshot is not None:
                 self.snapshots.check(message.snapshot)
         except ValueError as error:
-            raise StepError(f"MsgSnap from {message.from_}: {error}") from error
+            raise with_cause(StepError(f"MsgSnap from {message.from_}: {error}"), error) from error
 
     def install(self, write: LogWrite, snapshot: Snapshot) -> None:
         """Write a snapshot to the log, put it into the state machine in a thread, and then finish `write`."""
