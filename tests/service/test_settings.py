@@ -97,6 +97,9 @@ def start(settings):
 
 @pytest.mark.parametrize("log", ["segments", "sqlite", "rocksdb"])
 def test_a_directory_keeps_the_id_that_it_has_drawn(tmp_path, log):
+    if log == "rocksdb":
+        pytest.importorskip("rocksdict")
+
     def replica(name, **more):
         address = "127.0.0.1:1"
         given = {"founders": [address], "advertise": address, "listen": "127.0.0.1:0", "log": log, **more}

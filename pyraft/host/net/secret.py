@@ -143,7 +143,7 @@ class Credential(_OfText):
             raise ValueError(error.strerror) from None
         try:
             self.context(is_server=False)
-        except (ssl.SSLError, ValueError):
+        except (OSError, ValueError):  # from a pipe, `ssl` reports a bad key as a failed seek
             raise ValueError("the credential is damaged; make a new one with `pyraft credential`") from None
 
     def pem(self) -> _Pem:
