@@ -12,7 +12,7 @@ from random import Random
 
 import trustme
 
-from pyraft.host import HostError, TlsFiles
+from pyraft.host import Credential, HostError, Secret, TlsFiles
 from rafttest.host_sim.calls import Choices, SiteEndedError, World, play, serves
 from rafttest.host_sim.calls.world import OWN_TASK
 
@@ -62,6 +62,7 @@ class Cluster(World):
         self.lost = set()
         """Groups that a recovery has left behind."""
         self._authority = trustme.CA() if has_tls else None
+        self._secret = Secret(Random(seed).randbytes(32).hex()) if has_tls and seed % 2 else None
         self.client_tls = self.tls("client")
         self.all_nodes = [Node(self, id, log) for id in range(1, size + 1)]
         self.nodes = {node.id: node for node in self.all_nodes}
@@ -72,6 +73,8 @@ class Cluster(World):
     def tls(self, name):
         if self._authority is None:
             return None
+        if self._secret is not None:
+            return Credential(self._secret.credential()) if name == "client" else self._secret
         certificate, authority = self.directory / f"{name}.pem", self.directory / "authority.pem"
         if not authority.exists():
             self._authority.cert_pem.write_to_path(authority)

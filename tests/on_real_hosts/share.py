@@ -1,8 +1,9 @@
 """Measure the share of the statements in the functions of `pyraft/host` that drawn runs execute:
 `python -m tests.on_real_hosts.share`.
 
-It runs `rafttest sim-host` and `python -m tests.on_real_hosts` under coverage.py, and no other test. Statements that
-run at import do not count. The exit code is 1 if a law is broken, or if the share is below the target.
+It runs `rafttest sim-host`, also for services and replicas, and `python -m tests.on_real_hosts` under coverage.py, and
+no other test. Statements that run at import do not count. The exit code is 1 if a law is broken, or if the share is
+below the target.
 """
 
 import argparse
@@ -41,12 +42,15 @@ def print_missed(missed, most):
 
 def main():
     parser = argparse.ArgumentParser(prog="python -m tests.on_real_hosts.share", description=__doc__)
-    parser.add_argument("--runs", default="100", help="seeds of the simulator, from 1 (%(default)s)")
+    parser.add_argument("--runs", type=int, default=100, help="seeds of the simulator, from 1 (%(default)s)")
     parser.add_argument("--minutes", default="10", help="on real hosts, from seed 1 (%(default)s)")
     parser.add_argument("--missed", type=int, default=0, metavar="N", help="print the missed lines of N files")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as scratch:
-        sim_code, simulated, missed = measure(["rafttest", "sim-host", "--runs", options.runs], Path(scratch))
+        sim_code, simulated, missed = measure(["rafttest", "sim-host", "--runs", str(options.runs)], Path(scratch))
+        for mode in ("--parts", "--replicas"):
+            code, more, _ = measure(["rafttest", "sim-host", mode, "--runs", str(options.runs // 5)], Path(scratch))
+            sim_code, simulated, missed = sim_code or code, simulated | more, missed - more
         real_code, real, _ = measure(["tests.on_real_hosts", "--seed=1", "--minutes", options.minutes], Path(scratch))
     count, both = len(simulated | missed), simulated | real
     print_missed(missed - real, options.missed)

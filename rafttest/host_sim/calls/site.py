@@ -122,7 +122,7 @@ class Site(ABC):
 
     async def open_group(self, name: str) -> Group:
         """Open a group with a new state machine, and serve it to clients. Raises as `Host.open_group`."""
-        if await self._is_taken(name):
+        if await self._is_taken(name) or self._has_ended:  # nobody would release a state machine after the end
             await self.host.open_group(name, _Unused(self.world))
             self.world.report("H17", f"node {self.id} has opened group {name} beside its last state machine")
         machine = self._machines[name] = self.make_machine(name)
