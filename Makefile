@@ -52,7 +52,7 @@ demo: $(VENV)/.runs  ## a replicated store that survives the loss of its leader;
 	@$(PY) -m examples.raftexample.demo
 	@$(PY) -m rafttest replay $(TRACES)
 
-test: $(VENV)/.ready  ## the quick tests of every part, in about three minutes
+test: $(VENV)/.ready  ## the quick tests of every part, in about five minutes
 	@$(PY) -m pytest $(PARALLEL) --hypothesis-profile=sample -m 'not long'
 
 test-long: $(VENV)/.ready  ## the long tests, all random histories, and each simulator for SIM_MINUTES
