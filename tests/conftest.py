@@ -9,6 +9,7 @@ import gc
 import importlib
 import os
 import pkgutil
+import random
 import re
 import sys
 from pathlib import Path
@@ -99,6 +100,12 @@ def pytest_collection_finish() -> None:
     gc.collect()
     gc.freeze()
     gc.set_threshold(50_000, 20, 10)
+
+
+@pytest.fixture(autouse=True)
+def _seed_random():
+    """Clients draw the delays of their retries from `random`. A test in virtual time must go the same way each time."""
+    random.seed(0)
 
 
 @pytest.fixture(autouse=True, scope="module")

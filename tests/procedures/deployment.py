@@ -9,6 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from importlib.util import find_spec
 from random import Random
+from unittest.mock import patch
 
 from manual import copy_now, put_back
 
@@ -318,7 +319,8 @@ def simulate(scenario, root, seed=0, kind=Deployment, **options):
     root.mkdir(exist_ok=True)
     deployment = kind(root, random, loop.network, **options)
     try:
-        result = loop.run_until_complete(scenario(deployment))
+        with patch("random._urandom", Random(seed).randbytes):  # `secrets` draws the ids of clusters and directories
+            result = loop.run_until_complete(scenario(deployment))
         assert loop.find_failures() == []
     finally:
         deployment.kill(*deployment.nodes, keep=False)

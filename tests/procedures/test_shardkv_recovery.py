@@ -46,8 +46,8 @@ class Shards(Deployment):
         assert code == 0, output.getvalue()
 
     async def count(self):
-        """Add one to each key, and return the sums."""
-        async with Routes(list(map(self.server, self.meta))) as routes:
+        """Add one to each key, and return the sums. The time is that of `ctl`: an election may come first."""
+        async with Routes(list(map(self.server, self.meta)), seconds=30) as routes:
             await routes.refresh()
             client = ShardClient(routes)
             return {await client.add(key, 1) for key in KEYS}
