@@ -11,6 +11,7 @@ from __future__ import annotations
 import argparse
 from collections.abc import Callable
 from dataclasses import replace
+from importlib import import_module
 from itertools import count
 from typing import Final
 
@@ -70,9 +71,9 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
 def run_command(options: argparse.Namespace) -> int:
     """Simulate what the command line asks for; return the exit code."""
     if options.parts:
-        return _run_parts(options)
+        return _run_service(options, "--parts", "parts_sim", "PartsRun")
     if options.replicas:
-        return _run_replicas(options)
+        return _run_service(options, "--replicas", "replica_sim", "ReplicasRun")
     _check_faults(options, SeededRun(0, options.without).options)
     is_plain = not (options.without or options.until or options.machine)
     simulator = Simulator(
@@ -92,41 +93,20 @@ def run_command(options: argparse.Namespace) -> int:
     )
 
 
-def _run_parts(options: argparse.Namespace) -> int:
-    try:
-        from rafttest.parts_sim import laws, run  # it needs an extra
+def _run_service(options: argparse.Namespace, flag: str, package: str, run_class: str) -> int:
+    try:  # they need an extra
+        laws, run = (import_module(f"rafttest.{package}.{name}") for name in ("laws", "run"))
     except ModuleNotFoundError as error:
-        options.error(f"--parts: {error}")
+        options.error(f"{flag}: {error}")
 
-    pattern = run.PartsRun(0, options.without, options.until)
+    pattern = getattr(run, run_class)(0, options.without, options.until)
     _check_faults(options, pattern.options)
     simulator = Simulator(
-        command="python -m rafttest sim-host --parts",
+        command=f"python -m rafttest sim-host {flag}",
         simulate=run.simulate,
         shrink=run.shrink,
         coverage_points=laws.COVERAGE_POINTS,
-        shown=("crashes", "locks held", "turns", "keys written"),
-        corpus=[],
-        enough=_ENOUGH,
-    )
-    first: int = options.seed if options.seed is not None else 1
-    return Campaign(simulator, options).run(replace(pattern, seed=one) for one in count(first))
-
-
-def _run_replicas(options: argparse.Namespace) -> int:
-    try:
-        from rafttest.replica_sim import laws, run  # it needs an extra
-    except ModuleNotFoundError as error:
-        options.error(f"--replicas: {error}")
-
-    pattern = run.ReplicasRun(0, options.without, options.until)
-    _check_faults(options, pattern.options)
-    simulator = Simulator(
-        command="python -m rafttest sim-host --replicas",
-        simulate=run.simulate,
-        shrink=run.shrink,
-        coverage_points=laws.COVERAGE_POINTS,
-        shown=("crashes", "volumes emptied", "volumes returned", "writes acknowledged"),
+        shown=laws.SHOWN,
         corpus=[],
         enough=_ENOUGH,
     )

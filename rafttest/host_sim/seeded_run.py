@@ -5,7 +5,6 @@ run.
 from __future__ import annotations
 
 import importlib
-from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -13,6 +12,7 @@ from rafttest.host_sim.application import Application, Ledger
 from rafttest.host_sim.options import TICK_SECONDS, Options, draw, without
 from rafttest.host_sim.run import HostResult, run, run_slow
 from rafttest.sim.reduce import Reducer
+from rafttest.sim.seed import Seed
 
 _MOST_RUNS: Final = 60
 _LEAST_TICKS: Final = 5
@@ -21,14 +21,9 @@ _ONLY_SLOW: Final = 4
 
 
 @dataclass(frozen=True, slots=True)
-class SeededRun:
+class SeededRun(Seed):
     """See the module."""
 
-    seed: int
-    without: tuple[str, ...] = ()
-    """Names of faults."""
-    until: int | None = None
-    """Last tick at which faults end; None: as drawn."""
     machine: str = ""
     """The application, as `module:name`; empty: `Ledger`."""
     is_slow: bool = False
@@ -42,9 +37,7 @@ class SeededRun:
     def options(self) -> Options:
         """Return the options of the run. Raises ValueError for an unknown name."""
         options = without(draw(self.seed, is_slow=self.is_slow), self.without)
-        if self.until is not None:
-            options = replace(options, seconds=min(options.seconds, self.until * TICK_SECONDS))
-        return options
+        return replace(options, seconds=self.seconds(options.seconds, TICK_SECONDS))
 
     def arguments(self) -> str:
         """Return the arguments of the command that repeats the run."""
@@ -58,14 +51,6 @@ class SeededRun:
         if self.machine:
             parts.append(f"--machine {self.machine}")
         return " ".join(parts)
-
-    def leave_out(self, names: Sequence[str]) -> SeededRun:
-        """Return the run without these as well."""
-        return replace(self, without=(*self.without, *names))
-
-    def end_at(self, tick: int) -> SeededRun:
-        """Return the run with faults that end at this tick at the latest."""
-        return replace(self, until=tick)
 
 
 def simulate(one: SeededRun, keeps_all: bool = False) -> HostResult:

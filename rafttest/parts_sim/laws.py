@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, cast
@@ -11,7 +10,7 @@ from typing import Final, cast
 from pyraft.service import Change, Held, Turn
 from rafttest.host_sim.system.loop import VirtualLoop
 from rafttest.host_sim.system.process import PROCESS, Process
-from rafttest.sim.checker.violation import Violation
+from rafttest.service.judged import Trace
 
 FAILING_LAWS: Final[Mapping[str, str]] = {
     "P25": "no command that was acknowledged, or that a query has shown, is skipped",
@@ -49,6 +48,8 @@ LAWS: Final[Mapping[str, str]] = {
     **FAILING_LAWS,
 }
 
+SHOWN: Final = ("crashes", "locks held", "turns", "keys written")
+"""The counts that a campaign shows while it runs."""
 COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "locks lost": "a holder was interrupted",
     "leases that ran out": "a lock went to the next holder although the last had not released it",
@@ -128,17 +129,14 @@ class Watched:
     is_open: bool = True
 
 
-class Judge:
+class Judge(Trace):
     """Hears what every process sees. Its times are those of the simulation, unless they say otherwise. `drift`: the
     share by which the clocks of this run may be too fast or too slow.
     """
 
     def __init__(self, drift: float) -> None:
+        super().__init__()
         self.drift = drift
-        self.violation: Violation | None = None
-        self.is_broken = asyncio.Event()
-        self.counts: dict[str, int] = {}
-        self.trace: list[str] = []
         self.timeline = Timeline(1)
         self.turns: dict[str, int] = {}
         self.holders: dict[str, tuple[Held, Process]] = {}
@@ -151,24 +149,6 @@ class Judge:
         self._watches: list[Watched] = []
         self._acknowledged: list[Change] = []
         self._totals: dict[int, int] = {}
-
-    def note(self, text: str, point: str = "") -> None:
-        """Add an event to the trace, and count a coverage point."""
-        process = PROCESS.get()
-        self.trace.append(f"{virtual_loop().now:.6f} {'' if process is None else f'[{process.machine}] '}{text}\n")
-        if point:
-            self.counts[point] = self.counts.get(point, 0) + 1
-
-    def trace_hash(self) -> str:
-        """Return the hash of all events."""
-        return hashlib.blake2b("".join(self.trace).encode(), digest_size=16).hexdigest()
-
-    def report(self, law: str, detail: str) -> None:
-        """End the run: a law is broken."""
-        if self.violation is None:
-            self.violation = Violation(law, detail)
-            self.note(f"violation {law}")
-            self.is_broken.set()
 
     # -- locks and jobs
 

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import logging
-import math
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import nullcontext
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from hashlib import blake2b
 from random import Random
@@ -16,7 +14,6 @@ from unittest.mock import AsyncMock, patch
 
 from pyraft.service import HostError, LockLostError, NewerVersionError
 from pyraft.service.levels import LEVELS
-from rafttest import service
 from rafttest.parts_sim.cluster import SimulatedCluster
 from rafttest.parts_sim.failing import FailingRun
 from rafttest.parts_sim.faults import Nemesis
@@ -25,58 +22,26 @@ from rafttest.parts_sim.laws import MOST_DRIFT, TABLES, Judge
 from rafttest.parts_sim.options import FAULTS, Options, draw_options
 from rafttest.parts_sim.transactions import Transactions
 from rafttest.parts_sim.workload import Sum, Workload
-from rafttest.sim.checker.violation import Violation
+from rafttest.service.judged import Result, run_judged
 from rafttest.sim.reduce import Reducer
+from rafttest.sim.seed import Seed
 
 _HEALING_SECONDS: Final = 60.0
 _LOOK_SECONDS: Final = 0.1
-_RECENT: Final = 400
 _MOST_RUNS: Final = 30
 
 
-@dataclass(frozen=True, slots=True)
-class PartsRun:
-    """A seed, the faults that are left out, and the last tick at which the others end."""
-
-    seed: int
-    without: tuple[str, ...] = ()
-    until: int | None = None
+class PartsRun(Seed):
+    """A run of a service's parts."""
 
     def options(self) -> Options:
         """Return the options of the run. Raises ValueError for an unknown fault."""
-        if unknown := sorted(set(self.without) - set(FAULTS)):
-            raise ValueError(f"expected some of {', '.join(FAULTS)}; got {', '.join(unknown)}")
         drawn = draw_options(Random(f"{self.seed} options"))
-        seconds = drawn.seconds if self.until is None else min(drawn.seconds, self.until * drawn.tick)
-        return replace(drawn, seconds=seconds, faults=tuple(name for name in drawn.faults if name not in self.without))
-
-    def arguments(self) -> str:
-        """Return the arguments of the command that repeats the run."""
-        without = f" --without {','.join(self.without)}" if self.without else ""
-        return f"--seed {self.seed}{without}{'' if self.until is None else f' --until {self.until}'}"
-
-    def leave_out(self, names: Sequence[str]) -> PartsRun:
-        """Return the run without these as well."""
-        return replace(self, without=(*self.without, *names))
-
-    def end_at(self, tick: int) -> PartsRun:
-        """Return the run with faults that end at this tick at the latest."""
-        return replace(self, until=tick)
+        seconds = self.seconds(drawn.seconds, drawn.tick)
+        return replace(drawn, seconds=seconds, faults=self.faults(drawn.faults, FAULTS))
 
 
-@dataclass(frozen=True, slots=True)
-class PartsResult:
-    """Result of a seed. `counts`: how often each coverage point was reached, by name."""
-
-    options: Options
-    events: int
-    trace_hash: str
-    counts: dict[str, int]
-    violation: Violation | None
-    last_events: tuple[str, ...]
-
-
-def simulate(one: PartsRun, keeps_all: bool = False) -> PartsResult:
+def simulate(one: PartsRun, keeps_all: bool = False) -> Result:
     """Run a seed: faults first, then a time without; then its cluster with commands that fail. It stops at the first
     violation.
     """
@@ -95,45 +60,21 @@ def simulate(one: PartsRun, keeps_all: bool = False) -> PartsResult:
     )
 
 
-def simulate_failing(one: PartsRun, keeps_all: bool = False) -> PartsResult:
+def simulate_failing(one: PartsRun, keeps_all: bool = False) -> Result:
     """Run only the seed's cluster with commands that fail."""
     judge, random = Judge(0.0), Random(f"{one.seed} failing")
     return _simulate(one, judge, lambda: FailingRun(judge, random, one.options()).play(), keeps_all)
 
 
-def _simulate(
-    one: PartsRun, judge: Judge, play: Callable[[], Coroutine[Any, Any, None]], keeps_all: bool
-) -> PartsResult:
+def _simulate(one: PartsRun, judge: Judge, play: Callable[[], Coroutine[Any, Any, None]], keeps_all: bool) -> Result:
     options = one.options()
-    result = None
-
-    def conclude() -> PartsResult:
-        trace = judge.trace if keeps_all else judge.trace[-_RECENT:]
-        return PartsResult(options, len(judge.trace), judge.trace_hash(), {**judge.counts}, judge.violation, (*trace,))
-
-    async def main() -> None:
-        nonlocal result
-        tasks = [asyncio.create_task(play()), asyncio.create_task(judge.is_broken.wait())]
-        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        if tasks[0].done() and (error := tasks[0].exception()) is not None:
-            error = error.exceptions[0] if isinstance(error, ExceptionGroup) else error
-            judge.report("P6" if isinstance(error, NewerVersionError) else "P9", f"{type(error).__name__}: {error}")
-        result = conclude()  # what the end of the loop causes is no part of the run
-
-    logger = logging.getLogger("pyraft")
-    level = logger.level
-    logger.setLevel(logging.CRITICAL)
     stays_at_level_1 = patch("pyraft.service.node.raise_at_founding", AsyncMock(return_value=True))
-    try:
-        with stays_at_level_1 if "level" in options.faults else nullcontext():
-            service.run(main(), seed=one.seed, seconds=math.inf)
-    except AssertionError as error:  # the cluster's own checks
-        assert result is not None
-        return replace(result, violation=result.violation or Violation("P9", f"{error}: {error.__cause__!r}"))
-    finally:
-        logger.setLevel(level)
-    assert result is not None
-    return result
+    with stays_at_level_1 if "level" in options.faults else nullcontext():
+        return run_judged(play, judge, options, law_of=_law_of, keeps_all=keeps_all, seed=one.seed)
+
+
+def _law_of(error: BaseException) -> str:
+    return "P6" if isinstance(error, NewerVersionError) else "P9"
 
 
 async def _play(seed: int, options: Options, judge: Judge) -> None:

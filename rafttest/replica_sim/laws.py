@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import Final
 
 from pyraft.host import Members
 from pyraft.host.log.interface import Admission, Record, Write
+from rafttest.service.judged import Trace
 from rafttest.service.replicas import Replica, Replicas
-from rafttest.sim.checker.violation import Violation
 
 LAWS: Final = {
     "T1": "no second cluster is founded while a listed volume has data",
@@ -21,6 +19,8 @@ LAWS: Final = {
     "(50 s if a replaced volume is mounted)",
     "T6": "no node fails, and all have the same state",
 }
+SHOWN: Final = ("crashes", "volumes emptied", "volumes returned", "writes acknowledged")
+"""The counts that a campaign shows while it runs."""
 COVERAGE_POINTS: Final = {
     "volumes emptied": "a replica began again with an empty volume",
     "volumes returned": "an earlier volume was mounted again",
@@ -33,30 +33,16 @@ COVERAGE_POINTS: Final = {
 }
 
 
-class Judge:
-    """Keeps the trace and the first violation."""
+class Judge(Trace):
+    """Hears what the replicas write and answer."""
 
     def __init__(self) -> None:
-        self.trace: list[str] = []
-        self.counts: Counter[str] = Counter()
-        self.violation: Violation | None = None
-        self.is_broken = asyncio.Event()
+        super().__init__()
         self.acknowledged: list[int] = []
         self.with_data: set[int] = set()
         """The ids of the volumes that have entries or a snapshot, and the founder's."""
         self.has_served = False
         self._cluster_id = ""
-
-    def note(self, event: str, point: str = "") -> None:
-        """Add to the trace, and count a coverage point."""
-        self.trace.append(f"{asyncio.get_running_loop().time():.3f} {event}")
-        if point:
-            self.counts[point] += 1
-
-    def report(self, law: str, detail: str) -> None:
-        """End the run."""
-        self.violation = self.violation or Violation(law, detail)
-        self.is_broken.set()
 
     def see_write(self, replica: Replica, records: Sequence[Record]) -> None:
         """Check what a replica has written. The operator leaves a listed volume with data, once there is one."""

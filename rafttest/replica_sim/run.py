@@ -3,25 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-import logging
-import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import dataclass, replace
-from hashlib import blake2b
+from dataclasses import replace
+from functools import partial
 from itertools import count
 from random import Random
 from typing import Final, cast
 
 from pyraft.host import GroupOptions
 from pyraft.service import HostError, Service, State, command, query
-from rafttest import service
 from rafttest.replica_sim.faults import FAULTS, TICK_SECONDS, Nemesis, Options, draw_options
 from rafttest.replica_sim.laws import Judge, has_quorum
 from rafttest.service.cluster import _Loop
+from rafttest.service.judged import Result, run_judged
 from rafttest.service.replicas import Replica, Replicas
-from rafttest.sim.checker.violation import Violation
 from rafttest.sim.reduce import Reducer
+from rafttest.sim.seed import Seed
 
 _READY_SECONDS: Final = 15.0
 _REFUSED_SECONDS: Final = 50.0
@@ -29,7 +27,6 @@ _REFUSED_SECONDS: Final = 50.0
 _FAULTS_END_SECONDS: Final = 120.0
 _MOST_RETURNS: Final = 10
 _CALLERS: Final = 2
-_RECENT: Final = 400
 _MOST_RUNS: Final = 30
 
 
@@ -49,78 +46,23 @@ class Numbers(State):
         return self.values
 
 
-@dataclass(frozen=True, slots=True)
-class ReplicasRun:
-    """A seed, the faults that are left out, and the last tick at which the others end."""
-
-    seed: int
-    without: tuple[str, ...] = ()
-    until: int | None = None
+class ReplicasRun(Seed):
+    """A run of replicas."""
 
     def options(self) -> Options:
         """Return the options of the run. Raises ValueError for an unknown fault."""
-        if unknown := sorted(set(self.without) - set(FAULTS)):
-            raise ValueError(f"expected some of {', '.join(FAULTS)}; got {', '.join(unknown)}")
         drawn = draw_options(Random(f"{self.seed} options"))
-        seconds = drawn.seconds if self.until is None else min(drawn.seconds, self.until * TICK_SECONDS)
-        return replace(drawn, seconds=seconds, faults=tuple(name for name in drawn.faults if name not in self.without))
-
-    def arguments(self) -> str:
-        """Return the arguments of the command that repeats the run."""
-        without = f" --without {','.join(self.without)}" if self.without else ""
-        return f"--seed {self.seed}{without}{'' if self.until is None else f' --until {self.until}'}"
-
-    def leave_out(self, names: Sequence[str]) -> ReplicasRun:
-        """Return the run without these as well."""
-        return replace(self, without=(*self.without, *names))
-
-    def end_at(self, tick: int) -> ReplicasRun:
-        """Return the run with faults that end at this tick at the latest."""
-        return replace(self, until=tick)
+        seconds = self.seconds(drawn.seconds, TICK_SECONDS)
+        return replace(drawn, seconds=seconds, faults=self.faults(drawn.faults, FAULTS))
 
 
-@dataclass(frozen=True, slots=True)
-class ReplicasResult:
-    """Result of a seed. `counts`: how often each coverage point was reached, by name."""
-
-    options: Options
-    events: int
-    trace_hash: str
-    counts: dict[str, int]
-    violation: Violation | None
-    last_events: tuple[str, ...]
-
-
-def simulate(one: ReplicasRun, keeps_all: bool = False) -> ReplicasResult:
+def simulate(one: ReplicasRun, keeps_all: bool = False) -> Result:
     """Run a seed: faults first, then a time without. It stops at the first violation."""
     options, judge = one.options(), Judge()
-    result = None
-
-    async def main() -> None:
-        nonlocal result
-        tasks = [asyncio.create_task(_play(one.seed, options, judge)), asyncio.create_task(judge.is_broken.wait())]
-        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        if tasks[0].done() and (error := tasks[0].exception()) is not None:
-            while isinstance(error, ExceptionGroup):
-                error = error.exceptions[0]
-            judge.report("T6", f"{type(error).__name__}: {error}")
-        trace = judge.trace
-        digest = blake2b("\n".join(trace).encode(), digest_size=16).hexdigest()
-        shown = tuple(trace if keeps_all else trace[-_RECENT:])
-        result = ReplicasResult(options, len(trace), digest, {**judge.counts}, judge.violation, shown)
-
-    logger = logging.getLogger("pyraft")
-    level = logger.level
-    logger.setLevel(logging.CRITICAL)
-    try:
-        service.run(main(), seed=one.seed, seconds=math.inf, latency=options.latency)
-    except AssertionError as error:  # the cluster's own checks
-        assert result is not None
-        return replace(result, violation=result.violation or Violation("T6", f"{error}: {error.__cause__!r}"))
-    finally:
-        logger.setLevel(level)
-    assert result is not None
-    return result
+    play = partial(_play, one.seed, options, judge)
+    return run_judged(
+        play, judge, options, law_of=lambda _: "T6", keeps_all=keeps_all, seed=one.seed, latency=options.latency
+    )
 
 
 async def _play(seed: int, options: Options, judge: Judge) -> None:
