@@ -9,32 +9,35 @@ from pyraft.admin.errors import RefusedError, UnavailableError
 from pyraft.admin.status import ClusterStatus, NodeSummary
 
 
-def resolve_addresses(options: Namespace, status: ClusterStatus) -> list[str]:
-    """Replace the addresses in `options` by ids. Return those that are left out, because they are to be removed and no
-    member has them: a command may be repeated. Raises RefusedError, UnavailableError.
-    """
-    gone: list[str] = []
-
-    def leaving(named: Collection[int | str], but: Collection[int] = ()) -> list[int]:
-        found = {one: _member_at(status, one, but) for one in named if isinstance(one, str)}
-        gone.extend(address for address, node in found.items() if node is None)
-        return [one for one in named if isinstance(one, int)] + [node.id for node in found.values() if node]
-
+def resolve_addresses(options: Namespace, status: ClusterStatus) -> None:
+    """Replace the addresses in `options` by ids. Raises RefusedError, UnavailableError."""
     if options.command == "remove":
-        options.ids = [leaving(ids) for ids in options.ids]
+        options.ids = [[_leaving(status, one) for one in ids] for ids in options.ids]
     elif options.command == "add":
         options.nodes = [[(_id(status, id), address or _at(id)) for id, address in nodes] for nodes in options.nodes]
         coming = {id for nodes in options.nodes for id, _ in nodes}
-        options.replace = leaving(options.replace, but=coming)  # a successor may have the same address
-        if gone and not coming <= {node.id for node in status.nodes if node.groups}:
-            raise _nobody_at(status, gone[0])
+        options.replace = [_leaving(status, one, but=coming) for one in options.replace]
     elif options.command == "transfer":
         options.to = _id(status, options.to)
     elif options.command in ("drain", "snapshot"):
         options.node = _id(status, options.node)
-    if gone and not all(group.has_quorum for group in status.groups):
-        raise UnavailableError(f"no member is known at {gone[0]}, but there is no quorum to confirm it", "no_quorum")
-    return gone
+
+
+def _leaving(status: ClusterStatus, named: int | str, but: Collection[int] = ()) -> int:
+    """Return the member at an address, or else one that was removed there: a command may be repeated.
+
+    `but`: successors, which may have the same address.
+    """
+    if isinstance(named, int):
+        return named
+    if node := _member_at(status, named, but):
+        return node.id
+    if not all(group.has_quorum for group in status.groups):
+        raise UnavailableError(f"no member is known at {named}, but there is no quorum to confirm it", "no_quorum")
+    removed = [id for id, address in status.removed.items() if address == named and id not in but]
+    if not removed:
+        raise _nobody_at(status, named)
+    return max(removed)
 
 
 def _at(named: int | str) -> str:

@@ -99,17 +99,13 @@ async def _run(client: AdminClient, options: Namespace) -> int:
         if options.command == "status":
             print_status(status, is_json=options.json, lists_all=options.all or bool(names))
             return 1 if options.check and status.problems else 0
-        gone = options.gone = resolve_addresses(options, status)
-        if options.command == "remove" and not _leaving(options):
-            results = [Result(None, "unchanged", f"nothing to do: no member has the address {', '.join(gone)}")]
-        elif options.command == "drain":
+        resolve_addresses(options, status)
+        if options.command == "drain":
             results = [await _drain(client, status, options)]
         elif options.command == "backup" and (options.all or len({*names}) > 1):
             results = await _backup_set(client, status.groups if names else _unnamed(status, options), options)
         else:
             results = await _for_each(client, status.groups if names else _unnamed(status, options), options)
-    if gone and (options.command == "add" or _leaving(options)):
-        complain(f"no member has the address {', '.join(gone)}")
     outcome = next((one for one in _EXIT_CODES if any(result.outcome == one for result in results)), "done")
     print_results(outcome, results, is_json=options.json)
     return _EXIT_CODES.get(outcome, 0)
@@ -130,9 +126,6 @@ def _unnamed(status: ClusterStatus, options: Namespace) -> list[GroupSummary]:
         groups = [group for group in groups if options.to in group.voters]
     elif options.command == "snapshot" and options.node:
         groups = [group for group in groups if options.node in (*group.voters, *group.learners)]
-    elif options.command == "add" and options.gone and not options.replace:  # repeated: the successors are members
-        coming = {id for nodes in options.nodes for id, _ in nodes}
-        groups = [group for group in groups if coming & {*group.voters, *group.learners}]
     elif options.command in ("add", "remove") and (leaving := _leaving(options)):
         groups = [group for group in groups if leaving & {*group.voters, *group.learners, *group.removed}]
     if not groups:

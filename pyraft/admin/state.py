@@ -114,6 +114,8 @@ class NodeState(msgspec.Struct, frozen=True):
     """What the application says keeps it from serving."""
     open_ports: list[OpenPort] | None = None
     """None from release 0.3, which does not say."""
+    removed: dict[int, str] = {}
+    """The last addresses of members that these groups have removed, as far as they are known here."""
 
 
 async def describe(host: Host, names: Collection[str], problem: str = "", admin: str = "") -> NodeState:
@@ -136,6 +138,7 @@ async def describe(host: Host, names: Collection[str], problem: str = "", admin:
         )
         for id, peer in host.peers().items()
     }
+    removed = {id: host.addresses_of(id).address for id in sorted({id for group in groups for id in group.removed})}
     failure = repr(host.failure.result()) if host.failure.done() else ""
     return NodeState(
         cluster=host.options.cluster,
@@ -149,6 +152,7 @@ async def describe(host: Host, names: Collection[str], problem: str = "", admin:
         peers=peers,
         groups=groups,
         open_ports=[*(OpenPort(*port) for port in host.open_ports), *_open_admin_port(urls.get(host.node, ""), admin)],
+        removed={id: address for id, address in removed.items() if address},
     )
 
 

@@ -78,6 +78,8 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     problems: list[str]
     hints: list[str] = []
     """For people: what could be done, though nothing is wrong."""
+    removed: dict[int, str] = {}
+    """The last addresses of removed members, as far as a node that has answered knows them."""
 
 
 def summarize(states: Mapping[str, NodeState], asked: list[int], failures: Mapping[int, AdminError]) -> ClusterStatus:
@@ -93,7 +95,9 @@ def summarize(states: Mapping[str, NodeState], asked: list[int], failures: Mappi
     nodes = list(_nodes(states, groups, up, failures))
     draining = {node.id for node in nodes if node.is_draining}
     problems = [*_node_problems(states.values(), nodes), *_group_problems(groups, views, draining, set(urls))]
-    return ClusterStatus(next(iter(states.values())).cluster, asked, nodes, groups, problems, list(_hints(groups)))
+    removed = {id: address for state in states.values() for id, address in state.removed.items()}
+    cluster = next(iter(states.values())).cluster
+    return ClusterStatus(cluster, asked, nodes, groups, problems, list(_hints(groups)), removed)
 
 
 def _group(views: Mapping[int, GroupState], urls: Mapping[int, str], up: set[int]) -> GroupSummary:

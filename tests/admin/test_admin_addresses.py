@@ -44,14 +44,15 @@ def test_an_address_stands_for_its_member(tmp_path):
             assert (await nodes.at(1, "drain", "--end", at[3].replace("127.0.0.1", "localhost"))).code == 0
             assert "voters 1, 2, learners 3" in (await nodes.at(1, "add", at[3], "--learner")).out
             assert "voters 1, 2, 3" in (await nodes.at(1, "add", at[3])).out
-            for command in (["transfer"], ["drain"], ["snapshot", "--node"], ["add"], ["add", "9=a:1", "--replace"]):
-                done = await nodes.at(1, *command, "127.0.0.1:1")
+            for command in ("transfer", "drain", "snapshot --node", "add", "add 9=a:1 --replace", "remove", "remove 2"):
+                done = await nodes.at(1, *command.split(), "127.0.0.1:1")
                 assert (done.code, f"3={at[3]}" in done.err) == (1, True), done
             await nodes.stop(3)
             for outcome in ("done", "unchanged"):
                 done = await nodes.at(1, "remove", at[3], "--json")
                 assert (done.code, done.json["results"][0]["outcome"]) == (0, outcome)
             assert nodes.group(1).members.ids == {1, 2}
+            assert (await nodes.at(1, "remove", "127.0.0.1:1")).code == 1, "a typo is no repetition"
             await nodes.stop(2)
             assert (await nodes.at(1, "remove", at[3])).code == 3, "it may be a member by now"
 
