@@ -11,7 +11,7 @@ from pyraft.host.net.acceptor import Acceptor
 from pyraft.host.net.connection import Connection
 from pyraft.host.net.frames import HELLO_BYTES, TEXT_BYTES, FrameError, Kind, encode_frame
 from pyraft.host.net.limits import Limits
-from pyraft.host.net.open_ports import _is_loopback
+from pyraft.host.net.open_ports import is_loopback
 from pyraft.host.net.problems import describe, report_crash
 from pyraft.host.net.quiet_log import QuietLog
 from pyraft.host.net.tcp import TcpStreams
@@ -64,7 +64,7 @@ class Network:
     async def start(self, listen: str) -> str:
         """Listen, and return where. Raises OSError."""
         address = await self._acceptor.start(listen, self._streams)
-        if self._tls is None and not _is_loopback(address):
+        if self._tls is None and not is_loopback(address):
             logger.warning(
                 "the port %s is open: it has no TLS, so whoever reaches it can pose as a member, and so read and "
                 "change all data. Run `pyraft secret`, and give each Transport tls=Secret(...)",
@@ -122,7 +122,9 @@ class Network:
         """Connect to a peer. Raises OSError and FrameError."""
         address = self._addresses.get(link.id)
         if address is None:
-            raise ConnectionError("its address is unknown, and it has not connected; call add_peer()")
+            raise ConnectionError(
+                "its address is unknown, and it has not connected; unless it was removed, call add_peer()"
+            )
         connection = Connection(self._limits, HELLO_BYTES, self._connections)
         try:
             async with asyncio.timeout(2 * self._limits.handshake_seconds):

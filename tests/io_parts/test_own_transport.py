@@ -240,7 +240,7 @@ async def test_10_local_messages_are_refused(start):
 async def test_a_port_beyond_loopback_without_tls_is_logged(start, caplog, monkeypatch):
     await start(1)
     assert not caplog.text
-    monkeypatch.setattr(network, "_is_loopback", lambda _: False)
+    monkeypatch.setattr(network, "is_loopback", lambda _: False)
     await start(2, tls=Secret(Secret.generate()))
     await start(3)
     assert caplog.text.count("is open: it has no TLS") == 1

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
+from pyraft.host.identity import drawn_id
 from pyraft.host.net.client_frames import ClientKind
 from pyraft.host.net.connection import Connection
 from pyraft.host.net.frames import (
@@ -96,6 +97,8 @@ class Dialer:
             _, hello = read_hello(Kind.WELCOME, kind, body)
             if to not in (0, hello.node.id):
                 text = f"expected node {to} to answer, got an answer of node {hello.node.id}: correct its address"
+                if hello.node.id == drawn_id(hello.node.directory):
+                    text += ", unless that is the replica that replaces it"
                 raise PeerRefusedError(Refusal.WRONG_NODE, text)
             check_name(connection, hello.node.id, self._tls)
             self._nodes.learn(await self._nodes.judge(hello))

@@ -53,7 +53,7 @@ def note_port_without_tls(
     """List a port and warn of it; return None if it is on loopback or simulated. A node warns once: a port for clients
     is not logged beside an open port for nodes, by which a stranger can do more.
     """
-    if _is_loopback(address) or (system is not None and system.make_socket is not System().make_socket):
+    if is_loopback(address) or (system is not None and system.make_socket is not System().make_socket):
         return None
     port = OpenPort(kind, address, owners)
     with _lock:
@@ -79,7 +79,8 @@ def open_ports_of(*owners: object) -> list[tuple[str, str]]:
     return sorted(found, key=lambda port: (port[0] != NODE, port[1]))
 
 
-def _is_loopback(address: str) -> bool:
+def is_loopback(address: str) -> bool:
+    """Return True if only this machine reaches `host:port`."""
     name = address.rpartition(":")[0].strip("[]")
     try:
         return ipaddress.ip_address(name).is_loopback
