@@ -239,6 +239,11 @@ class Node(AsyncParts):
     def _may_serve(self) -> bool:
         return self._has_begun() and (self._template is None or self._template.may_serve(has_begun=True))
 
+    def _check_calls_again(self) -> None:
+        """Forget that calls may be served, so that the next ones ask `_may_serve`."""
+        self._version = 0
+        self._gate.open_commands.clear()
+
     def _cluster(self) -> str:
         """Return the id under which the state begins here; empty while a joiner does not know it. A recovery of the
         group alone keeps the id of the cluster, and may have lost tokens all the same.
@@ -331,7 +336,7 @@ class Node(AsyncParts):
                 self._spawn(become_voter(self.host, self.group))
         if self._template is not None:
             self._spawn(self._template.enter())
-            self._spawn(self._template.look_for_refusals())
+            self._spawn(self._template.look_for_refusals(self._check_calls_again))
             self._spawn(self._template.log_problems(lambda: self.why_not_ready))
         for task in self.tasks.running_tasks:
             self._spawn(_keep_running(task, self))

@@ -101,13 +101,15 @@ class Template:
         goal = self._group.members.goal
         return goal is not None and self._host.node not in goal.voters | goal.learners
 
-    async def look_for_refusals(self) -> None:
+    async def look_for_refusals(self, on_refusal: Callable[[], None]) -> None:
         """Ask the listed replicas whether they accept this volume while it knows of too few voters, until cancelled."""
         while True:
             if self.has_majority:
                 self._refusals = {}
             elif self._host.cluster_id:
                 self._refusals = await self._host.find_refusals()
+                if self._refusals:
+                    on_refusal()
             await asyncio.sleep((1 if self._refusals is None else _CHECK_TICKS) * self._host.options.tick_seconds)
 
     async def _take_role(self) -> bool:

@@ -465,6 +465,29 @@ async def test_three_clusters_of_one_say_so_and_serve_nothing():
 
 
 @virtual
+async def test_a_cluster_of_one_that_serves_stops_when_a_second_one_answers():
+    cluster = Replicas(APP, 3, QUICK)
+    first, second = cluster[1], cluster[2]
+    for one in (first, second):
+        one.settings = replace(one.settings, founders=[address(one)])
+        await one.restart()
+        await ready(cluster, [one])
+        await one.stop()
+    cluster.set_list(3)
+    await first.restart()
+    await asyncio.sleep(3)
+    await first.call(Shop.add, "tea", 3)
+    await second.restart()
+    await asyncio.sleep(3)
+    await check_waits(first, "another cluster", address(second))
+    with pytest.raises(NotServedError, match="another cluster"):
+        await first.call(Shop.items)
+    second.empty()
+    await cluster.start()
+    await check_whole(cluster)
+
+
+@virtual
 async def test_a_replica_that_has_joined_under_a_wrong_address_replaces_its_predecessor_once_that_is_corrected():
     cluster = await founded()
     one, right = cluster[2], cluster[2].settings
