@@ -22,6 +22,13 @@ ONE = "702833b66f23955a637dd655554832ff3464f66a291ffdf3577001eddffc8c47"
 TWO = Secret.generate()
 
 
+@pytest.fixture(params=["memory file", "pipe"])
+def both_ways(request, monkeypatch):
+    """Keys reach `ssl` through a pipe where the system has no files in memory, as on macOS."""
+    if request.param == "pipe":
+        monkeypatch.delattr(os, "memfd_create", raising=False)
+
+
 def shake(server, client):
     """Run a handshake in memory; return the names that the server has seen."""
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -134,14 +141,14 @@ def test_a_secret_file_as_people_save_it(tmp_path, data):
 
 
 @pytest.mark.parametrize("line_end", ["\n", "\r\n", "\\n", " ", "\n    "])
-def test_a_credential_as_people_save_it(tmp_path, line_end):
+def test_a_credential_as_people_save_it(tmp_path, line_end, both_ways):
     text = Secret(ONE).credential().replace("\n", line_end)
     file = saved(tmp_path / "credential", f"\ufeff{text}")
     for environ in ({"PYRAFT_CREDENTIAL": text}, {"PYRAFT_CREDENTIAL_FILE": str(file), "PYRAFT_SECRET": TWO}):
         assert names(client_tls_from_env(environ)) == ["client"]
 
 
-def test_a_damaged_credential_is_refused():
+def test_a_damaged_credential_is_refused(both_ways):
     text, other = Secret(ONE).credential(), Secret(ONE).credential()
     key, authority = "-----BEGIN PRIVATE", text.rindex("-----BEGIN")
     for bad in (
