@@ -125,7 +125,7 @@ def _prefix(text: str) -> str:
 
 def _node(text: str) -> int | str:
     """Read an id, or the address at which nodes reach a member."""
-    return normalize_address(typed_text(text)) if ":" in text else _number(text, "the id of a node", 1)
+    return normalize_address(typed_text(text)) if ":" in text else _number(text, "HOST:PORT or the id of a node", 1)
 
 
 def _ids(text: str) -> list[int | str]:

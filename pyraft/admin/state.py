@@ -138,7 +138,8 @@ async def describe(host: Host, names: Collection[str], problem: str = "", admin:
         )
         for id, peer in host.peers().items()
     }
-    removed = {id: host.addresses_of(id).address for id in sorted({id for group in groups for id in group.removed})}
+    gone = sorted({id for group in groups for id in group.removed})
+    removed = {id: host.addresses_of(id, even_removed=True).address for id in gone}
     failure = repr(host.failure.result()) if host.failure.done() else ""
     return NodeState(
         cluster=host.options.cluster,

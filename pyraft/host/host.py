@@ -718,9 +718,9 @@ class Host:
         """Return the nodes that a message would reach now, this one among them."""
         return {self.node, *self._transport.connected()}
 
-    def addresses_of(self, id: int) -> NodeAddresses:
-        """Return where a node is, as far as it is known here."""
-        known = self._nodes.get(id)
+    def addresses_of(self, id: int, *, even_removed: bool = False) -> NodeAddresses:
+        """Return where a node is, as far as it is known here. `even_removed`: or where it was before its removal."""
+        known = self._nodes.get(id, even_removed)
         return NodeAddresses(known.address, known.client) if known is not None else NodeAddresses("", "")
 
     # -- what the transport and the clock have to say

@@ -7,6 +7,7 @@ from real_hosts import cluster, run, until
 
 from pyraft.admin import serve_admin
 from pyraft.host import Secret
+from pyraft.host.runtime import peers
 
 
 def test_commands_find_the_secret_and_the_port_in_the_environment_of_a_node(tmp_path, monkeypatch):
@@ -34,7 +35,9 @@ def test_commands_find_the_secret_and_the_port_in_the_environment_of_a_node(tmp_
     run(scenario())
 
 
-def test_an_address_stands_for_its_member(tmp_path):
+def test_an_address_stands_for_its_member(tmp_path, monkeypatch):
+    monkeypatch.setattr(peers, "_FAREWELL_SECONDS", 0.0)  # a repetition comes after node 3 is no peer any more
+
     async def scenario():
         async with operated(tmp_path, "main") as nodes:
             at = nodes.addresses
@@ -47,6 +50,7 @@ def test_an_address_stands_for_its_member(tmp_path):
             for command in ("transfer", "drain", "snapshot --node", "add", "add 9=a:1 --replace", "remove", "remove 2"):
                 done = await nodes.at(1, *command.split(), "127.0.0.1:1")
                 assert (done.code, f"3={at[3]}" in done.err) == (1, True), done
+            assert "HOST:PORT" in (await nodes.at(1, "remove", "127.0.0.1")).err
             await nodes.stop(3)
             for outcome in ("done", "unchanged"):
                 done = await nodes.at(1, "remove", at[3], "--json")

@@ -160,11 +160,11 @@ class NodeTable:
         """The entry of this node that others are given."""
         return self._me
 
-    def get(self, id: int) -> Node | None:
-        """Return what is known of node `id`; None if nothing, or if it has been removed."""
+    def get(self, id: int, even_removed: bool = False) -> Node | None:
+        """Return what is known of node `id`; None if nothing, or, by default, if it has been removed."""
         if id == self._me.id:
             return self._me
-        return None if id in self._removed else self._nodes.get(id)
+        return None if id in self._removed and not even_removed else self._nodes.get(id)
 
     def is_removed(self, id: int) -> bool:
         """Tell whether `id` has been removed from the cluster."""
@@ -372,7 +372,9 @@ class NodeTable:
         if other.id == me.id or hello.to not in (0, me.id):
             wanted = f"for node {hello.to}" if hello.to else "for a member"
             text = f"node {other.id} looked {wanted} at {me.address}, where node {me.id} listens: correct its address"
-            if hello.to and me.id == drawn_id(me.directory):
+            if hello.to and me.id == drawn_id(me.directory) and other.id == me.id:
+                text = f"node {hello.to} had the address of this replica, {me.address}, and is still a member"
+            elif hello.to and me.id == drawn_id(me.directory):
                 text += ", unless this is the replica that replaces it"
             raise PeerRefusedError(Refusal.WRONG_NODE, text)
         if not hello.to and not self.identity.cluster_id:

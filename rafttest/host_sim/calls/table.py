@@ -47,8 +47,8 @@ ROWS: Final = (
         "load",
         1,
         "Group.status() Group.name() Group.leader() Group.term() Group.members() Group.is_removed() Group.closed() "
-        "Host.address() Host.addresses_of(id) Host.peers() Host.reachable() Host.figures() ClientServer.served() "
-        "Host.cluster_id() Host.founding_of(name) Group.why_unfit(id)",
+        "Host.address() Host.addresses_of(id even_removed) Host.peers() Host.reachable() Host.figures() "
+        "ClientServer.served() Host.cluster_id() Host.founding_of(name) Group.why_unfit(id)",
     ),
     Row(
         clients.use_client,
