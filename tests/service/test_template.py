@@ -3,6 +3,7 @@
 import asyncio
 import functools
 import logging
+import re
 from dataclasses import replace
 from itertools import count
 
@@ -436,6 +437,17 @@ async def test_the_list_is_lengthened_and_shortened(short, long):
         cluster.scale_down()
     await roll(cluster, short)
     await check_whole(cluster)
+
+
+@virtual
+async def test_a_replacement_logs_no_advice_that_does_not_fit(caplog):
+    cluster = await founded()
+    for one in cluster:
+        one.empty()
+        await cluster.start()
+        await check_whole(cluster)
+    assert "which is not a member here" not in caplog.text
+    assert not re.search(r"node (\d+) looked for node \d+ at \S+ where node \1 listens", caplog.text)
 
 
 @virtual

@@ -34,6 +34,7 @@ from pyraft import (
     LogWrite,
     NodeProxy,
     Peer,
+    PeerNotFoundError,
     RandomSource,
     RawNode,
     ReadState,
@@ -286,6 +287,9 @@ class Driver(Duties):
         except ForwardedProposalDroppedError:
             self._dropped_proposals += 1
             return False
+        except PeerNotFoundError:
+            if self.id in self.members.ids:  # a joiner gets answers to its reads before it knows the members
+                raise
         self._schedule_turn()
         return True
 
