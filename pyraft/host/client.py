@@ -653,7 +653,8 @@ class Client:
                 if patience == self._limits.handshake_seconds:
                     return TimeoutError(f"no answer in time ({patience:g} s, Limits.handshake_seconds)")
             if isinstance(error, ConnectionResetError):
-                guess = "not trust the certificate of this client" if self._context else "expect TLS"
+                guess = "expect TLS, so that this client needs a credential or a certificate"
+                guess = "not trust the certificate of this client" if self._context else guess
                 return ConnectionResetError(f"it hung up in the handshake: see its log, it may {guess}")
             if isinstance(error, ssl.SSLCertVerificationError):
                 return explain(error, uses_tls=True)

@@ -9,6 +9,7 @@ from typing import Final, TypeVar
 
 from pyraft.host import Credential, Secret, TlsFiles
 from pyraft.service.errors import SettingsError
+from pyraft.service.stray_settings import log_misspelled
 from pyraft.user_input import typed_path, typed_text
 
 K = TypeVar("K", Secret, Credential)
@@ -42,7 +43,10 @@ def client_tls_from_env(environ: Mapping[str, str] | None = None) -> TlsFiles | 
     if (credential := _text_or_file(Credential, environ)) is not None:
         return credential
     secret = secret_from_env(environ)
-    return tls_from_env(environ) if secret is None else secret.for_client()
+    found = tls_from_env(environ) if secret is None else secret.for_client()
+    if found is None:
+        log_misspelled(os.environ if environ is None else environ, VARIABLES)
+    return found
 
 
 def _text_or_file(kind: type[K], environ: Mapping[str, str] | None) -> K | None:

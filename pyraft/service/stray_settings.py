@@ -51,8 +51,22 @@ def check_strays(environ: Mapping[str, str], known: Collection[str], missed: Col
         elif variable.startswith(_PREFIX) and variable not in known and typed_text(text):
             if _OF_OTHERS.fullmatch(name) or text.startswith("tcp://"):
                 continue
-            close = _GUESSES.get(name) or next(iter(difflib.get_close_matches(name.upper(), names, 1, 0.8)), "")
+            close = _meant(name, names)
             if close in missed:
                 raise SettingsError(f"{variable} is no setting; write {_PREFIX}{close}, or unset it to do without")
             meant = close or ("FOUNDERS" if lists_nodes and is_alone else "")
             logger.warning("%s is not used%s", printable(variable), f"; is {_PREFIX}{meant} meant?" if meant else "")
+
+
+def log_misspelled(environ: Mapping[str, str], names: Collection[str]) -> None:
+    """Log the variables that seem to be meant for one of `names`, which have no prefix. A worker reads only a few, and
+    may have those of a node besides.
+    """
+    for variable in sorted(one for one in environ if one.startswith(_PREFIX)):
+        name = variable.removeprefix(_PREFIX)
+        if name not in names and (close := _meant(name, names)) in names:
+            logger.warning("%s is not used; is %s meant?", printable(variable), _PREFIX + close)
+
+
+def _meant(name: str, names: Collection[str]) -> str:
+    return _GUESSES.get(name) or next(iter(difflib.get_close_matches(name.upper(), names, 1, 0.8)), "")

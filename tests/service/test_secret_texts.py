@@ -148,6 +148,12 @@ def test_a_credential_as_people_save_it(tmp_path, line_end, both_ways):
         assert names(client_tls_from_env(environ)) == ["client"]
 
 
+def test_a_worker_is_told_of_a_misspelled_credential(caplog):
+    environ = {"PYRAFT_CREDENTIALS_FILE": "credential", "PYRAFT_ADMIN_TOKEN": "t", "PYRAFT_CLIENT_LISTEN": "a:1"}
+    assert client_tls_from_env(environ) is None
+    assert caplog.messages == ["PYRAFT_CREDENTIALS_FILE is not used; is PYRAFT_CREDENTIAL_FILE meant?"]
+
+
 def test_a_damaged_credential_is_refused(both_ways):
     text, other = Secret(ONE).credential(), Secret(ONE).credential()
     key, authority = "-----BEGIN PRIVATE", text.rindex("-----BEGIN")
