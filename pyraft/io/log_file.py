@@ -87,8 +87,8 @@ class LogFile:
                 raise StorageError(f"{self._path} is a directory; expected the name of a file")
             if not (create or (self._path.exists() and self._path.stat().st_size)):
                 raise StorageError(
-                    f"{self._path} is missing or empty, and this is not the node's first start. Check the path. If the "
-                    "file is lost, replace this member by one with a new id: under its old id it could vote twice"
+                    f"{self._path} is missing or empty. Check the path; only a node's first start takes create=True. "
+                    "If it is lost, replace this member by one with a new id: under its old one it could vote twice"
                 )
             make_directory(self._path.parent)
             self._lock()
