@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+from random import Random
 
 import pytest
 from virtual_time import run
@@ -32,8 +33,10 @@ class OtherField(State):
 
 
 @pytest.fixture
-def settings(tmp_path):
-    return Settings(data_dir=tmp_path / "data", listen=f"127.0.0.1:{free_ports(1)[0]}")
+def settings(tmp_path, monkeypatch):
+    (port,) = free_ports(1)  # before the seed, or tests that run at once would draw the same port
+    monkeypatch.setattr("random._urandom", Random(0).randbytes)  # a real host draws its timeouts from the system
+    return Settings(data_dir=tmp_path / "data", listen=f"127.0.0.1:{port}")
 
 
 def waits(caplog):
