@@ -101,7 +101,8 @@ def test_nothing_acknowledged_is_lost_when_all_are_killed_under_load(text, tmp_p
     with ThreadPoolExecutor(6) as pool:
         try:
             start("new")
-            retry(ports[0], b"get a")
+            for port in ports:  # two would serve the load, and the third could be killed before it has its file
+                retry(port, b"get a")
             for command in (*MISTYPED, b"x" * 100):
                 assert ask(ports[0], command).startswith(b"error: ValueError") or command == b"\xff a"
             clients = [pool.submit(write, client) for client in range(6)]
