@@ -11,14 +11,12 @@ ABOVE_CORE := pyraft/host/*,pyraft/io/*,pyraft/blocks/*,pyraft/admin/*,pyraft/se
 TRACES ?= tests/traces
 MINUTES ?= 10
 SIM_MINUTES ?= 5
-# Of `make test-long`. With `sample` it leaves out the random tests that `make test` has run with that profile.
+# Of `make test-long`. With `sample` it leaves out the random tests that `make test` has run with that profile,
+# and those with the mark `extended`.
 PROFILE ?= fast
 LONG_fast := long or histories or hypothesis
-LONG_sample := long
+LONG_sample := long and not extended
 REPLICA_MINUTES_sample := 0.15
-# The search for each planted bug of the service, and the conversion of a released cluster, take minutes; .ci/extended does them.
-LEFT_OUT_sample := --deselect tests/service/test_parts_laws.py::test_a_law_fails_for_a_planted_bug \
-	--deselect tests/releases/test_service_without_ids.py
 JOBS ?= $(shell nproc 2>/dev/null || echo 1)
 # Many tests wait for processes and timers, so there is one process more than processors. The tests of a file stay together,
 # because they share what it sets up; tests/conftest.py has the order.
@@ -56,7 +54,7 @@ test: $(VENV)/.ready  ## the quick tests of every part, in about five minutes
 	@$(PY) -m pytest $(PARALLEL) --hypothesis-profile=sample -m 'not long'
 
 test-long: $(VENV)/.ready  ## the long tests, all random histories, and each simulator for SIM_MINUTES
-	@$(PY) -m pytest $(PARALLEL) --hypothesis-profile=$(PROFILE) -m '$(LONG_$(PROFILE))' $(LEFT_OUT_$(PROFILE))
+	@$(PY) -m pytest $(PARALLEL) --hypothesis-profile=$(PROFILE) -m '$(LONG_$(PROFILE))'
 	@$(PY) -m rafttest sim --minutes $(SIM_MINUTES) --jobs $(JOBS)
 	@$(PY) -m rafttest sim-host --minutes $(SIM_MINUTES) --jobs $(JOBS)
 	@$(PY) -m rafttest sim-host --parts --minutes $(SIM_MINUTES) --jobs $(JOBS)

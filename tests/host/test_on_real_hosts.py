@@ -40,6 +40,7 @@ def founded(loop="asyncio", size=3, log="sqlite", machine="plain", has_tls=False
         ("uvloop", "segments", "plain", True, 0.0, (offline.lose_state, offline.start_wrongly)),
     ],
 )
+@pytest.mark.extended
 def test_each_part_and_each_operation(loop, log, machine, has_tls, blocking_share, operations):
     with founded(loop, 3, log, machine, has_tls, blocking_share) as steps:
         steps.call_many(1)

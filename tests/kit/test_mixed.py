@@ -74,6 +74,7 @@ def test_groups_of_both_break_no_law(process: GoProcess) -> None:
 
 @pytest.mark.long
 @needs_go
+@pytest.mark.extended
 def test_the_same_seed_gives_the_same_run(process: GoProcess, programs: dict[str, str]) -> None:
     with GoProcess(programs[process.release], process.release) as other:
         assert run(process, 7) == run(other, 7)

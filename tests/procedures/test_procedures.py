@@ -15,5 +15,6 @@ def test_one_seed(procedure, tmp_path):
 
 @pytest.mark.long
 @pytest.mark.parametrize(("procedure", "seed"), [(one, 100 + n) for one in PROCEDURES for n in range(MORE[one])])
+@pytest.mark.extended
 def test_more_seeds(procedure, seed, tmp_path):
     run_seed(procedure, seed, tmp_path)

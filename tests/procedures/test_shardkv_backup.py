@@ -139,6 +139,7 @@ async def type_in(words):
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_processes_under_load_while_a_group_joins(tmp_path):
     """With another kind of state: SHARDKV_TEST_STATE=rocksdb."""
     backup, verify, restore_line = commands(section("shardkv-backup.md"))

@@ -91,6 +91,7 @@ def test_shardkv_runs_without_its_page(folder, tmp_path):
             local.communicate()
 
 
+@pytest.mark.extended
 def test_a_compiler_that_fails_late_leaves_nothing_compiled(tmp_path):
     """It passes the check for a compiler, and builds the first module."""
     compiler = tmp_path / "cc"

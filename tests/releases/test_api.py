@@ -92,6 +92,7 @@ PLANTED = [
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_the_check_names_each_planted_break(tmp_path):
     """CI runs the check on the checkout itself, as a step of its own."""
     source_of(FIRST)  # skips without history

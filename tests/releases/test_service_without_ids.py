@@ -48,6 +48,7 @@ class Converting(ShopNodes):
             return await self.until("three voters without problems", settled)
 
 
+@pytest.mark.extended
 def test_it_converts_node_by_node_replaces_an_emptied_node_and_gets_the_secret(tmp_path, monkeypatch):
     with Converting(tmp_path) as nodes, ExitStack() as stack:
         nodes.run(THIRD, 1, 2, 3)

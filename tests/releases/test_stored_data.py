@@ -207,6 +207,7 @@ def test_shardkv(tmp_path, how):
 
 @pytest.mark.parametrize("how", ["stop", "kill"])
 @pytest.mark.parametrize("state", ["memory", "sqlite", ROCKSDB])
+@pytest.mark.extended
 def test_shardkv_with_each_kind_of_state(tmp_path, state, how):
     with ShardNodes(tmp_path, 2) as nodes:
         nodes.run(THIRD, 1, 2, more=["--state", state, "--snapshot-entries", 40, "--catch-up-entries", 3])

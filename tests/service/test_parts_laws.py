@@ -295,6 +295,7 @@ def test_each_law_has_a_planted_bug():
 
 @pytest.mark.long
 @pytest.mark.parametrize(("law", "plant", "suits"), BUGS, ids=[f"{law}-{plant.__name__}" for law, plant, _ in BUGS])
+@pytest.mark.extended
 def test_a_law_fails_for_a_planted_bug(law, plant, suits, monkeypatch):
     plant(monkeypatch)
     report = Judge.report  # another law may see the bug sooner

@@ -81,6 +81,7 @@ async def is_taken(client: ShardClient) -> bool:
 
 @pytest.mark.long
 @pytest.mark.parametrize("state", ["sqlite", "rocksdb"])
+@pytest.mark.extended
 def test_full_nodes_are_emptied_and_take_writes_again(volumes: list[Path], state: str) -> None:
     if state == "rocksdb":
         pytest.importorskip("rocksdict")
