@@ -41,6 +41,8 @@ settings.load_profile("fast")
 # A process that imports aiohttp reads the system's certificates, a quarter of its start. No test calls anybody outside.
 os.environ.setdefault("SSL_CERT_FILE", os.devnull)
 os.environ.setdefault("SSL_CERT_DIR", os.devnull)
+# As examples.shardkv.rpc does. It counts only before gRPC is imported, and tests import that first.
+os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
 
 _LONGEST_FIRST: Final = (
     "tests/core/test_core_state",

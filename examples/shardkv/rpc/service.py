@@ -29,6 +29,7 @@ from ..routes import Routes
 from ..shard.commands import Kind, Operation
 from ..slots import META
 from . import eraftkv_pb2 as pb
+from .forks import keep_from_children
 from .guards import renewing_credentials, server_options, why_unusable
 
 logger = logging.getLogger(__name__)
@@ -297,5 +298,6 @@ async def serve(
     server = grpc.aio.server(options=options)
     server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(NAME, methods),))
     port = server.add_secure_port(listen, credentials) if credentials else server.add_insecure_port(listen)
+    keep_from_children(server, port)
     await server.start()
     return server, port

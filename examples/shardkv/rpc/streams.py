@@ -19,6 +19,7 @@ import grpc
 from pyraft.host import Limits, StreamServer, TlsFiles, run_stream
 from pyraft.pem_files import Reloading
 
+from .forks import keep_from_children
 from .guards import node_credentials, server_options, usable_pem
 
 _SERVICE: Final = "pyraft.Streams"
@@ -142,6 +143,7 @@ class GrpcStreams:
         except RuntimeError:
             text = f"cannot listen at {address}: it is in use, or no address of this machine"
             raise OSError(errno.EADDRINUSE, text) from None
+        keep_from_children(server, port)
         await server.start()
         return _Server(f"{address.rpartition(':')[0]}:{port}", server)
 
