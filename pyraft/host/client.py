@@ -71,6 +71,7 @@ _QUICK_SECONDS: Final = 1.0
 """A node that refuses a request sooner is busy, and asked again; one that takes longer, and has answered nothing
 meanwhile, may have lost its quorum."""
 _SWEEP_SECONDS: Final = 0.1
+_EXPECTS_TLS: Final = "expect TLS, so that this client needs a credential or a certificate"
 _LAST_DELAY_SECONDS: Final = 0.3
 """The longest pause after all nodes were asked in vain. It grows with the time that the group is away."""
 _REGISTRATION: Final = 0
@@ -653,8 +654,7 @@ class Client:
                 if patience == self._limits.handshake_seconds:
                     return TimeoutError(f"no answer in time ({patience:g} s, Limits.handshake_seconds)")
             if isinstance(error, ConnectionResetError):
-                guess = "expect TLS, so that this client needs a credential or a certificate"
-                guess = "not trust the certificate of this client" if self._context else guess
+                guess = "not trust the certificate of this client" if self._context else _EXPECTS_TLS
                 return ConnectionResetError(f"it hung up in the handshake: see its log, it may {guess}")
             if isinstance(error, ssl.SSLCertVerificationError):
                 return explain(error, uses_tls=True)

@@ -55,6 +55,7 @@ def test_an_address_stands_for_its_member(tmp_path, monkeypatch):
             for outcome in ("done", "unchanged"):
                 done = await nodes.at(1, "remove", at[3], "--json")
                 assert (done.code, done.json["results"][0]["outcome"]) == (0, outcome)
+                await until(lambda: not any(nodes.hosts[id].addresses_of(3).address for id in (1, 2)))
             assert nodes.group(1).members.ids == {1, 2}
             assert (await nodes.at(1, "remove", "127.0.0.1:1")).code == 1, "a typo is no repetition"
             await nodes.stop(2)

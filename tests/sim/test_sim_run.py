@@ -46,7 +46,6 @@ def total(results: list[SimResult], name: str) -> int:
 
 
 @pytest.mark.long
-@pytest.mark.extended
 def test_nothing_is_violated(results: list[SimResult]) -> None:
     assert [str(result.violation) for result in results if result.violation is not None] == []
 

@@ -218,9 +218,9 @@ async def inspect(turn: Turn) -> None:
             turn.report("H9", f"the host reaches {host.reachable()}, and its peers are {host.peers()}")
         if host.addresses_of(host.node).address != host.address or min(host.figures().values(), default=0) < 0:
             turn.report("H9", f"the host is at {host.address}, and counts {host.figures()}")
-        for id in sorted(group.members.ids | group.members.removed):
-            if host.addresses_of(id).address not in ("", host.addresses_of(id, even_removed=True).address):
-                turn.report("H9", f"node {id} is known at two addresses")
+        for id in sorted(group.members.removed & host.options.founders.keys()):
+            if not host.addresses_of(id, even_removed=True).address:
+                turn.report("H9", f"the address of the removed founder {id} is forgotten")
         if group.members.ids and not host.cluster_id:
             turn.report("H9", "the host has a group with members, and no cluster")
         if group.members.ids and not host.founding_of(group.name):
