@@ -29,4 +29,5 @@ HOST_CORPUS: Final = (
     HostCase(SeededRun(61), "H15", "`change` failed with a small `max_request_bytes`"),
     HostCase(SeededRun(5), "H23", "the check passed while a node that had just started had not opened the group"),
     HostCase(SeededRun(136), "H25", "the log of a durable state grew across restarts"),
+    HostCase(SeededRun(424260), "H23", "a member was fit with a snapshot, and lacked what was committed meanwhile"),
 )

@@ -8,7 +8,7 @@ from virtual_hosts import Hosts, play
 from pyraft.admin import Health
 from pyraft.admin.state import describe
 from pyraft.admin.status import summarize
-from pyraft.host import GroupOptions, NotServedError
+from pyraft.host import GroupOptions, Limits, NotServedError
 
 NAMES = ["main", *(f"other-{number}" for number in range(20))]
 SHORT_LOG = GroupOptions(snapshot_entries=5, catch_up_entries=1)
@@ -43,6 +43,27 @@ def test_a_node_that_lacks_what_is_committed_is_neither_ready_nor_green(count):
         await hosts.until(lambda: len(hosts.notebooks[3, "main"].lines) == 20, 60)
         await asyncio.sleep(2)
         assert (await hosts.on(3, Health(hosts.hosts[3]).problem()), await problems(hosts)) == ("", [])
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("snapshot_seconds", [4, 8], ids=["a read outlasts it", "no read outlasts it"])
+def test_a_node_with_a_snapshot_is_not_fit_while_it_lacks_what_was_committed_meanwhile(snapshot_seconds):
+    async def scenario(hosts: Hosts) -> None:
+        options = GroupOptions(snapshot_entries=10, catch_up_entries=1, slow_follower_bytes=0)
+        await hosts.start_all("main", options=options)
+        await hosts.lead(1)
+        hosts.kill(3)
+        for _ in range(25):  # the log ends with a snapshot, so that it alone satisfies an early read
+            await hosts.propose(1, bytes(snapshot_seconds * 10_000))
+        hosts.latency = 0.05
+        await hosts.start(3, "main", options=options, limits=Limits(snapshot_bytes_per_second_in=500_000))
+        await asyncio.sleep(2)
+        for _ in range(3):
+            await hosts.propose(1)
+        assert not hosts.notebooks[3, "main"].lines, "the snapshot is still on its way"
+        await hosts.until(lambda: not hosts.group(3).why_unfit() or not hosts.group(1).why_unfit(3))
+        assert len(hosts.notebooks[3, "main"].lines) == 28
 
     play(scenario)
 

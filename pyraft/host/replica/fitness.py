@@ -6,14 +6,15 @@ whenever it takes longer than an election timeout to apply what it knows to be c
 (`announcements.BEHIND`), so nobody has to ask, and a group that keeps up sends nothing.
 
 A heartbeat does not say how far the leader is: its commit index ends where this member's log does. An append says so,
-as do a read and the question whether the group may rest. After a start, a new leader or a lost message the member needs
-one of these. If none comes, it makes a read.
+as do a read and the question whether the group may rest. After a start, a new leader, a lost message or a snapshot the
+member needs one of these. If none comes, it makes a read.
 """
 
 from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from pyraft.host.base.announcements import BEHIND
@@ -42,6 +43,8 @@ class Fitness:
         self._age = 0
         self._unsure_ticks: int | None = 0
         """The ticks for which it has had a leader and not known how far that is; None if it knows."""
+        self._snapshot_index = 0
+        """That of the last snapshot that a leader has sent."""
 
     def why_unfit(self) -> str:
         """Return why the others cannot count on this member; empty if they can."""
@@ -75,8 +78,9 @@ class Fitness:
             self._unsure_ticks, self._mark, self._age = None, self._known, 0
 
     def note_snapshot(self, index: int) -> None:
-        """Take note that the leader sends a snapshot."""
+        """Take note that the leader sends a snapshot. It goes on committing, and sends no appends that say so."""
         self.note_commit(index)
+        self._snapshot_index, self._unsure_ticks = index, 0
         self._was_behind, self._mark, self._age = True, self._known, 0
 
     def note_leader(self) -> None:
@@ -106,11 +110,12 @@ class Fitness:
             self._was_fit |= has_reached
         if has_leader and (self._unsure_ticks or 0) >= _ASK_TICKS and not (replica.life.refusal or self.is_asking):
             with suppress(NotServedError):  # too many reads wait
-                self._requests.read().add_done_callback(self._note_answer)
+                self._requests.read().add_done_callback(partial(self._note_answer, replica.state.index))
                 self.is_asking = True
         self._sender.announce_own(BEHIND, int(bool(replica.life.refusal) or self._is_behind()))
 
-    def _note_answer(self, read: asyncio.Future[None]) -> None:
+    def _note_answer(self, applied_before: int, read: asyncio.Future[None]) -> None:
         self.is_asking = False
-        if read.exception() is None:
+        # A read that has waited for a snapshot says only how far the leader was before that.
+        if read.exception() is None and applied_before >= self._snapshot_index:
             self.note_commit(self._replica.state.index)
