@@ -326,6 +326,28 @@ async def test_a_replaced_volume_returns(cure):
     await check_whole(cluster)
 
 
+@pytest.mark.parametrize("snapshot_entries", [10_000, 4], ids=["by the log", "by a snapshot"])
+@virtual
+async def test_a_replaced_volume_returns_after_all_that_it_knew_were_replaced_too(snapshot_entries):
+    """It must not advise a recovery: that would make a second cluster of a volume that lacks acknowledged writes."""
+    cluster = Replicas(APP, 3, replace(QUICK, snapshot_entries=snapshot_entries, catch_up_entries=0))
+    await cluster.start()
+    await ready(cluster)
+    await cluster[1].call(Shop.add, "tea", 3)
+    volumes = []
+    for replica in cluster.all:
+        volumes.append(replica.empty())
+        await cluster.start()
+        await check_whole(cluster)
+    cluster[1].mount(volumes[0])
+    await cluster.start()
+    await asyncio.sleep(33)  # for 30 s, members still speak to a node that they have removed
+    await check_waits(cluster[1], f"refuses this volume, that of node {volumes[0].node}", "has been removed")
+    cluster[1].empty()
+    await cluster.start()
+    await check_whole(cluster)
+
+
 async def kill_once_it_is_being_added(cluster, replica):
     await replica.restart()
     await cluster.until(lambda: (goal := cluster.members().goal) and replica.id in goal.voters)

@@ -369,6 +369,9 @@ class NodeTable:
             places = " and ".join(sorted((ascii(other.address), ascii(me.address))))
             text = f"two processes say that they are node {me.id}, at {places}: give one of them an id of its own"
             raise PeerRefusedError(Refusal.SAME_ID, text)
+        # All replicas that a removed one knows may have been replaced since. Then only their successors can tell it.
+        if me.id == drawn_id(me.directory) and self.is_refused(other.id):
+            raise removed(other.id)
         if other.id == me.id or hello.to not in (0, me.id):
             wanted = f"for node {hello.to}" if hello.to else "for a member"
             text = f"node {other.id} looked {wanted} at {me.address}, where node {me.id} listens: correct its address"
