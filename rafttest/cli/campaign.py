@@ -3,22 +3,22 @@
     seeds ─> this process, several, or a Dask cluster ─> results as they come ─> a line each in a file, a summary
 
 A campaign can continue a file of results: it does not run the seeds in the file again, but counts their results.
+
+A campaign with a time simulates nothing in its own process, so that whatever still runs at the end can be killed. Only
+its first seed always ends: a campaign without any would prove nothing.
 """
 
 from __future__ import annotations
 
 import argparse
-import gc
 import hashlib
 import json
 import re
 import subprocess
 import sys
 import time
-from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import ProcessPoolExecutor
-from concurrent.futures.process import BrokenProcessPool
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
@@ -27,12 +27,11 @@ from typing import Final, Generic, Protocol, TypeVar
 
 from pyraft.user_input import InputError, argument, parse_json, read_lines, typed_list, typed_path, typed_text
 from rafttest.cli.dask import spread_on_cluster
+from rafttest.cli.processes import WorkerDiedError, spread_on_processes
 from rafttest.cli.progress_bar import ProgressBar
 from rafttest.sim.checker.violation import Violation
 from rafttest.trace.rewrite import replace_file
 
-_AHEAD: Final = 64
-"""Seeds that are begun before their turn: no process waits for a slow one."""
 _MOST_SHRUNK: Final = 3
 """Failing seeds that are shrunk in one call."""
 
@@ -248,30 +247,34 @@ class Campaign(Generic[R]):
         self.violations = 0
         self.shrunk = 0
         self.hashes: dict[int, str] = {}
+        self._unfinished: list[str] = []
+        """The arguments of the seeds that were begun and have no result yet."""
 
     def run(self, wanted: Iterable[R]) -> int:
         """Simulate what is `wanted`; return the exit code."""
-        if self.end is not None:
-            self._repeat_corpus()
-        runs = islice(wanted, self.runs)
-        simulate = partial(_simulate, self.simulator.simulate, self.traces)
-        if self.dask is not None:
-            try:
-                self._take_all(spread_on_cluster(self.dask, simulate, self._new(runs), self._give_up))
-            except (RuntimeError, OSError) as error:
-                print(f"error: {error}", file=sys.stderr)
-                return 2
-        elif self.jobs == 1:
-            self._take_all(map(simulate, self._new(runs)))
-        else:
-            # Whoever looks for the garbage of a seed need not look at the modules.
-            with ProcessPoolExecutor(self.jobs, initializer=gc.freeze) as pool:
+        try:
+            if self.end is not None:
+                self._repeat_corpus()
+            runs = self._new(islice(wanted, self.runs))
+            simulate = partial(_simulate, self.simulator.simulate, self.traces)
+            if self.dask is not None:
                 try:
-                    self._take_all(_spread_on_processes(pool, simulate, self._new(runs), self._is_over))
-                except BrokenProcessPool:
-                    print("error: a worker process has died; --jobs 1 shows at which seed", file=sys.stderr)
+                    self._take_all(spread_on_cluster(self.dask, simulate, runs, self._give_up, self._may_cut_off))
+                except (RuntimeError, OSError) as error:
+                    print(f"error: {error}", file=sys.stderr)
                     return 2
+            elif self.jobs == 1 and self.end is None:
+                self._take_all(simulate(one) for one in runs)
+            else:
+                self._take_all(spread_on_processes(self.jobs, simulate, runs, self._may_cut_off))
+        except WorkerDiedError:
+            print("error: a worker process has died", file=sys.stderr)
+            for arguments in self._unfinished:
+                print(f"  perhaps with: {self.simulator.command} {arguments}", file=sys.stderr)
+            return 2
         self.bar.clear()
+        for arguments in self._unfinished:
+            print(f"cut off when the time was over, and not counted: {arguments}")
         return self._summarise()
 
     def _new(self, runs: Iterable[R]) -> Iterator[R]:
@@ -281,27 +284,40 @@ class Campaign(Generic[R]):
                 return
             kept = self.results.kept.get(one.arguments())
             if kept is None:
+                self._unfinished.append(one.arguments())
                 yield one
             else:
                 self._count(kept)
 
     def _repeat_corpus(self) -> None:
-        """Repeat all runs that ever failed."""
-        for case in self.simulator.corpus:
-            result = self.simulator.simulate(case.run, False)
-            if result.violation is not None:
-                self.violations += 1
-                print(f"this has failed before, with {case.law}: {case.scenario}")
-                self._show(case.run, result)
+        """Repeat the runs that ever failed, until the time is over."""
+        left = list(self.simulator.corpus)
+        simulate = partial(_simulate, self.simulator.simulate, False)
+        runs = iter([case.run for case in left])
+        with closing(spread_on_processes(self.jobs, simulate, runs, self._is_over)) as results:
+            for one, result in results:
+                case = next(case for case in left if case.run.arguments() == one.arguments())
+                left.remove(case)
+                if result.violation is not None:
+                    self.violations += 1
+                    print(f"this has failed before, with {case.law}: {case.scenario}")
+                    self._show(one, result)
+        if left:
+            print(f"the time was too short to repeat {len(left)} of {len(self.simulator.corpus)} runs that once failed")
 
-    def _take_all(self, results: Iterable[tuple[R, Result]]) -> None:
-        for one, result in results:
-            self._take(one, result)
+    def _take_all(self, results: Generator[tuple[R, Result], None, None]) -> None:
+        with closing(results):
+            for one, result in results:
+                self._take(one, result)
 
     def _is_over(self) -> bool:
         return self.end is not None and time.monotonic() >= self.end
 
+    def _may_cut_off(self) -> bool:
+        return self.seeds > 0 and self._is_over()
+
     def _take(self, one: R, result: Result) -> None:
+        self._unfinished.remove(one.arguments())
         kept = _Kept.of(self.simulator.command, self.commit, one, result)
         self.results.add(kept)
         self._count(kept)
@@ -316,6 +332,7 @@ class Campaign(Generic[R]):
 
     def _give_up(self, one: R) -> None:
         """Count a seed that kills its workers as a violation. It gets no line of results, so it is tried next time."""
+        self._unfinished.remove(one.arguments())
         self.seeds += 1
         self.violations += 1
         self.bar.clear()
@@ -344,10 +361,18 @@ class Campaign(Generic[R]):
         print(f"  again: {simulator.command} {one.arguments()}")
         if self.shrunk < _MOST_SHRUNK:
             self.shrunk += 1
-            smaller = simulator.shrink(one, violation.law)
-            ends = simulator.simulate(smaller, False)
-            print(f"  shrunk to {ends.events} events from {result.events}: {ends.violation}")
-            print(f"  again: {simulator.command} {smaller.arguments()} --trace")
+            self._show_shrunk(one, violation.law, result.events)
+
+    def _show_shrunk(self, one: R, law: str, events: int) -> None:
+        simulator = self.simulator
+        shrink = partial(_shrink, simulator.shrink, simulator.simulate, law)
+        found = [shrink(one)] if self.end is None else list(spread_on_processes(1, shrink, iter([one]), self._is_over))
+        if not found:
+            print("  not shrunk, because the time is over; that command shrinks it")
+            return
+        smaller, ends = found[0]
+        print(f"  shrunk to {ends.events} events from {events}: {ends.violation}")
+        print(f"  again: {simulator.command} {smaller.arguments()} --trace")
 
     def _summarise(self) -> int:
         points = self.simulator.coverage_points
@@ -389,27 +414,9 @@ def _simulate(simulate: Callable[[R, bool], Result], traces: bool, one: R) -> tu
     return one, simulate(one, traces)
 
 
-def _spread_on_processes(
-    pool: ProcessPoolExecutor,
-    simulate: Callable[[R], tuple[R, Result]],
-    wanted: Iterator[R],
-    is_over: Callable[[], bool],
-) -> Iterator[tuple[R, Result]]:
-    """Yield results in the order of the seeds; few are begun ahead of those that are asked for. When the time is over,
-    those that have begun end, and count.
-    """
-    begun = deque(pool.submit(simulate, one) for one in islice(wanted, _AHEAD))
-    is_first = True
-    try:
-        while begun:
-            future = begun.popleft()
-            if is_first or not (is_over() and future.cancel()):
-                yield future.result()
-            is_first = False
-            begun.extend(pool.submit(simulate, one) for one in islice(wanted, 1))
-    finally:
-        for future in begun:
-            future.cancel()
+def _shrink(shrink: Callable[[R, str], R], simulate: Callable[[R, bool], Result], law: str, one: R) -> tuple[R, Result]:
+    smaller = shrink(one, law)
+    return smaller, simulate(smaller, False)
 
 
 def _commit() -> str:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import importlib
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import islice
 from queue import Empty, Queue
 from typing import Any, Final, TypeVar
@@ -23,14 +23,21 @@ T = TypeVar("T")
 _AHEAD: Final = 4
 """Seeds that are begun for each thread of the workers: enough that none waits for the next."""
 
-_LOOK_SECONDS: Final = 10.0
+_LOOK_SECONDS: Final = 0.1
+_QUIET_LOOKS: Final = 100
+"""After so many looks without a result, the cluster is asked whether it has a worker."""
 
 
 def spread_on_cluster(
-    address: str, simulate: Callable[[R], T], wanted: Iterator[R], give_up: Callable[[R], None]
-) -> Iterator[T]:
+    address: str,
+    simulate: Callable[[R], T],
+    wanted: Iterator[R],
+    give_up: Callable[[R], None],
+    is_over: Callable[[], bool] = lambda: False,
+) -> Generator[T, None, None]:
     """Run `wanted` on the cluster whose scheduler is at `address`; yield results as they come. Call `give_up` for
-    each that kills its workers.
+    each that kills its workers. Once `is_over()`, the seeds that have not ended are cancelled and have no result. Dask
+    cannot interrupt a task, so a worker finishes the one that it runs; nobody waits for that.
 
     Raises RuntimeError, with the way out, if the package is missing; OSError if nobody answers there.
     """
@@ -44,6 +51,8 @@ def spread_on_cluster(
         suspects: list[R] = []
 
         def begin(some: Iterable[R]) -> None:
+            if is_over():
+                return
             for one in some:
                 future = client.submit(simulate, one, pure=False)
                 runs[future.key] = (one, future)
@@ -51,8 +60,8 @@ def spread_on_cluster(
 
         def finish(when_killed: Callable[[R], None]) -> Iterator[T]:
             """Yield the results of all that run, and begin one of `wanted` for each."""
-            while runs:
-                one, future = runs.pop(_next_ended(client, ended).key)
+            while runs and (next_one := _next_ended(client, ended, is_over)) is not None:
+                one, future = runs.pop(next_one.key)
                 try:
                     result: T = future.result()
                 except distributed.KilledWorker:
@@ -69,11 +78,15 @@ def spread_on_cluster(
             yield from finish(give_up)
 
 
-def _next_ended(client: Any, ended: Queue[Any]) -> Any:
-    while True:
+def _next_ended(client: Any, ended: Queue[Any], is_over: Callable[[], bool]) -> Any:
+    """Return the next future that has ended; None if the time is over and there is none."""
+    looks, has_told = 0, False
+    while not (is_over() and ended.empty()):
         try:
             return ended.get(timeout=_LOOK_SECONDS)
         except Empty:
-            if not client.nthreads():
+            looks += 1
+            if not has_told and looks % _QUIET_LOOKS == 0 and not client.nthreads():
+                has_told = True
                 print("waiting: the Dask cluster has no worker; start one with `dask worker ADDRESS`", file=sys.stderr)
-                return ended.get()
+    return None

@@ -73,3 +73,27 @@ def test_a_seed_that_kills_its_workers_is_given_up_and_the_others_are_not(tmp_pa
         found = sorted(spread_on_cluster(cluster.scheduler_address, run, iter(range(1, 7)), given_up.append))
     assert (found, given_up) == ([1, 3, 4, 5, 6], [2])
     assert (tmp_path / "2").read_text() == ".."
+
+
+def test_nobody_waits_for_seeds_when_the_time_is_over(tmp_path: Path) -> None:
+    def run(seed: int) -> int:
+        """The seed that begins first ends at once; the others only when they are let go."""
+        if not (tmp_path / "begun").exists():
+            (tmp_path / "begun").touch()
+            return seed
+        while not (tmp_path / "let go").exists():
+            time.sleep(0.01)
+        return seed
+
+    found: list[int] = []
+    wanted = iter(range(1, 100))
+    with distributed.LocalCluster(
+        n_workers=1, threads_per_worker=1, processes=False, dashboard_address=None
+    ) as cluster:
+        try:
+            for seed in spread_on_cluster(cluster.scheduler_address, run, wanted, found.append, lambda: bool(found)):
+                found.append(seed)
+        finally:
+            (tmp_path / "let go").touch()
+    assert len(found) == 1
+    assert next(wanted) == 5, "four were given out at first, and none after the end"

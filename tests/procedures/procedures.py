@@ -394,6 +394,8 @@ def main():
     end, seen, failed = time.monotonic() + 60 * given.minutes, Counter(), []
     for seed in count(given.first):
         for procedure in given.procedures:
+            if seed != given.first and time.monotonic() >= end:
+                break
             try:
                 with tempfile.TemporaryDirectory() as root:
                     seen += run_seed(procedure, seed, Path(root))

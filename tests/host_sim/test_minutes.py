@@ -1,0 +1,112 @@
+"""A campaign with `--minutes` ends when its time is over. The clock jumps when a chosen run has begun."""
+
+import multiprocessing
+import os
+import threading
+from argparse import ArgumentParser
+from dataclasses import dataclass
+from itertools import count
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from rafttest.cli import campaign
+from rafttest.cli.campaign import Campaign, Known, Simulator, add_arguments
+from rafttest.sim.checker.violation import Violation
+
+
+@dataclass(frozen=True)
+class Run:
+    """A made-up run, which leaves a file when it begins."""
+
+    seed: int
+    folder: Path
+    outcome: str
+
+    def arguments(self):
+        return f"--seed {self.seed}"
+
+
+def simulate(one, keeps_all):
+    (one.folder / f"begun {one.seed}").touch()
+    if one.outcome == "uses up the time":
+        (one.folder / "over").touch()
+    if one.outcome in ("hangs", "uses up the time"):
+        threading.Event().wait()
+    if one.outcome == "dies":
+        os._exit(1)
+    if one.outcome == "raises":
+        raise LookupError("a fault of the simulator")
+    violation = Violation("S1", "made up") if one.outcome == "fails" else None
+    return SimpleNamespace(options="", events=1, trace_hash="", counts={}, violation=violation, last_events=())
+
+
+def shrink(one, law):
+    simulate(Run(0, one.folder, "uses up the time"), False)
+
+
+@pytest.fixture
+def play(tmp_path, monkeypatch, capsys):
+    """Run seeds with these outcomes, and then ones that pass. Return the exit code, the output, and what has begun."""
+    clock = SimpleNamespace(monotonic=lambda: 60.0 if (tmp_path / "over").exists() else 0.0)
+    monkeypatch.setattr(campaign, "time", clock)
+
+    def play(outcomes, *arguments, corpus=()):
+        parser = ArgumentParser()
+        add_arguments(parser, "")
+        known = [Known(Run(seed, tmp_path, outcome), "S1", "a story") for seed, outcome in enumerate(corpus, 101)]
+        simulator = Simulator(
+            command="sim", simulate=simulate, shrink=shrink, coverage_points={}, shown=(), corpus=known, enough=1000
+        )
+        runs = (Run(seed, tmp_path, dict(enumerate(outcomes, 1)).get(seed, "passes")) for seed in count(1))
+        code = Campaign(simulator, parser.parse_args(["--minutes", "1", *arguments])).run(runs)
+        said = capsys.readouterr()
+        return code, said.out + said.err, {int(path.name.split()[1]) for path in tmp_path.glob("begun *")}
+
+    before = set(multiprocessing.active_children())
+    yield play
+    assert set(multiprocessing.active_children()) <= before
+
+
+def test_a_seed_that_runs_is_cut_off_and_not_counted_and_no_other_begins(play, tmp_path):
+    results = tmp_path / "results"
+    code, said, begun = play(["passes", "passes", "uses up the time"], "--results", str(results))
+    assert (code, begun) == (0, {1, 2, 3})
+    assert "not counted: --seed 3\n" in said
+    assert said.splitlines()[-1].startswith("2 seeds, ")
+    assert len(results.read_text().splitlines()) == 2
+
+
+def test_a_failure_that_waits_behind_a_slow_seed_is_not_lost(play):
+    code, said, begun = play(["passes", "hangs", "fails", "uses up the time"], "--jobs", "2")
+    assert (code, begun) == (1, {1, 2, 3, 4})
+    assert "seed 3 violates S1" in said
+    assert "not counted: --seed 2\n" in said
+    assert "not counted: --seed 4\n" in said
+    assert said.splitlines()[-1].startswith("2 seeds, ")
+
+
+def test_shrinking_is_cut_off(play):
+    code, said, begun = play(["fails"])
+    assert (code, begun) == (1, {0, 1})
+    assert "  again: sim --seed 1\n  not shrunk" in said
+
+
+def test_the_corpus_is_cut_off_and_the_first_seed_still_runs(play):
+    code, said, begun = play([], "--jobs", "2", corpus=["hangs", "fails", "uses up the time", "passes"])
+    assert (code, begun) == (1, {101, 102, 103, 1})
+    assert "seed 102 violates S1" in said
+    assert "too short to repeat 3 of 4 runs" in said
+    assert said.splitlines()[-1].startswith("1 seeds, ")
+
+
+def test_a_worker_that_dies_is_reported_with_its_seed(play):
+    code, said, begun = play(["passes", "dies"])
+    assert (code, begun) == (2, {1, 2})
+    assert "a worker process has died\n  perhaps with: sim --seed 2\n" in said
+
+
+def test_an_error_in_a_worker_is_raised(play):
+    with pytest.raises(LookupError, match="a fault of the simulator"):
+        play(["hangs", "raises"], "--jobs", "2")
