@@ -84,7 +84,7 @@ class Difference(NamedTuple):
     @property
     def is_subclass(self) -> bool:
         """True if a record has become one of its base class."""
-        return not self.is_overwritten and _fields_of(self.becomes) is not None and issubclass(self.was, self.becomes)
+        return not self.is_overwritten and fields_of(self.becomes) is not None and issubclass(self.was, self.becomes)
 
     def __str__(self) -> str:
         if self.becomes is _Absent:
@@ -136,7 +136,7 @@ def is_surely_same(one: Any, other: Any) -> bool:
     if kind is dict:
         one, other = [*one, *one.values()], [*other, *other.values()]
     elif not isinstance(one, list | tuple):
-        names, slots = _fields_of(kind), _slots_of(kind)  # type: ignore[arg-type]
+        names, slots = fields_of(kind), _slots_of(kind)  # type: ignore[arg-type]
         if names is None or slots or not {*getattr(one, "__dict__", ())}.issubset(names):
             return False
         one, other = ([getattr(value, name, _ABSENT) for name in names] for value in (one, other))
@@ -176,7 +176,7 @@ class _Walk:
         return Fingerprint(kinds, contents)
 
     def _contents(self, kind: type, values: list[Any], turn: int, above: tuple[type, ...] | None) -> Any:
-        names = _fields_of(kind)
+        names = fields_of(kind)
         if issubclass(kind, _IMMUTABLE):
             return values
         if issubclass(kind, _ENCODED):
@@ -300,7 +300,7 @@ def _are_all(values: list[Any], default: object) -> bool:
     (*values, default), kinds = _with_whole_numbers([*values, default])
     if len(set(kinds)) > 1:
         return False
-    if (names := _fields_of(kinds[0])) is None:
+    if (names := fields_of(kinds[0])) is None:
         return values.count(default) == len(values)
     return all(_are_all(_attributes(values, name), getattr(default, name, _ABSENT)) for name in names)
 
@@ -337,7 +337,7 @@ def _group(kind: type) -> type:
 
 
 @lru_cache(_CLASSES)
-def _fields_of(kind: type) -> Sequence[str] | None:
+def fields_of(kind: type) -> Sequence[str] | None:
     """Return the names of the fields of a struct, a dataclass or a class of attrs; None for any other."""
     if issubclass(kind, msgspec.Struct):
         return kind.__struct_fields__
@@ -355,7 +355,7 @@ def _slots_of(kind: type) -> frozenset[str]:
         if "__attrs_attrs__" not in vars(base):
             slots = vars(base).get("__slots__", ())
             names.update([slots] if isinstance(slots, str) else slots)
-    return frozenset(names.difference(_fields_of(kind) or (), ("__dict__", "__weakref__")))
+    return frozenset(names.difference(fields_of(kind) or (), ("__dict__", "__weakref__")))
 
 
 def _other_attributes(kind: type, fields: Sequence[str], values: list[Any]) -> list[str]:

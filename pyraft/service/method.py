@@ -26,6 +26,7 @@ from pyraft.host import NewerVersionError
 from pyraft.service.argument_types import ArgumentTypes
 from pyraft.service.errors import ArgumentError, CommandError, ResultError
 from pyraft.service.fingerprint import PLAIN, Digester, differences, fingerprint, is_surely_same, not_encoded
+from pyraft.service.harm import is_harmful
 from pyraft.service.lost_fields import Loss, LostFields
 from pyraft.service.raised import decode_raised, encode_raised
 from pyraft.service.state import Mark
@@ -84,6 +85,7 @@ class Method:
         types, result = _annotations(function, parameters, title, owner)
         check_type(result, f"the result of {title}", may_have_sets=self.is_query)
         self._decode_result = Decoder(result).decode
+        self._result_type = result
         self._plain_results = _kept_types(self._decode_result)
         self._has_floats = not self.is_query and has_floats(result)
         self._has_any_depth = any(map(has_any_depth, types))
@@ -137,8 +139,8 @@ class Method:
             if self._lost.can_lose and (losses := self._lost.find(decoded, data)):
                 raise TypeError(_lack(losses[0]))
             if not (self.part or [*map(type, args)] == self._plain_types):
-                for name, given, arrived in zip(self.parameters, args, decoded, strict=False):
-                    if loss := self._compare(given, arrived, name):
+                for name, kind, given, arrived in zip(self.parameters, self._types, args, decoded, strict=False):
+                    if loss := self._compare(given, arrived, name, kind):
                         raise TypeError(loss)
             if self._has_varying_defaults:  # a dict may stand for a record, and lack a field
                 data = _encode(decoded)
@@ -147,15 +149,19 @@ class Method:
             raise ArgumentError(f"{self.title}: {self._with_names(error)}{where}") from None
         return self.head + data
 
-    def _compare(self, given: object, arrived: object, name: str, *, is_result: bool = False) -> str:
-        """Return what a value loses on its way; empty if nothing. A conversion, as of a tuple to a list, is only
-        logged, once for each place. So is a result of a subclass: its annotation may be meant to hide fields.
+    def _compare(self, given: object, arrived: object, name: str, kind: Any, *, is_result: bool = False) -> str:
+        """Return what a value of the type `kind` loses on its way; empty if nothing. A conversion, as of a tuple to a
+        list, is only logged, once for each place. So are a change that does no harm, and a result of a subclass: its
+        annotation may be meant to hide fields.
         """
         if is_surely_same(given, arrived):
             return ""
         for one in differences(fingerprint(given), fingerprint(arrived), name):
             if one.is_field and (one.is_overwritten or (one.is_subclass and not is_result)):
-                return str(one)
+                # Members compare the replies to commands, and those of release 0.4 refuse each such result.
+                is_logged_reply = is_result and not self.is_query
+                if is_logged_reply or is_harmful(one, arrived, kind):
+                    return str(one)
             self._warn(str(one))
         return ""
 
@@ -281,7 +287,7 @@ class Method:
 
     def _check_result(self, result: object, data: bytes) -> str:
         try:
-            return self._compare(result, self._decode_result(data), "result", is_result=True)
+            return self._compare(result, self._decode_result(data), "result", self._result_type, is_result=True)
         except Exception:  # the caller meets the same when it decodes the reply
             return ""
 
