@@ -10,6 +10,7 @@ recovery. No call is proposed before it.
 
 from __future__ import annotations
 
+import asyncio
 import decimal
 import logging
 from collections.abc import Callable, Sequence
@@ -45,6 +46,7 @@ _OWN: Final = "own"
 """The name of the user's state in a snapshot, in place of "", if its own `capture` has made the bytes."""
 _SERVICE: Final = "service"
 """The name of one more part in a snapshot from level 2 on: the level, the index of the last request, the programs."""
+_CAPTURE_ON_LOOP: Final = "%s.capture has failed in a thread (%r), so it runs on the event loop, and holds that up"
 _MADE_UP: Final = (
     "%s gets another value each time that this snapshot is loaded, so members will differ: give a new field a fixed "
     "default, and fill it in a command"
@@ -91,6 +93,9 @@ class Machine:
         """Called after requests were applied."""
         self.on_programs: Callable[[], None] = lambda: None
         """Called after a request has changed the level, the version or the programs."""
+        self.loop: asyncio.AbstractEventLoop | None = None
+        """That of the node, for a `capture` of the application that cannot do without it."""
+        self._needs_loop = False
         self._new_context = _context_maker()
         self._snapshots = {
             name: OwnSnapshots(cls, is_checked=not name) if has_own_snapshot(cls) else FieldSnapshots(cls)
@@ -285,7 +290,7 @@ class Machine:
     def capture(self) -> Callable[[], bytes]:
         """See `StateMachine`. The function raises OSError to refuse one; `snapshot_problem` says why."""
         kept, users = replace(self._contents), _OWN if has_own_snapshot(self.schema.classes[""]) else ""
-        encoders = {name: self._isolated(self._snapshots[name].capture, state) for name, state in kept.states.items()}
+        encoders = {name: self._capture(name, state) for name, state in kept.states.items()}
 
         def encode_all() -> bytes:
             try:
@@ -300,6 +305,25 @@ class Machine:
             return MAGIC + bytes((FORMAT,)) + encode((kept.cluster, kept.epoch, kept.version, states))
 
         return encode_all
+
+    def _capture(self, name: str, state: State) -> Callable[[], Encoded]:
+        """Capture one state in this thread. Up to release 0.3 that was the thread of the event loop, so the
+        application's own `capture` gets another try there.
+        """
+        capture = self._snapshots[name].capture
+        if name or self.loop is None or not has_own_snapshot(type(state)) or _is_in(self.loop):
+            return self._isolated(capture, state)
+        if not self._needs_loop:
+            try:
+                return self._isolated(capture, state)
+            except Exception as error:
+                self._needs_loop = True
+                logger.warning(_CAPTURE_ON_LOOP, type(state).__name__, error)
+
+        async def on_loop() -> Callable[[], Encoded]:
+            return self._isolated(capture, state)
+
+        return asyncio.run_coroutine_threadsafe(on_loop(), self.loop).result()
 
     def _judge(self, encoded: Encoded, level: int) -> str:
         """Return what is wrong with a snapshot that is made all the same. Raises UnfitError for one that is not."""
@@ -370,6 +394,14 @@ class Machine:
                     if one.is_field:
                         logger.error(_MADE_UP, one.path)
         return state
+
+
+def _is_in(loop: asyncio.AbstractEventLoop) -> bool:
+    """Return True if this thread runs `loop`, or nobody does: then waiting for it would never end."""
+    try:
+        return asyncio.get_running_loop() is loop or not loop.is_running()
+    except RuntimeError:
+        return not loop.is_running()
 
 
 def _context_maker() -> Callable[[], Context]:

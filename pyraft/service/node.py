@@ -84,6 +84,7 @@ class Node(AsyncParts):
         """The address of the admin port; empty if there is none."""
         self._find = machine.schema.find
         self._loop = asyncio.get_running_loop()
+        machine.loop = self._loop
         self._process = os.getpid()
         self._thread = get_ident()
         """Cheaper to compare than the loop. In a forked child the group refuses the call."""
@@ -179,7 +180,15 @@ class Node(AsyncParts):
         Raises ChangeRefusedError unless all members run a program that has the version; NotServedError.
         """
         await self._look_up_version()
-        return await self.group.upgrade(to)
+        before = self.level
+        version = await self.group.upgrade(to)
+        if self.level > before:
+            logger.warning(
+                "upgrade() has also raised the service's level to %d, so no node can go back to an earlier release of "
+                "pyraft; upgrade(version) leaves the level alone",
+                self.level,
+            )
+        return version
 
     async def _prepare(self, method: Method, request: bytes) -> None:
         """Return once `method` may be called. Raises VersionError."""
@@ -257,7 +266,15 @@ class Node(AsyncParts):
         status = self.group.version_status()
         assert status is not None
         version = min(filter(None, status.members.values()), default=status.newest)
-        return begin(self._cluster(), max(self.settings.epoch, int(WALL_CLOCK.get()())), version)
+        epoch = max(self.settings.epoch, int(WALL_CLOCK.get()()))
+        if 0 < self.settings.epoch < epoch:
+            logger.warning(
+                "PYRAFT_EPOCH is %d, and the wall clock counts in its place, with %d: a fixed epoch would repeat "
+                "tokens after a second restore",
+                self.settings.epoch,
+                epoch,
+            )
+        return begin(self._cluster(), epoch, version)
 
     async def _finish_founding(self) -> None:
         """Have the level raised when the last founder connects, also if nobody calls."""

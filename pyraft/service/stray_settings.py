@@ -32,6 +32,8 @@ _GUESSES: Final = {
     **dict.fromkeys(("TOKEN", "TOKENS"), "ADMIN_TOKEN"),
 }
 _ADDRESS: Final = re.compile(r":\d+/?\s*(?:[,;\s]|$)")
+_NODES: Final = re.compile(r":\d|\S[,;\s]+\S|[a-zA-Z]\.\w|\d\.\d+\.\d")
+"""An address with a port, a list, or the name or the address of a host."""
 
 
 def check_strays(environ: Mapping[str, str], known: Collection[str], missed: Collection[str]) -> None:
@@ -52,7 +54,9 @@ def check_strays(environ: Mapping[str, str], known: Collection[str], missed: Col
             if _OF_OTHERS.fullmatch(name) or text.startswith("tcp://"):
                 continue
             close = _meant(name, names)
-            if close in missed:
+            # PYRAFT_REPLICAS=1 or PYRAFT_SEEDS=42 may be the program's own, and names no other node.
+            is_no_list = _GUESSES.get(name) == "FOUNDERS" and not _NODES.search(text)
+            if close in missed and not is_no_list:
                 raise SettingsError(f"{variable} is no setting; write {_PREFIX}{close}, or unset it to do without")
             meant = close or ("FOUNDERS" if lists_nodes and is_alone else "")
             logger.warning("%s is not used%s", printable(variable), f"; is {_PREFIX}{meant} meant?" if meant else "")

@@ -280,7 +280,7 @@ def old_cluster(monkeypatch):
     return start
 
 
-async def test_an_upgrade_raises_the_level_once_all_members_have_announced_it(raft_cluster, old_cluster):
+async def test_an_upgrade_raises_the_level_once_all_members_have_announced_it(raft_cluster, old_cluster, caplog):
     nodes = await old_cluster(Service(Rows))
     await nodes[1].call(Rows.fill, 3)
     nodes[3].kill()
@@ -290,7 +290,9 @@ async def test_an_upgrade_raises_the_level_once_all_members_have_announced_it(ra
     await nodes[3].restart()
     await nodes.until(lambda: nodes[1].node.group.supported(LEVELS.name))
     assert (await nodes[1].upgrade(1), nodes[1].node.level) == (1, 1)
+    assert "has also raised" not in caplog.text
     assert (await nodes[1].upgrade(), nodes[1].node.level) == (1, 2)
+    assert "has also raised the service's level to 2" in caplog.text
     await snapshot(nodes[1])
     await nodes[1].restart()
     assert (nodes[1].node.level, nodes[1].state(Rows).rows) == (2, [0, 1, 2])

@@ -1,0 +1,251 @@
+"""What a service's program of release 0.3 does: it works again, or it is told why not."""
+
+import asyncio
+import sqlite3
+from dataclasses import dataclass, field
+from typing import NamedTuple
+from uuid import uuid4
+
+import attrs
+import msgspec
+import pytest
+
+from pyraft.host import Request
+from pyraft.processes import free_ports
+from pyraft.service import ArgumentError, ResultError, Service, Settings, SettingsError, State, command, query
+from pyraft.service.levels import LEVELS
+from pyraft.service.machine import Machine, begin
+
+
+@dataclass
+class Item:
+    name: str
+    tags: list[str] = field(default_factory=list)
+
+    def __post_init__(self):
+        self.name, self.tags = self.name.strip(), sorted(self.tags)
+
+    def tax(self):
+        return 19
+
+
+@dataclass
+class ItemOfLine(Item):
+    name: str = "unnamed"
+
+    @classmethod
+    def parse(cls, line):
+        name, *tags = line.split()
+        return cls(name, tags)
+
+    def line(self):
+        return " ".join([self.name, *self.tags])
+
+
+class Book(Item):
+    def tax(self):
+        return 7
+
+
+class Basket(msgspec.Struct):
+    items: dict[str, list[Item]]
+    count: int = 0
+
+    def __post_init__(self):
+        self.count = sum(map(len, self.items.values()))
+
+
+class GiftBasket(Basket):
+    pass
+
+
+@attrs.define
+class Mail:
+    address: str
+
+    def __attrs_post_init__(self):
+        self.address = self.address.lower()
+
+
+@dataclass
+class Price:
+    cents: int
+
+    def __post_init__(self):
+        self.cents *= 100
+
+
+class RoundPrice(Price):
+    pass
+
+
+@dataclass
+class Ticket:
+    number: str = ""
+
+    def __post_init__(self):
+        self.number = uuid4().hex
+
+
+class Row(msgspec.Struct, array_like=True):
+    key: str
+
+
+class LongRow(Row):
+    value: str
+
+
+class Point(NamedTuple):
+    x: int
+    y: int = 0
+
+
+def changed(value, **fields):
+    for name, new in fields.items():
+        setattr(value, name, new)
+    return value
+
+
+def echo(annotation):
+    """Return a service whose command says what it has got."""
+
+    class Echo(State):
+        @command
+        def show(self, value: annotation) -> str:
+            return repr(value)
+
+    return Echo
+
+
+async def call(raft_cluster, cls, method, *arguments):
+    return await (await raft_cluster(Service(cls), size=1, replay=False))[1].call(method, *arguments)
+
+
+HARMLESS = {
+    "subclass": (Item, ItemOfLine.parse("tea green"), Item("tea", ["green"])),
+    "nested subclass": (Basket, Basket({"a": [Item("x"), ItemOfLine("y")]}), Basket({"a": [Item("x"), Item("y")]})),
+    "subclass of a struct": (Basket | None, GiftBasket({}), Basket({})),
+    "sorted": (Item, changed(Item("milk"), tags=["white", "cold"]), Item("milk", ["cold", "white"])),
+    "nested": (list[Item], [changed(Item(""), name=" a ")], [Item("a")]),
+    "derived": (Basket, changed(Basket({}), items={"a": [Item("x")]}), Basket({"a": [Item("x")]})),
+    "attrs": (Mail, changed(Mail(""), address="A@B"), Mail("a@b")),
+    "filled in": (Point, (1,), Point(1, 0)),
+}
+
+
+@pytest.mark.parametrize(("annotation", "sent", "arrives"), HARMLESS.values(), ids=HARMLESS)
+async def test_an_argument_that_loses_nothing_gets_a_warning(annotation, sent, arrives, raft_cluster, caplog):
+    cls = echo(annotation)
+    assert await call(raft_cluster, cls, cls.show, sent) == repr(arrives)
+    assert "Echo.show: value" in caplog.text
+
+
+HARMFUL = {
+    "overridden method": (list[Item], [Book("x")]),
+    "further field": (Row, LongRow("k", "v")),
+    "multiplied again": (Price, Price(3)),
+    "multiplied again in a subclass": (Price, RoundPrice(3)),
+    "drawn again": (Ticket, Ticket()),
+    "rounded": (float, 2**60 + 1),
+}
+
+
+@pytest.mark.parametrize(("annotation", "sent"), HARMFUL.values(), ids=HARMFUL)
+async def test_an_argument_that_would_be_another_is_refused(annotation, sent, raft_cluster):
+    cls = echo(annotation)
+    with pytest.raises(ArgumentError, match="comes back"):
+        await call(raft_cluster, cls, cls.show, sent)
+
+
+class Shelf(State):
+    @query
+    def item(self) -> Item:
+        return changed(Item("milk"), tags=["white", "cold"])
+
+    @query
+    def price(self) -> Price:
+        return Price(3)
+
+    @command
+    def take(self) -> Item:
+        return self.item()
+
+
+async def test_the_result_of_a_query_may_be_normalised(raft_cluster):
+    assert await call(raft_cluster, Shelf, Shelf.item) == Item("milk", ["cold", "white"])
+    with pytest.raises(ResultError, match="another value"):
+        await call(raft_cluster, Shelf, Shelf.price)
+
+
+def test_a_logged_command_keeps_the_reply_of_its_level():
+    schema = Service(Shelf).schema
+    take, machine = schema.find(Shelf.take), Machine(schema)
+    log = [begin("c", 1, 1), take.encode((), {}), LEVELS.request(2), take.encode((), {})]
+    _, first, _, second = machine.apply([Request(index, 1, data) for index, data in enumerate(log, 1)])
+    assert take.result(first) == Item("milk", ["cold", "white"])
+    assert second == (
+        b"\2has run, but result.tags[] comes back with another value "
+        b"(loading sets it, or its annotation cannot hold it)"
+    )
+
+
+def alone(tmp_path, **more):
+    node, clients = (f"127.0.0.1:{port}" for port in free_ports(2))
+    return Settings(data_dir=tmp_path / "data", listen=node, client_listen=clients, tick_seconds=0.01, **more)
+
+
+def test_a_capture_that_needs_the_thread_of_the_loop_runs_there(tmp_path, caplog):
+    database = sqlite3.connect(":memory:")  # sqlite3 refuses it to other threads
+
+    class Counter(State):
+        value: int = 0
+
+        @command
+        def add(self) -> int:
+            self.value += 1
+            return self.value
+
+        def capture(self):
+            (data,) = database.execute("SELECT CAST(? AS BLOB)", (self.value,)).fetchone()
+            return lambda: data
+
+        @classmethod
+        def from_snapshot(cls, data):
+            return cls(int(data))
+
+    async def life():
+        node = await Service(Counter, settings=settings).start()
+        try:
+            value = await node.call(Counter.add)
+            assert await node.group.snapshot() > 0
+            return value
+        finally:
+            await node.stop()
+
+    settings = alone(tmp_path)
+    assert [asyncio.run(life()), asyncio.run(life())] == [1, 2]
+    assert "Counter.capture has failed in a thread" in caplog.text
+    database.close()
+
+
+@pytest.mark.parametrize(("epoch", "is_told"), [(0, False), (5, True), (2**39, False)])
+def test_an_epoch_that_does_not_count_is_named(epoch, is_told, tmp_path, caplog):
+    async def life():
+        node = await Service(Shelf, settings=alone(tmp_path, epoch=epoch)).start()
+        await node.call(Shelf.item)
+        await node.stop()
+
+    asyncio.run(life())
+    assert ("PYRAFT_EPOCH is" in caplog.text) == is_told
+
+
+@pytest.mark.parametrize("environ", [{"PYRAFT_REPLICAS": "1"}, {"PYRAFT_SEEDS": "42"}, {"PYRAFT_PEERS": "none"}])
+def test_a_variable_of_the_program_that_names_no_node_stops_no_start(environ, caplog):
+    assert Settings.from_env(environ).founders == {}
+    assert f"{next(iter(environ))} is not used" in caplog.text
+
+
+@pytest.mark.parametrize("nodes", ["b:9021", "a,b", "a b", "b.shop", "10.0.0.2"])
+def test_a_variable_that_names_another_node_still_does(nodes):
+    with pytest.raises(SettingsError, match="write PYRAFT_FOUNDERS"):
+        Settings.from_env({"PYRAFT_PEERS": nodes})
