@@ -12,6 +12,7 @@ DIRECTORY/state-N.db     the highest N counts: a snapshot of the leader becomes 
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 import shutil
@@ -35,6 +36,8 @@ from pyraft.host.snapshots.store import SnapshotReader, SnapshotWriter
 from pyraft.host.state_directory import StateDirectory, state_error
 from pyraft.user_input import StrPath, as_path
 
+logger = logging.getLogger("pyraft.host")
+
 C = TypeVar("C", bound=sqlite3.Connection)
 
 _FILE: Final = "state.db"
@@ -57,6 +60,12 @@ _QUIET_PAGES: Final = 256
 """While commits write more, requests wait for no checkpoint, unless the log is too long for the disk."""
 _DISK_SHARE: Final = 8
 """It is too long if it has more than this part of the disk's free space."""
+_ERASES: Final = 1
+"""The value of `PRAGMA secure_delete` for ON."""
+_NOT_ERASED: Final = (
+    "%s is of a release that overwrote deleted rows with zeros. Now they may stay in the file: set PRAGMA "
+    "secure_delete in set_up_connection, to ON as before, or to FAST as now"
+)
 _INDEX: Final = struct.Struct("=16xI76xI")
 """The beginning of the index of a write-ahead log: the last page in the log, and the last that the database has.
 
@@ -114,6 +123,8 @@ class SqliteStateMachine(ABC):
         for name in _names(self._directory):
             if _OWN.fullmatch(name) and not name.startswith(path.name):
                 (self._directory / name).unlink()
+        if database.has_stopped_erasing:
+            logger.warning(_NOT_ERASED, path)
         return generation, database
 
     def set_up_connection(self, connection: sqlite3.Connection) -> None:  # noqa: B027
@@ -285,6 +296,7 @@ class _Database:
             if not holds_data(path):  # later it has no effect
                 connection.execute("PRAGMA auto_vacuum=INCREMENTAL")
             connection.execute("PRAGMA journal_mode=WAL")
+            build_erases = connection.number("secure_delete") == _ERASES
             connection.execute("PRAGMA secure_delete=FAST")  # some builds write zeros for each freed page
             connection.execute("PRAGMA synchronous=NORMAL")
             connection.execute("PRAGMA wal_autocheckpoint=0")
@@ -293,6 +305,7 @@ class _Database:
                 raise state_error(path, "has requests without their index: the application has committed them itself")
             machine.set_up_connection(connection)
             connection.executescript(machine.schema)
+            self.has_stopped_erasing = build_erases and _has_stopped_erasing(connection, machine)
             if before is not None:
                 before.hand_over(connection)
             connection.query("PRAGMA wal_autocheckpoint=0")  # whatever the schema says: see `checkpoint`
@@ -447,6 +460,13 @@ class _Capture:
 
     def close(self) -> None:
         self._connection.close()
+
+
+def _has_stopped_erasing(connection: StateConnection, machine: SqliteStateMachine) -> bool:
+    """Return True for a database of release 0.3 or before, whose program leaves `secure_delete` to the default."""
+    has_set_up = type(machine).set_up_connection is not SqliteStateMachine.set_up_connection
+    has_chosen = has_set_up or "secure_delete" in machine.schema.lower()
+    return not has_chosen and connection.number("auto_vacuum") == 0
 
 
 @contextmanager

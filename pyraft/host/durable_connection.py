@@ -11,7 +11,7 @@ back requests that were acknowledged. So each request runs in a savepoint, and t
 
 A request finds the connection the same on every node: `last_insert_rowid` and the counts of changes begin anew, its
 pragmas and TEMP tables end with it, deferred constraints are checked when it commits, and other cursors are finished
-before they get in its way.
+before they get in its way. Where that changes what a program of release 0.3 did, a warning says so, once.
 
 If SQLite ends the transaction itself, or a statement fails for a reason that other nodes do not have, nothing more is
 applied or saved, even if the application has caught the error. The next start applies the log from the last save on.
@@ -19,6 +19,7 @@ applied or saved, even if the application has caught the error. The next start a
 
 from __future__ import annotations
 
+import logging
 import re
 import sqlite3
 from collections import deque
@@ -32,6 +33,8 @@ from weakref import WeakSet
 
 from pyraft.host.base import forks
 from pyraft.host.durable_settings import ConnectionSettings, temporary_tables
+
+logger = logging.getLogger("pyraft.host")
 
 _GAP: Final = r"(?>(?:[\s;\ufeff]++|--[^\n]*+|/\*.*?\*/)*)"
 _CONTROL: Final = re.compile(
@@ -74,6 +77,20 @@ _ENDED: Final = (
     "the transaction with the requests since the last save has ended early. SQLite rolls it back after some errors of "
     "the disk, and for OR ROLLBACK, ON CONFLICT ROLLBACK and RAISE(ROLLBACK): write ABORT there instead, or override "
     "the clause of a table with INSERT OR ABORT"
+)
+
+_UNDONE: Final = (
+    "a request has changed {}. That is undone at its end, so that each request finds the connection the same on every "
+    "node: make settings in set_up_connection, and keep data in ordinary tables"
+)
+_NOT_ATTACHED: Final = "ATTACH and DETACH are refused in a request: attach what you only read in set_up_connection"
+_VIOLATED: Final = (
+    "a request has ended with a deferred constraint violated. It is undone, and gets the reply of reply_to_violation: "
+    "a later request cannot make up for it"
+)
+_NO_ROWID: Final = (
+    "a request asks for last_insert_rowid() before it has inserted a row. That is 0, and not the row of an earlier "
+    "request, which a restarted node would not know"
 )
 
 _execute: Final = sqlite3.Connection.execute
@@ -125,6 +142,7 @@ class StateConnection(sqlite3.Connection):
         self.cursors: WeakSet[_Cursor] = WeakSet()
         """Those that may have rows left."""
         self._request = 0
+        self._warned: set[str] = set()
         super().create_collation("pyraft_probe", self._compare)
         super().create_function("total_changes", 0, lambda: self.total_changes)
 
@@ -170,11 +188,15 @@ class StateConnection(sqlite3.Connection):
             if self._is_violated():
                 self._before_rollback()
                 _execute(self, _UNDO_REQUEST)
+                if not self._was_refused:
+                    self._warn(_VIOLATED)
                 reply = reply if self._was_refused else refuse(request, _violation())
             if self._settings is not None:
                 self.finish_cursors(with_own=True)
                 self._end_deferring()
-                self._settings.put(self.query)
+                undone = self._settings.put(self.query)
+                for change in undone:
+                    self._warn(_UNDONE.format(change))
                 self._settings = self._temporary = None
             _execute(self, _END_REQUEST)
         except BaseException as error:
@@ -184,6 +206,11 @@ class StateConnection(sqlite3.Connection):
         finally:
             self._is_applying, self._changes_before = False, 0
         return reply
+
+    def _warn(self, text: str) -> None:
+        if text not in self._warned:
+            self._warned.add(text)
+            logger.warning("%s", text)
 
     def _compare(self, one: str, other: str) -> int:
         self._comparisons += 1
@@ -233,6 +260,7 @@ class StateConnection(sqlite3.Connection):
             with self._as_host(), to._as_host():
                 to.deserialize(self.serialize(name=name), name=name)
         to._take_factories(self)
+        to._warned = self._warned
         self._next = to
 
     def _take_factories(self, other: StateConnection) -> None:
@@ -330,11 +358,14 @@ class StateConnection(sqlite3.Connection):
 
     def prepare(self, sql: str) -> str:
         """Do what has to come before a statement of the application; return its first word."""
-        verb, names_temp = _kind(sql)
+        verb, names_temp, asks_rowid = _kind(sql)
+        if asks_rowid and self._is_applying and not self.total_changes:
+            self._warn(_NO_ROWID)
         if verb == "SELECT":
             return verb
         if self._is_applying:
             if verb in ("ATTACH", "DETACH"):
+                self._warn(_NOT_ATTACHED)  # the request may catch the error
                 raise sqlite3.OperationalError(f"a request cannot {verb}: no snapshot would have that database")
             if self._settings is None and (verb == "PRAGMA" or names_temp or self._names_temporary(sql)):
                 self._settings = ConnectionSettings.of(self.query)
@@ -573,10 +604,12 @@ def _violation() -> sqlite3.IntegrityError:
 
 
 @lru_cache(maxsize=256)
-def _kind(sql: str) -> tuple[str, bool]:
-    """Return the first word of a statement, and whether it has the word TEMP."""
+def _kind(sql: str) -> tuple[str, bool, bool]:
+    """Return the first word of a statement, whether it has the word TEMP, and whether it asks for the last rowid."""
     found = _VERB.match(sql)
-    return found[1].upper() if found else "", _TEMP.search(sql) is not None
+    verb = found[1].upper() if found else ""
+    asks_rowid = verb not in _DEFINING and "last_insert_rowid" in sql.lower()
+    return verb, _TEMP.search(sql) is not None, asks_rowid
 
 
 @lru_cache(maxsize=64)

@@ -60,22 +60,26 @@ class ConnectionSettings:
         names = [name for name, file in self.attached.items() if not file]
         return [name for name in names if query(f"PRAGMA {_quoted(name)}.page_count")[0][0]]
 
-    def put(self, query: Query) -> None:
-        """Give them to a connection."""
+    def put(self, query: Query) -> list[str]:
+        """Give them to a connection; return what was different there, for people."""
+        changed = []
         for name, value in _pragmas(query).items():
             if value != (wanted := self.pragmas[name]):
+                changed.append(f"PRAGMA {name}")
                 query(f"PRAGMA {name}={'FAST' if (name, wanted) == ('secure_delete', 2) else wanted}")
         present = ConnectionSettings.of(query)
         for name, file in self.attached.items():
             if name not in present.attached:
                 query(f"ATTACH ? AS {_quoted(name)}", file)
         if present.temporary != self.temporary:
+            changed.append("a TEMP table, view or trigger")
             query("PRAGMA defer_foreign_keys=ON")  # the tables may refer to each other
             for one in present.temporary:
                 query(f"DROP {one.kind} IF EXISTS temp.{_quoted(one.name)}")
             for one in sorted(self.temporary, key=lambda one: one.kind == "trigger"):
                 _create(query, one)
             query("PRAGMA defer_foreign_keys=OFF")
+        return changed
 
 
 def temporary_tables(query: Query) -> list[str]:
