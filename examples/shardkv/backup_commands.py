@@ -67,7 +67,7 @@ def _parser() -> ArgumentParser:
     add("--cluster", type=argument(typed_members), default=CLUSTER, help="ID=HOST:PORT of all founders (%(default)s)")
     add("--servers", type=typed_list, default=SERVERS, help="where each serves clients, in that order (%(default)s)")
     add("--data-dir", type=path, help="an empty one (shardkv-1 for node 1, and so on)")
-    add("--log", type=argument(typed_choice, LOGS), default=LOGS[0], metavar="|".join(LOGS), help="(%(default)s)")
+    add("--log", type=argument(typed_choice, LOGS), metavar="|".join(LOGS), help="(that of the first start)")
     return parser
 
 
@@ -99,7 +99,7 @@ def _restore(given: Namespace) -> str:
         raise ValueError(f"node {given.id} is not among the founders {sorted(founders)}")
     if len({*given.servers}) != len(founders) or len(given.servers) != len(founders):
         raise ValueError(f"expected {len(founders)} different addresses in --servers, one for each node of --cluster")
-    options = HostOptions(cluster="shardkv", node=given.id, founders=founders, data_dir=directory, log=given.log)
+    options = HostOptions(cluster="shardkv", node=given.id, founders=founders, data_dir=directory, log=given.log or "")
     new = restore(given.file, options, dict(zip(founders, given.servers, strict=True)), progress=_progress("restored"))
     own = ", ".join(["meta", *(str(number) for number, group in new.groups.items() if given.id in group.nodes)])
     return f"restored the groups {own} in {directory}; do the same for each founder, then start them"

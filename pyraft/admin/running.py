@@ -230,8 +230,6 @@ async def _snapshot(client: AdminClient, group: GroupSummary, options: Namespace
 async def _backup_set(client: AdminClient, groups: list[GroupSummary], options: Namespace) -> list[Result]:
     """Write a file for each group, and with --all the list that shows the set to be complete."""
     writer = options.writer = SetWriter(options.file)
-    if writer.replaces and not options.all:
-        raise RefusedError(f"{options.file} has a backup of all groups; choose another directory", "file")
     results = await _for_each(client, groups, options)
     is_whole = all(result.outcome == "done" for result in results)
     if options.all and is_whole:
@@ -239,6 +237,11 @@ async def _backup_set(client: AdminClient, groups: list[GroupSummary], options: 
     elif options.all:
         left = "still has the backup before; the new files are in unfinished" if writer.replaces else "is incomplete"
         complain(f"{options.file} {left}")
+    elif writer.replaces and is_whole:
+        writer.finish((group.name for group in groups), keep_others=True)
+        complain(f"{options.file} has a backup of all groups, in which only the named ones are new")
+    elif writer.replaces:
+        complain(f"{options.file} still has the backup before; the new files are in unfinished")
     return results
 
 

@@ -19,6 +19,7 @@ from pyraft.host.log.migration import migrate
 from pyraft.host.membership import list_ids
 from pyraft.host.recovery import move, readmit, recover, show
 from pyraft.host.snapshots.archive import ArchiveError
+from pyraft.host.snapshots.archive_set import is_list
 from pyraft.host.snapshots.store import SnapshotDamagedError
 from pyraft.host.survivors import Choice, compare
 from pyraft.user_input import argument, printable, quoted, typed_choice, typed_list, typed_path, typed_text
@@ -83,7 +84,7 @@ def parser(more: Iterable[Callable[..., None]] = ()) -> argparse.ArgumentParser:
     add("directory", type=path)
     add("--name", type=typed_text, required=True, help="the name of the new cluster")
     add("--node", type=argument(_id), required=True, metavar="ID", help="the founder's id")
-    add("--log", type=kind, metavar=kinds, help="the kind of log (default: segments)")
+    add("--log", type=kind, metavar=kinds, help="the kind of log (default: that of the first start)")
     add("--keep-voters", action="store_true", help="each group of a directory has its old voters, not all founders")
     add("--unlisted", action="store_true", help=_UNLISTED)
     add("founders", nargs="+", metavar="ID=HOST:PORT", help="the addresses of all founders")
@@ -171,6 +172,8 @@ def _readmit(options: Namespace) -> int:
 
 
 def _verify(options: Namespace) -> int:
+    if is_list(options.backup):  # a loop over all files of a set comes to this one too
+        options.backup = options.backup.parent
     if not options.backup.is_dir():
         _say(f"{options.backup} is whole: {_describe(verify(options.backup))}")
         return 0

@@ -35,7 +35,7 @@ from pyraft.host.membership import Members
 from pyraft.host.net.nodes import table_replacing
 from pyraft.host.options import HostOptions
 from pyraft.host.snapshots.archive import Archive, ArchiveError
-from pyraft.host.snapshots.archive_set import SetWriter, files_of, reading
+from pyraft.host.snapshots.archive_set import SetWriter, files_of, is_list, reading
 from pyraft.host.snapshots.manifest import Manifest
 from pyraft.host.snapshots.new_directory import NewDirectory
 from pyraft.host.snapshots.store import SnapshotStore
@@ -125,7 +125,9 @@ async def _write(pieces: AsyncGenerator[bytes, None], file: BinaryIO) -> None:
 
 def verify(path: StrPath) -> Backup:
     """Read and check all of an archive; return what is in it. Raises ArchiveError, OSError."""
-    with as_path(path).open("rb") as file:
+    if is_list(path := as_path(path)):
+        raise ArchiveError("it is no archive, but the list of a set: give its directory, or one of its files *.backup")
+    with path.open("rb") as file:
         archive = Archive(file)
         for _ in archive.blocks():
             pass
@@ -157,9 +159,9 @@ def restore(
 ) -> Backup:
     """Make `directory` that of `node`, a founder of a new cluster that begins with the state in an archive.
 
-    `founders`: the addresses of all of them, by id. `log`: its kind, as in `HostOptions.log`. Then
-    start each as a founder, with its directory and the same list. If it is interrupted, no node starts on the
-    directory: call it again.
+    `founders`: the addresses of all of them, by id. `log`: its kind, as in `HostOptions.log`; if empty, the first start
+    chooses it. Then start each as a founder, with its directory and the same list. If it is interrupted, no node starts
+    on the directory: call it again.
     Raises ArchiveError, OSError; ValueError for founders that cannot be; DataDirectoryError if the directory is in use.
     """
     path, directory = as_path(path), as_path(directory, "directory")
@@ -170,7 +172,7 @@ def restore(
         archive = Archive(file)
         manifest = _with_members(archive.manifest, options.founders)
         group = archive.about.group
-        with closing(NewDirectory(directory)) as new:
+        with closing(NewDirectory(directory, cluster=cluster, node=node, is_kind_chosen=bool(log))) as new:
             snapshot = _unpack(archive, manifest, group_number(group), new.snapshots)
             _finish(new, options, {group: snapshot}, [manifest.reference().digest])
     return _describe(archive)
@@ -200,7 +202,7 @@ def restore_all(
     for backup in backups.values():
         if keep_voters and (lacking := sorted({*backup.voters} - founders.keys())):
             raise ValueError(f"group {backup.group} had the voter {lacking[0]}, which is not among the founders")
-    with closing(NewDirectory(directory)) as new:
+    with closing(NewDirectory(directory, cluster=cluster, node=node, is_kind_chosen=bool(log))) as new:
         snapshots, digests = {}, []
         for path, backup in backups.items():
             voters = sorted(backup.voters if keep_voters else founders)
@@ -222,8 +224,7 @@ def _options_of(cluster: str, node: int, founders: Mapping[int, str], log: str) 
     if node not in addresses:
         raise ValueError(f"node {node} is not among the founders {sorted(addresses)}")
     options = HostOptions(cluster=cluster, node=node, founders=addresses, log=log)
-    options = replace(options, log=choose_kind(None, options.log))
-    find_kind(options.log)
+    find_kind(choose_kind(None, options.log))
     return options
 
 
@@ -231,7 +232,8 @@ def _finish(new: NewDirectory, options: HostOptions, groups: Mapping[str, Snapsh
     """Write the log. The cluster's id follows from `digests`, so founders with other data refuse each other."""
     cluster, addresses = options.cluster, options.founders
     founded = blake2b(cluster_id(cluster, addresses).encode() + b"".join(digests), digest_size=16).hexdigest()
-    open_log = functools.partial(find_kind(options.log).open, cluster=cluster, cluster_id=founded, node=options.node)
+    kind = find_kind(choose_kind(None, options.log))
+    open_log = functools.partial(kind.open, cluster=cluster, cluster_id=founded, node=options.node)
     new.finish(open_log, founded, groups, NodesRecord(table_replacing(cluster, addresses)))
 
 

@@ -8,6 +8,8 @@ from functools import partial
 
 from pyraft.host.base.sessions import Sessions
 from pyraft.host.identity import founding_number, group_number, normalize_address
+from pyraft.host.log.directory import kind_of
+from pyraft.host.log.first_start import leave_kind_open
 from pyraft.host.log.format_1 import CONVERSION_FILE, CONVERTED, is_converted
 from pyraft.host.log.interface import GroupRecord, NodesRecord, Write
 from pyraft.host.log.kinds import choose_kind, find_kind
@@ -53,18 +55,21 @@ def write_directory(
     """Make a new data directory for `node`, with a log that has one snapshot: `machine` at `index` and `term`.
 
     Call it for each member, with all other arguments equal. `cluster_id`: 32 hexadecimal digits that differ between
-    conversions with different results. Raises DataDirectoryError, OSError.
+    conversions with different results. The first start chooses the kind of log. Raises DataDirectoryError, OSError.
     """
     directory = as_path(directory, "directory")
     state = ReplicaState(machine)
     state.install_snapshot(SavedState(index, members, 0, 0, Sessions(), Sessions()))
     number = group_number(group)
     record = GroupRecord(number, group, founding_number(cluster_id, group, members.addresses))
+    is_new = not kind_of(directory)
     open_log = find_kind(choose_kind(directory)).open
     with (
         closing(open_log(directory, cluster=cluster, cluster_id=cluster_id, node=node)) as log,
         closing(state.capture(term)) as captured,
     ):
+        if is_new:
+            leave_kind_open(directory)
         snapshot = captured.write(snapshots_in(directory), number)
         write = Write(number, hard_state=HardState(term, 0, index), snapshot=snapshot)
         log.commit([record, write, NodesRecord(table_replacing(cluster, members.addresses))])
@@ -92,7 +97,8 @@ def write_groups(
     own = {name: group for name, group in groups.items() if options.node in group[1]}
     kind = find_kind(choose_kind(None, options.log))
     open_log = partial(kind.open, cluster=options.cluster, cluster_id=cluster_id, node=options.node)
-    with closing(NewDirectory(options.data_dir)) as new:
+    new = NewDirectory(options.data_dir, cluster=options.cluster, node=options.node, is_kind_chosen=bool(options.log))
+    with closing(new):
         snapshots = {}
         for name, (machine, voters) in own.items():
             state, members = ReplicaState(machine), first_members({id: addresses[id] for id in sorted(voters)}, voters)

@@ -13,13 +13,28 @@ def test_a_set_is_written_and_replaced(tmp_path):
             async with AdminClient(nodes.servers[1].url) as admin:
                 first = await admin.backup_all(tmp_path / "set")
             assert [backup.group for backup in first] == ["a", "b"]
-            done = await nodes.at(1, "backup", tmp_path / "set", "--group=a", "--group=b")
-            assert (done.code, verify_all(tmp_path / "set")) == (1, first)
             await nodes.hosts[1].groups["b"].propose(b"more")
             done = await nodes.at(1, "backup", tmp_path / "set", "--all", "--json")
             assert (done.code, "unfinished" in done.out.replace(str(tmp_path), "")) == (0, False)
             assert verify_all(tmp_path / "set")[1].index > first[1].index
             assert (await nodes.at(1, "backup", tmp_path / "some", "--group=a", "--group=b")).code == 0
             assert len(verify_all(tmp_path / "some", unlisted=True)) == 2
+
+    run(scenario())
+
+
+def test_some_groups_of_a_set_are_renewed_and_it_stays_whole(tmp_path):
+    async def scenario():
+        async with operated(tmp_path, "a", "b", "c", size=1) as nodes:
+            assert (await nodes.at(1, "backup", tmp_path / "set", "--all")).code == 0
+            first = verify_all(tmp_path / "set")
+            for name in "bc":
+                await nodes.hosts[1].groups[name].propose(b"more")
+            done = await nodes.at(1, "backup", tmp_path / "set", "--group=a", "--group=b")
+            assert done.code == 0
+            assert "only the named ones are new" in done.err
+            _, renewed, kept = verify_all(tmp_path / "set")
+            assert renewed.index > first[1].index
+            assert kept == first[2]
 
     run(scenario())

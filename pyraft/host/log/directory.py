@@ -4,6 +4,7 @@
     raft.segments/         or here, with the other kinds of log
     raft.rocksdb/
     raft.kind              which of them counts; without this file it is raft.db
+    raft.any-kind          the first start may still choose another kind (`pyraft.host.log.first_start`)
     raft.lock              locked while a process uses the directory; the number of that process
     raft.mark              the number of the last transaction that is known to be durable
 
@@ -52,6 +53,8 @@ _DISK_FAILURES: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errn
 
 DATA: Final = {"sqlite": "raft.db", "segments": "raft.segments", "rocksdb": "raft.rocksdb"}
 """The kinds of log, and the name of the file or the directory that has one of them."""
+
+ANY_KIND: Final = "raft.any-kind"
 
 _TRACES: Final = ("snapshots", "raft.db-wal", *DATA.values())
 """What a node leaves in its directory beside the mark."""

@@ -19,7 +19,15 @@ from pathlib import Path
 from typing import Final
 
 from pyraft import WritableStorage
-from pyraft.host.log.directory import DATA, DataDirectoryError, kind_of, reset_mark, set_kind, sync_directory
+from pyraft.host.log.directory import (
+    ANY_KIND,
+    DATA,
+    DataDirectoryError,
+    kind_of,
+    reset_mark,
+    set_kind,
+    sync_directory,
+)
 from pyraft.host.log.interface import Write
 from pyraft.host.log.kinds import find_kind
 from pyraft.host.log.transaction import CheckedStore
@@ -44,15 +52,21 @@ def migrate(directory: StrPath, source: str, target: str) -> Migrated:
     """Replace the log of the kind `source` in `directory` by an equal one of the kind `target`.
 
     Raises DataDirectoryError if the directory cannot be read, is in use, or has another kind; OSError if there is no
-    space. Then nothing has changed.
+    space. Then nothing has changed. A restored or converted directory whose kind nobody has chosen passes for `sqlite`,
+    which those had up to release 0.3.
     """
     directory = as_path(directory, "directory")
     found, beside = kind_of(directory), directory / "migration"
-    if found == target != source and beside.exists():
+    is_unchosen = source == "sqlite" != target and bool(found) and (directory / ANY_KIND).exists()
+    if is_unchosen:
+        remove_leftovers(directory)
+    if found == target != source and (beside.exists() or is_unchosen):
         with closing(find_kind(target).open_offline(directory)) as new:
             copied = _digest(new)
         _finish(directory, source, target)
         return copied
+    if is_unchosen:
+        source = found
     if found != source or source == target:
         problem = f"holds a log of the kind {found}" if found else "holds no data of a node"
         way_out = f"Expected one of the kind {source}, and another to make"
@@ -77,10 +91,21 @@ def migrate(directory: StrPath, source: str, target: str) -> Migrated:
     return copied
 
 
+def remove_leftovers(directory: Path) -> None:
+    """In a directory whose kind nobody has chosen, remove what an interrupted migration has left beside the log that
+    counts. Raises as `migrate`.
+    """
+    if (directory / "migration").exists():
+        found = kind_of(directory)
+        with closing(find_kind(found).open_offline(directory)):
+            others = [path for kind in DATA if kind != found for path in _files(directory, kind)]
+            _delete(*others, directory / "migration")
+
+
 def _finish(directory: Path, source: str, target: str) -> None:
     """Remove the old log, and last the directory beside it, which shows that this is to be done."""
     with closing(find_kind(target).open_offline(directory)):  # from now on the mark counts what is there
-        _delete(*_files(directory, source), directory / "migration")
+        _delete(*_files(directory, source), directory / "migration", directory / ANY_KIND)
 
 
 def _files(directory: Path, kind: str) -> list[Path]:

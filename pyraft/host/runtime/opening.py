@@ -8,6 +8,7 @@ import threading
 from typing import Final
 from weakref import WeakValueDictionary
 
+from pyraft.host.log.first_start import keep_kind, take_kind
 from pyraft.host.log.interface import LogStore
 from pyraft.host.log.kinds import choose_kind, find_kind
 from pyraft.host.log.memory import MemoryLog
@@ -54,4 +55,7 @@ def _open(options: HostOptions, cluster_id: str, node: int) -> LogStore:
     if options.data_dir is None:
         return MemoryLog(cluster=options.cluster, cluster_id=cluster_id, node=node)
     open = find_kind(choose_kind(options.data_dir, options.log)).open
-    return open(options.data_dir, cluster=options.cluster, cluster_id=cluster_id, node=node)
+    take_kind(options.data_dir, options.log)
+    store = open(options.data_dir, cluster=options.cluster, cluster_id=cluster_id, node=node)
+    keep_kind(options.data_dir)
+    return store

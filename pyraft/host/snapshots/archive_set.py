@@ -45,25 +45,38 @@ class SetWriter:
         self._place.mkdir(mode=0o700, exist_ok=True)
         return self._place / _file_name(group)
 
-    def finish(self, groups: Iterable[str]) -> None:
-        """Make the archives of `groups` the set. Other archives in the directory get `.old` behind their names. Also
-        raises ArchiveError.
+    def finish(self, groups: Iterable[str], *, keep_others: bool = False) -> None:
+        """Make the archives of `groups` the set. Other archives in the directory get `.old` behind their names; with
+        `keep_others`, those of the set that is replaced stay in it. Also raises ArchiveError.
         """
         directory = self._directory
-        files = {name: _describe(self._place / name) for name in sorted(map(_file_name, groups))}
+        written = {name: _describe(self._place / name) for name in sorted(map(_file_name, groups))}
+        files = written
+        if keep_others:
+            files = {path.name: _describe(path) for path in files_of(directory, unlisted=False)} | written
+            if len({entry["cluster"] for entry in files.values()}) > 1:
+                raise ArchiveError(f"{directory} has a backup of another cluster; choose another directory")
         unfinished = directory / f"{_CONTENTS}.part"
         unfinished.write_text(json.dumps({"version": _VERSION, "files": files}, indent=1), "ascii")
         sync_directory(unfinished)
         for name in _archives(directory) - files.keys():
             (directory / name).replace(directory / f"{name}.old")
         if self.replaces:
-            for name in files:
+            for name in written:
                 (self._place / name).replace(directory / name)
             shutil.rmtree(self._place, ignore_errors=True)
         make_directory(directory)
         sync_directory(directory)
         unfinished.replace(directory / _CONTENTS)
         sync_directory(directory)
+
+
+def is_list(path: Path) -> bool:
+    """Return True if `path` is the list of a set, and no archive that somebody has given its name."""
+    if path.name != _CONTENTS or not path.is_file():
+        return False
+    with path.open("rb") as file:
+        return file.read(1) == b"{"
 
 
 def files_of(directory: Path, *, unlisted: bool) -> list[Path]:

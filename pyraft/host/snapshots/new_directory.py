@@ -10,6 +10,7 @@ So the directory may be a mount point, which could not be renamed.
 
 from __future__ import annotations
 
+import logging
 import shutil
 from collections.abc import Callable, Mapping
 from contextlib import closing
@@ -18,6 +19,7 @@ from typing import Final
 
 from pyraft.host.identity import founding_number, group_number
 from pyraft.host.log.directory import (
+    ANY_KIND,
     DATA,
     DataDirectory,
     DataDirectoryError,
@@ -26,11 +28,13 @@ from pyraft.host.log.directory import (
     refuse_traces,
     sync_directory,
 )
+from pyraft.host.log.first_start import leave_kind_open
 from pyraft.host.log.interface import GroupRecord, LogStore, NodesRecord, Write
-from pyraft.host.log.kinds import choose_kind
-from pyraft.host.log.offline import describe
+from pyraft.host.log.kinds import choose_kind, kind_in
 from pyraft.host.snapshots.store import snapshots_in
 from raftpb import HardState, Snapshot
+
+logger = logging.getLogger("pyraft.host")
 
 _MARK: Final = "raft.mark"
 _LOG_FILES: Final = (*DATA.values(), "raft.db-wal", "raft.db-shm", "raft.kind")
@@ -40,12 +44,15 @@ _NOTE: Final = "A restore into this directory has not ended. Run it again.\n"
 class NewDirectory:
     """A directory that is being written: put snapshots into `snapshots`, then `finish` it. Always `close` it."""
 
-    def __init__(self, path: Path) -> None:
-        """Lock it, and remove what an attempt that was interrupted has left. Raises DataDirectoryError, OSError."""
+    def __init__(self, path: Path, *, cluster: str, node: int, is_kind_chosen: bool) -> None:
+        """Lock it for `node` of the new `cluster`. Remove what an attempt that was interrupted has left, or a log of
+        that node which has never had a group. Raises DataDirectoryError, OSError.
+        """
         self._path = path
+        self._owner = (cluster, node)
+        self._is_kind_chosen = is_kind_chosen
         self._note = path / "snapshots" / "unfinished"
         self._log = path / "unfinished-log"
-        self._check_unused()
         self._lock = DataDirectory(path, choose_kind(path))
         try:
             self._check_unused()
@@ -54,7 +61,9 @@ class NewDirectory:
                 file.write(_NOTE)
             sync_directory(self._note)
             sync_directory(self._note.parent)
-            for left in (*(path / name for name in _LOG_FILES), self._log, *self._note.parent.iterdir()):
+            (path / _MARK).unlink(missing_ok=True)  # from here on, a log without groups counts as a leftover
+            sync_directory(path)
+            for left in (*(path / name for name in (*_LOG_FILES, ANY_KIND)), self._log, *self._note.parent.iterdir()):
                 if left.is_dir():
                     shutil.rmtree(left)
                 elif left != self._note:
@@ -67,10 +76,22 @@ class NewDirectory:
     def _check_unused(self) -> None:
         path = self._path
         if (path / _MARK).exists() or (has_log(path) and not self._note.exists()):
-            problem = "holds groups already" if _has_groups(path) else "is that of a node already"
-            raise DataDirectoryError(path, problem, "Choose an empty directory")
-        if not self._note.exists():
+            if problem := self._why_log_stays():
+                raise DataDirectoryError(path, problem, "Choose an empty directory")
+            logger.warning("%s has a log of this node without any group, which is replaced", path)
+        elif not self._note.exists():
             refuse_traces(path, ("snapshots", *_LOG_FILES[:-1]))
+
+    def _why_log_stays(self) -> str:
+        """Return why the log in the directory must not be replaced; empty if it may be."""
+        try:
+            with kind_in(self._path).look(self._lock) as view:
+                identity, has_groups = view.contents.identity, bool(view.contents.groups)
+        except DataDirectoryError:
+            return "is that of a node already"
+        if has_groups:
+            return "holds groups already"
+        return "" if (identity.cluster, identity.node) == self._owner else "is that of a node already"
 
     def finish(
         self, open_log: Callable[[Path], LogStore], cluster_id: str, groups: Mapping[str, Snapshot], nodes: NodesRecord
@@ -86,6 +107,8 @@ class NewDirectory:
         for name in reversed(_LOG_FILES):
             if (self._log / name).exists():
                 (self._log / name).rename(self._path / name)
+        if not self._is_kind_chosen:
+            leave_kind_open(self._path)
         sync_directory(self._path)
         (self._log / _MARK).rename(self._path / _MARK)
         sync_directory(self._path)
@@ -95,10 +118,3 @@ class NewDirectory:
     def close(self) -> None:
         """Let another process have the directory."""
         self._lock.close()
-
-
-def _has_groups(path: Path) -> bool:
-    try:
-        return bool(describe(path).groups)
-    except DataDirectoryError:
-        return False
