@@ -13,19 +13,21 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 from pyraft import Config, MemoryStorage, Peer, RawNode, Role, SnapshotStatus, StepError
-from pyraft.host import Limits
-from pyraft.io.network import Network
-from raftpb import EntryType, Message, MessageType, decode_change
+from raftpb import DecodeError, EntryType, Message, MessageType, decode_change, decode_message, encode_message
 
 MAX_FRAME_BYTES = 16 << 20
+_QUEUED = 1024
+_RETRY_SECONDS = 0.1
 _TICK_SECONDS = 0.02
 
 
 class Transport:
-    """The connections of `pyraft.io.Transport`, without TLS and without a check of who sends.
+    """Sends to each peer over a connection of its own, and listens for what the peers send. It has no TLS, and does not
+    check who sends.
 
-    `received` is called with each message that arrives, `sent` with each one that left, `failed` with each one that was
-    dropped.
+    A frame is four bytes of length, big end first, and an encoded message. What cannot be sent is dropped: Raft asks
+    again. `received` is called with each message that arrives, `sent` with each one that left, `failed` with each one
+    that was dropped.
     """
 
     def __init__(
@@ -34,8 +36,121 @@ class Transport:
         sent: Callable[[Message], None],
         failed: Callable[[Message], None],
     ) -> None:
+        self._received = received
+        self._sent = sent
+        self._failed = failed
+        self._queues: dict[int, asyncio.Queue[Message]] = {}
+        self._senders: dict[int, asyncio.Task[None]] = {}
+        self._server: asyncio.Server | None = None
+        self._accepted: set[asyncio.StreamWriter] = set()
+        self._bridge: _Bridge | None = None
+
+    async def listen(self, host: str) -> int:
+        """Accept connections; return the port."""
+        self._server = await asyncio.start_server(self._serve, host or "0.0.0.0", 0)
+        return int(self._server.sockets[0].getsockname()[1])
+
+    def connect(self, peers: Mapping[int, tuple[str, int]]) -> None:
+        """Keep a connection to each of `peers`, by id."""
+        for id, (host, port) in peers.items():
+            if id in self._senders:
+                self._senders[id].cancel()
+            queue = self._queues.setdefault(id, asyncio.Queue(_QUEUED))
+            self._senders[id] = asyncio.create_task(self._send_all(queue, host, port))
+
+    def send(self, m: Message) -> None:
+        """Send `m` when its turn comes; dropped if its receiver is unknown or too far behind."""
+        queue = self._queues.get(m.to)
+        if queue is None or queue.full():
+            self._failed(m)
+        else:
+            queue.put_nowait(m)
+
+    async def close(self) -> None:
+        """End everything."""
+        if self._server is not None:
+            self._server.close()
+        for writer in self._accepted:
+            writer.close()
+        for task in self._senders.values():
+            task.cancel()
+        await asyncio.gather(*self._senders.values(), return_exceptions=True)
+        if self._bridge is not None:
+            await self._bridge.close()
+
+    async def _send_all(self, queue: asyncio.Queue[Message], host: str, port: int) -> None:
+        while True:
+            m = await queue.get()
+            try:
+                reader, writer = await asyncio.open_connection(host, port)
+            except OSError:
+                self._failed(m)
+                while not queue.empty():
+                    self._failed(queue.get_nowait())
+                await asyncio.sleep(_RETRY_SECONDS)
+                continue
+            answer = asyncio.create_task(_has_answered(reader))
+            try:
+                while not answer.done():
+                    data = encode_message(m)
+                    writer.write(len(data).to_bytes(4, "big") + data)
+                    await writer.drain()
+                    self._sent(m)
+                    m = await queue.get()
+            except OSError:
+                pass  # `m` is reported below
+            finally:
+                answer.cancel()
+                writer.close()
+            if answer.done() and answer.result():  # only a peer of release 0.4 answers, to refuse these frames
+                await self._open_bridge().send_all(m, queue, f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
+            else:
+                self._failed(m)
+
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Read frames until the peer closes the connection or sends what is none."""
+        self._accepted.add(writer)
+        try:
+            with suppress(asyncio.IncompleteReadError, OSError, DecodeError):
+                while (size := int.from_bytes(length := await reader.readexactly(4), "big")) <= MAX_FRAME_BYTES:
+                    data = await reader.readexactly(size)
+                    if _Bridge.is_hello(data):
+                        await self._open_bridge().serve(length + data, reader, writer)
+                        break
+                    self._received(decode_message(data))
+        finally:
+            self._accepted.discard(writer)
+            writer.close()
+
+    def _open_bridge(self) -> _Bridge:
+        if self._bridge is None:
+            self._bridge = _Bridge(self._received, self._sent, self._failed)
+        return self._bridge
+
+
+class _Bridge:
+    """The connections with peers of release 0.4, in which this example had the frames of `pyraft.io`. A copy of the
+    example can do without it.
+    """
+
+    def __init__(
+        self,
+        received: Callable[[Message], None],
+        sent: Callable[[Message], None],
+        failed: Callable[[Message], None],
+    ) -> None:
+        from pyraft.host import Limits  # both need POSIX, and the rest of the example does not
+        from pyraft.io.network import Network
+
         async def deliver(m: Message) -> None:
             received(m)
+
+        def report(m: Message, is_sent: bool) -> None:
+            if is_sent:
+                sent(m)
+            else:
+                self._addresses.pop(m.to, None)
+                failed(m)
 
         self._failed = failed
         self._addresses: dict[int, str] = {}
@@ -46,28 +161,51 @@ class Transport:
             tls=None,
             limits=Limits(message_bytes=MAX_FRAME_BYTES, snapshot_bytes=MAX_FRAME_BYTES),
             deliver=deliver,
-            report=lambda m, is_sent: sent(m) if is_sent else failed(m),
+            report=report,
             checks_ids=False,
         )
+        self._listening = asyncio.create_task(self._network.start("127.0.0.1:0"))
 
-    async def listen(self, host: str) -> int:
-        """Accept connections; return the port."""
-        return int((await self._network.start(f"{host or '0.0.0.0'}:0")).rpartition(":")[2])
+    @staticmethod
+    def is_hello(data: bytes) -> bool:
+        """Return True for the first frame of such a peer: a checksum and a kind, and then these words."""
+        return data.startswith(b"pyraft.io 1\n", 5)
 
-    def connect(self, peers: Mapping[int, tuple[str, int]]) -> None:
-        """Send to each of `peers`, by id."""
-        self._addresses.update({id: f"{host}:{port}" for id, (host, port) in peers.items()})
-
-    def send(self, m: Message) -> None:
-        """Send `m` when its turn comes; dropped if its receiver is unknown or too far behind."""
-        if m.to in self._addresses:
+    async def send_all(self, m: Message, queue: asyncio.Queue[Message], address: str) -> None:
+        """Send `m` and what follows, until something is lost: the peer may have another release by then."""
+        self._addresses[m.to] = address
+        while m.to in self._addresses:
             self._network.send(m)
-        else:
-            self._failed(m)
+            m = await queue.get()
+        self._failed(m)
+
+    async def serve(self, first: bytes, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Join an accepted connection, from which `first` was read, to the port that knows its frames."""
+        host, _, port = (await self._listening).rpartition(":")
+        inner_reader, inner_writer = await asyncio.open_connection(host, int(port))
+        inner_writer.write(first)
+        await asyncio.gather(_copy(reader, inner_writer), _copy(inner_reader, writer))
 
     async def close(self) -> None:
         """End everything."""
+        with suppress(OSError):
+            await self._listening
         await self._network.close()
+
+
+async def _has_answered(reader: asyncio.StreamReader) -> bool:
+    """Return True when the other side writes, and False when it hangs up."""
+    with suppress(OSError):
+        return bool(await reader.read(1))
+    return False
+
+
+async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    with suppress(OSError):
+        while data := await reader.read(1 << 16):
+            writer.write(data)
+            await writer.drain()
+    writer.close()
 
 
 class Server:

@@ -14,6 +14,7 @@ it may be behind, but not ahead. It also carries the lock.
 from __future__ import annotations
 
 import fcntl
+import logging
 import os
 import sqlite3
 from collections.abc import Sequence
@@ -30,6 +31,8 @@ from pyraft.host.log.watch import FileWatch
 from pyraft.io.errors import StorageDamagedError, StorageLockedError
 from raftpb import Entry, EntryType, HardState, Snapshot
 from raftpb.codec import decode_hard_state, decode_snapshot, encode_hard_state, encode_snapshot
+
+logger = logging.getLogger("pyraft.io")
 
 FORMAT: Final = 1
 
@@ -192,6 +195,8 @@ class LogFile:
     def _convert(self) -> None:
         """Bring a new file, or one of format 0, to this format."""
         db = self._db
+        if db.execute("SELECT 1 FROM sqlite_master WHERE name = 'entry'").fetchone():
+            logger.warning("%s is converted to format %d, which release 0.3 cannot write", self._path, FORMAT)
         db.execute(
             "CREATE TABLE IF NOT EXISTS entry "
             "(idx INTEGER PRIMARY KEY, term INTEGER NOT NULL, type INTEGER NOT NULL, data BLOB)"
