@@ -172,16 +172,16 @@ def _readmit(options: Namespace) -> int:
 
 
 def _verify(options: Namespace) -> int:
-    if is_list(options.backup):  # a loop over all files of a set comes to this one too
-        options.backup = options.backup.parent
-    if not options.backup.is_dir():
-        _say(f"{options.backup} is whole: {_describe(verify(options.backup))}")
+    # A loop over all files of a set comes to its list too.
+    path = options.backup.parent if is_list(options.backup) else options.backup
+    if not path.is_dir():
+        _say(f"{path} is whole: {_describe(verify(path))}")
         return 0
-    backups = verify_all(options.backup, unlisted=options.unlisted, progress=_progress())
+    backups = verify_all(path, unlisted=options.unlisted, progress=_progress())
     for backup in backups:
         _say(_describe(backup))
     verdict = "has whole files, but groups may be missing" if options.unlisted else "is whole"
-    _say(f"{options.backup} {verdict}: {_count(backups)}")
+    _say(f"{path} {verdict}: {_count(backups)}")
     return 0
 
 
