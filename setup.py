@@ -2,14 +2,13 @@
 
 `PYRAFT_COMPILE` decides. `auto`, the default: compile, and if that fails for any reason, install the plain source with
 the reason, which `python -m pyraft` prints; editable installs stay plain. `1`: compile, or fail. `0`: do not compile.
-`all`: as `1`, with MORE_MODULES, as released wheels are.
+`all` is another name for `1`. A checkout, a source distribution and a wheel all compile MODULES.
 
 `PYRAFT_PGO=1`, with GCC: compile a second time with the profile of `rafttest.training`, as released wheels are.
 
 Left out of the group are the modules that applications derive from or that must take values of any type to complain
 about them: errors, config, logger, duties, the Storage protocol, and every package's `__init__`; what only state traces
-need: trace_logger and state_trace; and what waits for tasks: aio, and most of host. The modules of the host that handle
-each request are in the group; those that handle each message and each write to the log are in MORE_MODULES.
+need: trace_logger and state_trace; and, above the core, every module that defines something public.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ import sys
 import sysconfig
 import tempfile
 from collections.abc import Iterable, Iterator
-from contextlib import chdir, contextmanager
+from contextlib import contextmanager
 from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
@@ -33,7 +32,7 @@ from setuptools import Extension, setup
 from setuptools.command.build_ext import build_ext
 from setuptools.command.build_py import build_py
 
-MODULES = [
+CORE_MODULES = [
     *(
         f"raftpb/{name}.py"
         for name in ("integers", "enums", "message", "confchange", "wire", "encode", "decode", "codec")
@@ -60,31 +59,23 @@ MODULES = [
             *("snapshot", "proposals", "durability", "roles", "step", "start"),
         )
     ),
-    *(
-        f"pyraft/host/{name}.py"
-        for name in (
-            *("base/requests", "base/sessions", "replica/machine/state", "replica/requests/outbox"),
-            *("connected_client", "net/client_frames"),
-        )
-    ),
 ]
+"""The core. Its public classes are compiled, with the differences that docs/install.md lists."""
 
-MORE_MODULES = [
-    *(
-        f"pyraft/host/{name}.py"
-        for name in (
-            *("base/turns", "base/apply_queue", "replica/driver", "replica/replica", "replica/applier"),
-            *("replica/group_log", "replica/leadership", "replica/fitness", "replica/sending/sender"),
-            *("replica/machine/pace", "replica/requests/requests", "replica/requests/reads"),
-            *("replica/leading/elections", "runtime/routing"),
-            *("net/message_lane", "net/frames", "net/connection", "net/incoming"),
-            *("log/transaction", "log/pending", "log/tail", "log/watch", "log/writer"),
-            *(f"log/segments/{name}" for name in ("store", "chain", "files", "frames", "batch", "locations")),
-        )
-    ),
-    *(f"pyraft/examples/raftexample/{name}.py" for name in ("store/machine", "store/commands", "api/keys", "heads")),
+HOST_MODULES = [
+    f"pyraft/host/{name}.py"
+    for name in (
+        *("base/requests", "base/sessions", "base/turns", "base/apply_queue", "connected_client", "runtime/routing"),
+        *("replica/driver", "replica/replica", "replica/applier", "replica/group_log", "replica/fitness"),
+        *("replica/machine/state", "replica/machine/pace", "replica/sending/sender", "replica/leading/elections"),
+        *("replica/requests/outbox", "replica/requests/requests", "replica/requests/reads"),
+        *("net/client_frames", "net/message_lane", "net/connection", "net/incoming"),
+        *("log/pending", "log/tail", "log/writer"),
+    )
 ]
-"""The rest of the way of a write, by the paths at which it is installed. PYRAFT_COMPILE=all compiles it too."""
+"""What the event loop runs for each request and each message. A module may be added if tests/builds still passes."""
+
+MODULES = [*CORE_MODULES, *HOST_MODULES]
 
 APPLICATIONS = ("raftexample", "shardkv")
 """The folders of examples/ that are installed, below `pyraft.examples`."""
@@ -140,14 +131,14 @@ def wanted() -> str:
     """What PYRAFT_COMPILE asks for."""
     choice = os.environ.get("PYRAFT_COMPILE", "auto")
     if choice not in {"auto", "1", "all", "0"}:
-        sys.exit(f"PYRAFT_COMPILE is {choice!r}; expected auto, 1, all or 0")
-    return choice
+        sys.exit(f"PYRAFT_COMPILE is {choice!r}; expected auto, 1 or 0")
+    return "1" if choice == "all" else choice
 
 
 def is_build() -> bool:
     """True if this run of setup.py builds extensions; by default an editable install does not."""
     if "editable_wheel" in sys.argv or "develop" in sys.argv:
-        return wanted() in {"1", "all"}
+        return wanted() == "1"
     return any(command in sys.argv for command in ("bdist_wheel", "build", "build_ext", "install"))
 
 
@@ -189,26 +180,8 @@ def extensions() -> list[Extension]:
             # On Windows only setuptools knows where MSVC is.
             if wanted() == "auto" and sys.platform != "win32" and (problem := problem_of_compiler("-c")):
                 raise RuntimeError(problem)
-            return translate_all() if wanted() == "all" else translate(MODULES)
+            return translate(MODULES)
     return []
-
-
-def translate_all() -> list[Extension]:
-    """Translate a copy of the source in which the applications lie where they are installed: mypyc names a module by
-    its path.
-    """
-    copy = Path("build", "source")
-    for package in ("raftpb", "pyraft"):
-        shutil.rmtree(copy / package, ignore_errors=True)
-        shutil.copytree(package, copy / package, ignore=shutil.ignore_patterns("__pycache__", "*.so"))
-    copy_applications(copy)
-    with chdir(copy):
-        found = translate([*MODULES, *MORE_MODULES])
-    for extension in found:
-        extension.sources = [str(copy / path) for path in extension.sources]
-        extension.depends = [str(copy / path) for path in extension.depends]
-        extension.include_dirs = [str(copy / path) for path in extension.include_dirs]
-    return found
 
 
 def copy_applications(root: Path) -> None:
@@ -386,7 +359,7 @@ def put_in_docstrings(sources: Iterable[Path], modules: list[str]) -> None:
             by_symbol[symbol] = None if symbol in by_symbol else one
     by_line = {(one.module.replace(".", "/") + ".py", one.line): one for one in every}
     by_module = {one.module: one for one in every if not one.path}
-    missing = {one for one in every if one.text and not one.is_attribute and ".examples." not in one.module}
+    missing = {one for one in every if one.text and not one.is_attribute}
 
     def of_callable(match: re.Match[str]) -> str:
         one = by_symbol.get(match["symbol"])

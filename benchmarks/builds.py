@@ -49,7 +49,7 @@ class NotBuiltError(Exception):
 
 
 def core() -> Path:
-    """A directory to import the library from, compiled as a released wheel is (PYRAFT_COMPILE=all)."""
+    """A directory to import the library from, compiled as an install is."""
     sources = [*_core_sources(), Path(__file__)]
     command = [sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"]
     with _CORE:
@@ -125,9 +125,7 @@ def _core_sources() -> list[Path]:
 
 def _interpreted() -> set[Path]:
     """The files of the packages above the core that setup.py does not compile."""
-    setup = runpy.run_path(str(ROOT / "setup.py"))
-    modules = (*setup["MODULES"], *setup["MORE_MODULES"])
-    compiled = {ROOT / module.replace("pyraft/examples/", "examples/") for module in modules}
+    compiled = {ROOT / module for module in runpy.run_path(str(ROOT / "setup.py"))["MODULES"]}
     return {path for package in _ABOVE for path in _files(ROOT / package, _ABOVE_SUFFIXES)} - compiled
 
 
@@ -168,7 +166,7 @@ def _compiled(name: str, sources: Sequence[Path], copied: Sequence[Path], comman
             place.symlink_to(source)
         shutil.copytree(part / "examples" / "raftexample", part / "pyraft" / "examples" / "raftexample", symlinks=True)
         path = f"{part}{os.pathsep}{ROOT}"  # the test kit, which a profiled build learns from, is in ROOT
-        _run(name, command, part, PYRAFT_COMPILE="all", PYRAFT_PGO=_profiled(), PYTHONPATH=path)
+        _run(name, command, part, PYRAFT_COMPILE="1", PYRAFT_PGO=_profiled(), PYTHONPATH=path)
         for left in ("build", ".mypy_cache", "examples"):
             shutil.rmtree(part / left, ignore_errors=True)
         if not target.is_dir():  # another run may have been faster

@@ -27,7 +27,7 @@ def main(drivers: list[str]) -> None:
     spec.loader.exec_module(core)
 
     os.environ["PYRAFT_COMPILE"] = "1"
-    modules: list[Extension] = core.translate([*core.MODULES, *drivers])
+    modules: list[Extension] = core.translate([*core.CORE_MODULES, *drivers])
     setuptools.setup(
         name="pyraft-benchmarks",
         ext_modules=modules,

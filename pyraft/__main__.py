@@ -3,7 +3,6 @@
 import importlib
 import sys
 from collections.abc import Sequence
-from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 from typing import Final
 
@@ -27,10 +26,6 @@ def main(arguments: Sequence[str] = ()) -> int:
     print(f"pyraft {pyraft.__version__}, {build}, {python}, in {folder}")
     if not pyraft.COMPILED:
         print(f"The core is interpreted: {_why_interpreted(folder)}")
-    elif any((folder / "host" / "replica" / f"driver{suffix}").exists() for suffix in EXTENSION_SUFFIXES):
-        print("The whole way of a write is compiled.")
-    else:
-        print("The core and the requests are compiled; install with PYRAFT_COMPILE=all for the whole way of a write.")
     return 0
 
 

@@ -8,18 +8,11 @@ import asyncio
 import gc
 import importlib
 import os
-import pkgutil
 import random
-import re
-import sys
-from pathlib import Path
-from types import ModuleType
 from typing import Final
 
 import pytest
 from hypothesis import HealthCheck, settings
-
-from pyraft import COMPILED
 
 if os.environ.get("PYRAFT_TESTS_ON") == "uvloop":  # .ci/compiled has the command
     asyncio.set_event_loop_policy(importlib.import_module("uvloop").EventLoopPolicy())
@@ -72,36 +65,16 @@ _SAMPLED: Final = 3
 """With the profile `sample`, one in so many cases of a test with the mark `histories` runs."""
 
 
-def _is_compiled_in(target, name):
-    """Return True if the compiled host would not see another value of this attribute."""
-    if isinstance(target, str):
-        owner, _, name = target.rpartition(".")
-        target = pkgutil.resolve_name(owner)
-    is_module = isinstance(target, ModuleType)
-    module = target if is_module else sys.modules.get((target if isinstance(target, type) else type(target)).__module__)
-    file = Path(getattr(module, "__file__", None) or "none.py")
-    if file.suffix == ".py" or not module.__name__.startswith("pyraft.host."):
-        return False
-    source = file.with_name(file.name.partition(".")[0] + ".py").read_text()
-    return not is_module or bool(re.search(rf"^({name}: Final|(def|class) {name}\b)", source, re.MULTILINE))
-
-
-def _set_or_skip(self, target, name, *value, _set=pytest.MonkeyPatch.setattr, **options):
-    __tracebackhide__ = True
-    if _is_compiled_in(target, name):
-        pytest.skip("compiled code does not see what the test replaces")
-    _set(self, target, name, *value, **options)
-
-
-if COMPILED:
-    pytest.MonkeyPatch.setattr = _set_or_skip
-
-
 def pytest_collection_finish() -> None:
     """Let the garbage collector leave the tests themselves alone, and come less often: a sixth of the time was its."""
     gc.collect()
     gc.freeze()
     gc.set_threshold(50_000, 20, 10)
+
+
+def pytest_runtest_setup(item):
+    if item.get_closest_marker("checkout") and not (item.config.rootpath / "pyraft").is_dir():
+        pytest.skip("needs the library's source")
 
 
 @pytest.fixture(autouse=True)

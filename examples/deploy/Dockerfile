@@ -11,7 +11,7 @@ COPY --from=checkout pyraft pyraft
 COPY --from=checkout rafttest rafttest
 COPY --from=checkout examples examples
 RUN python -m venv /opt/env \
-    && PYRAFT_COMPILE=all /opt/env/bin/pip install --constraint requirements.txt '.[service]' fastapi uvicorn
+    && PYRAFT_COMPILE=1 /opt/env/bin/pip install --constraint requirements.txt '.[service]' fastapi uvicorn
 
 FROM python:3.13-slim
 

@@ -27,7 +27,7 @@ try:
 except ModuleNotFoundError:
     raise ModuleNotFoundError("pyraft.host needs a POSIX system, such as Linux or macOS", name="fcntl") from None
 
-from pyraft.host.base.requests import ClientNumber
+from pyraft.host.base.client_number import ClientNumber
 from pyraft.host.client import Client
 from pyraft.host.clients import CheckByCaller, ClientServer, serve_clients
 from pyraft.host.durable import SqliteStateMachine

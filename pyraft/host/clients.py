@@ -17,7 +17,8 @@ from typing import Final
 from pyraft.host.base import forks
 from pyraft.host.base.system import System
 from pyraft.host.base.workers import outlive
-from pyraft.host.connected_client import Check, ClientPort, ConnectedClient, Hold, Query, Served, logger
+from pyraft.host.client_port import ClientPort, logger
+from pyraft.host.connected_client import Check, ConnectedClient, Hold, Query, Served
 from pyraft.host.group import Group
 from pyraft.host.machine_checks import check_plain
 from pyraft.host.net.acceptor import Acceptor
@@ -118,7 +119,7 @@ class ClientServer(ClientPort):
         check_plain(check, "check")
         if group.versions is not None:
             check = _without_upgrades(group.versions.prefix, check)
-        self.groups[group.name] = Served(group, query, check, hold)
+        self.groups[group.name] = Served(group, group.driver.id, query, check, hold)
 
     def add_local(self, name: str, query: Query) -> None:
         """Answer the reads of clients of `name` on this node, without a group and so without a quorum: for what the

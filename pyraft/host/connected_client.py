@@ -9,16 +9,13 @@ for more than its window is not read until it has answers; one that reads nothin
 from __future__ import annotations
 
 import asyncio
-import logging
-import time
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-from mypy_extensions import mypyc_attr
-
-from pyraft.host.base.requests import ClientNumber
+from pyraft.host.base.client_number import ClientNumber
+from pyraft.host.client_port import ClientPort
 from pyraft.host.errors import (
     HostError,
     NotLeaderError,
@@ -50,15 +47,10 @@ from pyraft.host.net.frames import (
     FrameError,
     Kind,
     encode_frame,
-    encode_refusal,
 )
 from pyraft.host.net.nodes import Refusal
-from pyraft.host.net.quiet_log import QuietLog
 from pyraft.host.net.refusals import encode_applied, encode_refused
-from pyraft.host.options import ClientLimits
 from pyraft.host.replica.requests.outbox import Pending
-
-logger = logging.getLogger(__name__)
 
 Query = Callable[[bytes], bytes]
 """Answers a read from the state as it is, and changes nothing. Raises ValueError if the query makes no sense."""
@@ -70,65 +62,15 @@ Hold = Callable[[bytes, Callable[[], None]], Callable[[], None] | None]
 """Takes the query of a read that may wait, and a function to call once when it is to be answered, within some seconds.
 Returns a function that ends the waiting; None if the read is to be answered now. Raises as `Query`."""
 
-_READING_SECONDS: Final = 0.05
-_REST_SECONDS: Final = 0.005
-"""When queries have taken `_READING_SECONDS` in one turn of the loop, the groups get this time for their own work."""
-
 
 class Served(NamedTuple):
     """A group at a port for clients. Without `query` it answers no reads, without `check` it takes every request."""
 
     group: Group
+    node: int
     query: Query | None
     check: Check | None
     hold: Hold | None = None
-
-
-@mypyc_attr(allow_interpreted_subclasses=True)
-class ClientPort:
-    """The limits that the clients of a port share, and how much of them is used."""
-
-    def __init__(self, limits: ClientLimits) -> None:
-        self.limits = limits
-        self.bytes = 0
-        """Bytes of all requests under way."""
-        self.clients: dict[ConnectedClient, None] = {}
-        """Those that are connected, and have said which group they want."""
-        self.log = QuietLog(logger)
-        self._readers: dict[ConnectedClient, None] = {}
-        """Those with reads to answer, in the order in which they are served."""
-        self._is_reading_due = False
-
-    def serve_reads(self, client: ConnectedClient) -> None:
-        """Have the reads of `client` answered, in turn with those of the others."""
-        self._readers[client] = None
-        if not self._is_reading_due:
-            self._is_reading_due = True
-            asyncio.get_running_loop().call_soon(self._read)
-
-    def _read(self) -> None:
-        loop = asyncio.get_running_loop()
-        clock = time.monotonic if type(loop).__module__.startswith("uvloop") else loop.time  # uvloop's stands still
-        end = clock() + _READING_SECONDS
-        try:
-            while self._readers and clock() < end:
-                client = next(iter(self._readers))
-                del self._readers[client]
-                client.answer_reads(clock, end)
-        finally:
-            self._is_reading_due = bool(self._readers)
-            if self._readers:
-                loop.call_at(clock() + _REST_SECONDS, self._read)
-
-    @property
-    def served(self) -> int:
-        """The number of clients."""
-        return len(self.clients)
-
-    def refuse(self, connection: Connection, code: Refusal, text: str) -> None:
-        """Say why a client is not served, and hang up."""
-        self.log.warn(0, f"a client was refused: {text}")
-        connection.finish(encode_refusal(code, text))
 
 
 class _Request:
@@ -171,7 +113,7 @@ class ConnectedClient:
         """Serve a group to whoever is at the other end, and say so there."""
         self._port = port
         self._connection = connection
-        self.group, self._query, self._check, self._hold = served
+        self.group, node, self._query, self._check, self._hold = served
         self._loop = asyncio.get_running_loop()
         self._requests: set[_Request] = set()
         self._bytes = 0
@@ -184,7 +126,7 @@ class ConnectedClient:
         port.clients[self] = None
         limits, longest = port.limits, self.group.options.max_request_bytes
         connection.allow(BATCH_BYTES + longest + FRAME_REQUESTS * REQUEST_OVERHEAD)
-        connection.write(encode_welcome(Welcome(self.group.driver.id, limits.requests, limits.bytes, longest)))
+        connection.write(encode_welcome(Welcome(node, limits.requests, limits.bytes, longest)))
         connection.keep_alive(asks=False)
         connection.when_writable(self._flush)
         connection.when_ended(self._end)

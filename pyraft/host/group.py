@@ -24,8 +24,9 @@ from typing import Any, cast
 from pyraft.host.base import forks
 from pyraft.host.base.announcements import HOST, PRIORITIES
 from pyraft.host.base.arguments import check_by_id, check_id, check_ids, check_is_number, check_type
+from pyraft.host.base.client_number import ClientNumber, check_number
 from pyraft.host.base.lifecycle import REMOVED
-from pyraft.host.base.requests import ClientNumber, Kind, check_number
+from pyraft.host.base.requests import Kind
 from pyraft.host.errors import (
     ChangeRefusedError,
     MembersChangedError,
@@ -46,6 +47,7 @@ from pyraft.host.versions import HasVersions, Versions, VersionStatus, levels_of
 logger = logging.getLogger(__name__)
 
 _COMMAND = Kind.COMMAND
+_SHUTTING_DOWN = "this node is shutting down"
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,6 +159,7 @@ class Group:
         if id not in (0, driver.id):
             if id not in reachable:
                 return "it is not connected"
+            id = int(id)  # it is equal to an id, but compiled code takes no 2.0 for it
             if not self._hears(id) or (driver.replica.network.announced(HOST, id) and not driver.replica.announced(id)):
                 return "it has not opened the group"
             return "it has not applied what the leader has committed" if driver.replica.is_behind(id) else ""
@@ -258,6 +261,10 @@ class Group:
         self, done: W, data: bytes, client: ClientNumber | None = None, kind: Kind = Kind.COMMAND
     ) -> Pending[W]:
         """Take a request, if this node leads, whose outcome `done` takes, without a task. Raises as `propose`."""
+        if kind is not _COMMAND:
+            kind = Kind(kind)
+        if client is not None and type(client) is not ClientNumber:
+            self._check_names(0, client)
         self._check(data, False, kind)
         return self._requests.submit_for(done, data, kind, client)
 
@@ -522,7 +529,7 @@ class Group:
         check_is_number("seconds", seconds)
         _check_timeout(seconds)
         self._check_serving()
-        return await self.driver.elections.elect(seconds)
+        return await self.driver.elections.elect(float(seconds))
 
     async def snapshot(self, *, seconds: float = 60.0) -> int:
         """Write a snapshot of the state to disk now, and compact the log; return the index of the snapshot.
@@ -531,7 +538,7 @@ class Group:
         """
         _check_timeout(seconds)
         self._check_open()
-        return await self.driver.applier.snapshot(seconds)
+        return await self.driver.applier.snapshot(None if seconds is None else float(seconds))
 
     async def backup(self, *, max_age: float = 0.0) -> AsyncGenerator[bytes, None]:
         """Yield the state piece by piece, as an archive: write it to a file (`pyraft.host.backup.save`), or send it
@@ -563,7 +570,7 @@ class Group:
 
     async def close(self, reason: str = "this node is shutting down") -> None:
         """Close the group, and wait without a time limit. Prefer `Host.close_group`."""
-        self._life.close(reason)
+        self._life.close(str(reason or _SHUTTING_DOWN))  # an empty reason would mean that the group still serves
         await self._life.wait_closed()
 
     def abandon(self) -> None:

@@ -66,13 +66,8 @@ def prepare(source: Path, function: str = "take_out_trashcan") -> str:
     return source.read_text(encoding="utf-8")
 
 
-def needs_setup() -> None:
-    if not SETUP.exists():
-        pytest.skip("setup.py is not here: this is the installed wheel's turn")
-
-
+@pytest.mark.checkout
 def test_the_trashcan_is_taken_out_once_and_a_second_time_changes_nothing(tmp_path: Path) -> None:
-    needs_setup()
     source = tmp_path / "group.c"
     source.write_text("a_dealloc(self)\nCPy_TRASHCAN_BEGIN(self, a_dealloc)\nclear(self);\nCPy_TRASHCAN_END(self)\n")
     made = prepare(source)
@@ -81,9 +76,9 @@ def test_the_trashcan_is_taken_out_once_and_a_second_time_changes_nothing(tmp_pa
     assert prepare(source) == made
 
 
+@pytest.mark.checkout
 def test_deallocators_of_another_form_stop_the_build(tmp_path: Path) -> None:
     """Rather than let them pass with whatever the compiler has come to do."""
-    needs_setup()
     source = tmp_path / "group.c"
     source.write_text("a_dealloc(self)\nSOME_OTHER_CAN(self)\n")
     with pytest.raises(SystemExit, match="take_out_trashcan"):
@@ -101,8 +96,8 @@ FINAL = """#include "__native_internal_group.h"
 """
 
 
+@pytest.mark.checkout
 def test_a_final_name_is_not_checked_at_each_use(tmp_path: Path) -> None:
-    needs_setup()
     source = tmp_path / "group.c"
     source.write_text(FINAL)
     made = prepare(source, "take_out_checks")
@@ -114,8 +109,8 @@ def test_a_final_name_is_not_checked_at_each_use(tmp_path: Path) -> None:
     assert prepare(source, "take_out_checks") == made
 
 
+@pytest.mark.checkout
 def test_checks_of_another_form_stop_the_build(tmp_path: Path) -> None:
-    needs_setup()
     source = tmp_path / "group.c"
     source.write_text(FINAL.replace("likely", "surely"))
     with pytest.raises(SystemExit, match="take_out_checks"):
@@ -141,8 +136,8 @@ setup()
 """
 
 
+@pytest.mark.checkout
 def test_free_lists_are_lengthened_once(tmp_path: Path) -> None:
-    needs_setup()
     source = tmp_path / "group.c"
     source.write_text(FREE_LIST)
     made = prepare(source, "lengthen_free_lists")
@@ -152,8 +147,8 @@ def test_free_lists_are_lengthened_once(tmp_path: Path) -> None:
     assert prepare(source, "lengthen_free_lists") == made
 
 
+@pytest.mark.checkout
 def test_free_lists_of_another_form_stop_the_build(tmp_path: Path) -> None:
-    needs_setup()
     source = tmp_path / "group.c"
     source.write_text(FREE_LIST.replace("self;", "(self);", 1))
     with pytest.raises(SystemExit, match="lengthen_free_lists"):

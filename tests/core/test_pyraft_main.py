@@ -7,7 +7,6 @@ import pytest
 
 import pyraft
 from pyraft.__main__ import main
-from pyraft.host.replica import driver
 
 
 def test_says_version_build_and_place(capsys: pytest.CaptureFixture[str]) -> None:
@@ -16,9 +15,6 @@ def test_says_version_build_and_place(capsys: pytest.CaptureFixture[str]) -> Non
     assert line.startswith(f"pyraft {pyraft.__version__}, ")
     assert ("compiled" in line) == pyraft.COMPILED
     assert ("pure Python" in line) != pyraft.COMPILED
-    is_all = not driver.__file__.endswith(".py")
-    assert ("The whole way of a write is compiled" in line) == is_all
-    assert ("PYRAFT_COMPILE=all" in line) == (pyraft.COMPILED and not is_all)
 
 
 def test_is_a_command() -> None:

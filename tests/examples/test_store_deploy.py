@@ -57,7 +57,7 @@ def test_compose_runs_three_nodes() -> None:
     assert len(set(data)) == 3, "each has a disk of its own"
 
 
-@pytest.mark.skipif(not (ROOT / "pyraft").exists(), reason="needs the checkout")
+@pytest.mark.checkout
 def test_the_image_copies_what_there_is() -> None:
     text = (DEPLOY / "Dockerfile").read_text()
     copied = " ".join(re.findall(r"^COPY (?!--from)(.+) \S+$", text, re.MULTILINE)).split()

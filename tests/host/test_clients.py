@@ -15,7 +15,6 @@ from typing import Any, cast
 import pytest
 import trustme
 from certificates import files
-from compiled import skip_if_all_is_compiled
 from hypothesis import given
 from hypothesis import strategies as st
 from real_hosts import run, until
@@ -66,7 +65,6 @@ class StandIn:
         self.readers: list[asyncio.Future[None]] = []
         self.error: HostError | None = None
         self.forget_request = self.forgotten.append
-        skip_if_all_is_compiled()
         self.driver = SimpleNamespace(id=1)
 
     def begin_request(self, done: Any, data: bytes, client: ClientNumber | None = None) -> Pending[Any]:

@@ -17,7 +17,7 @@ from random import Random
 import pytest
 from virtual_cluster import Cluster, Node, simulate
 
-from pyraft.host.base.requests import ClientNumber
+from pyraft.host.base.client_number import ClientNumber
 from pyraft.host.errors import ChangeRefusedError, NotServedError, RemovedError
 from pyraft.host.options import GroupOptions
 from pyraft.host.replica.machine import digests

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from typing import cast
 
 import pytest
-from compiled import skip_if_all_is_compiled
 from virtual_cluster import Cluster, simulate
 from virtual_time import run
 
-from pyraft import LogWrite
+from pyraft import Config, Duties, LogWrite, MemoryStorage, RawNode, ReadyLoop
 from pyraft.host.base.turns import Turns
 from pyraft.host.errors import LogError
 from pyraft.host.log.interface import Record, Write
@@ -19,18 +17,11 @@ from pyraft.host.replica.group_log import COMMIT_TICKS, GroupLog
 from raftpb import Entry, EntryType, HardState
 
 
-class Wanted:
-    """As LogWrite, which is compiled and made by the loop alone: what a node wants written."""
-
-    def __init__(self, entries: list[Entry], hard_state: HardState | None) -> None:
-        skip_if_all_is_compiled()
-        self.snapshot = None
-        self.entries = entries
-        self.hard_state = hard_state
-        self.is_finished = False
-
-    def finish(self) -> None:
-        self.is_finished = True
+def wanted(entries, hard_state):
+    """Return a write as the loop makes one, for a node that nothing else happens to."""
+    storage = MemoryStorage()
+    driven = ReadyLoop().add(RawNode(Config(id=1, storage=storage)), storage, Duties())
+    return LogWrite(driven, None, entries, hard_state, True, [])
 
 
 class Log:
@@ -57,9 +48,9 @@ class Group:
         self.failures: list[BaseException] = []
         self.group_log = GroupLog(5, self.log, Turns(self.failures.append), HardState(3, 1, 7))
 
-    def persist(self, state: HardState | None, *entries: Entry) -> Wanted:
-        write = Wanted(list(entries), state)
-        self.group_log.persist(cast(LogWrite, write))
+    def persist(self, state: HardState | None, *entries: Entry) -> LogWrite:
+        write = wanted(list(entries), state)
+        self.group_log.persist(write)
         return write
 
     def states(self) -> list[HardState | None]:

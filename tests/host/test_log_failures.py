@@ -10,7 +10,6 @@ import pytest
 
 from pyraft.host import Host, HostOptions, LogError, MemoryLog, cluster_id
 from pyraft.host.log.interface import Admission, GroupRecord, Record
-from pyraft.host.replica.group_log import GroupLog
 from pyraft.processes import free_ports
 from rafttest.host_sim import Ledger
 
@@ -58,9 +57,7 @@ def test_a_host_ends_with_its_log(kind: type[Record]) -> None:
     asyncio.run(scenario())
 
 
-def test_a_host_ends_with_an_error_after_a_write(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_host_ends_with_an_error_after_a_write(caplog: pytest.LogCaptureFixture) -> None:
     """The write is durable, but its node has not heard of it: the group would wait for ever."""
 
     async def scenario() -> None:
@@ -74,8 +71,7 @@ def test_a_host_ends_with_an_error_after_a_write(
         async with await Host.open(HostOptions(cluster="c", node=1, founders=founders)) as host:
             group = await host.open_group("ledger", Ledger().make_machine())
             await group.read()
-            monkeypatch.setattr(GroupLog, "_end_write", fail)
-            group.submit(b"anything")
+            host._log.submit((GroupRecord(7, "another", 0),), fail)
             async with asyncio.timeout(10):
                 assert await host.failure is mistake
             assert "this node has stopped; end the process and start it again: ValueError: a mistake" in caplog.text

@@ -10,8 +10,8 @@ from virtual_hosts import Hosts, address, play
 
 from pyraft.host import GroupOptions, NotServedError
 from pyraft.host.log.interface import NodesRecord
-from pyraft.host.replica.driver import Driver
 from pyraft.host.replica.leading.promises import record_promise
+from pyraft.host.replica.leading.transfers import Transfers
 from pyraft.host.runtime import clock
 
 NAMES = [f"g{number}" for number in range(40)]
@@ -27,13 +27,13 @@ def small_limits(monkeypatch):
 def ticked(monkeypatch):
     """The names of the groups that got a tick, by node."""
     names = {id: [] for id in (1, 2, 3)}
-    tick = Driver.tick
+    on_ticks = Transfers.on_ticks  # each tick of a group ends up here
 
-    def counted(self, *arguments):
-        names[self.id].append(self.name)
-        tick(self, *arguments)
+    def counted(self, count):
+        names[self._replica.id].append(self._replica.name)
+        on_ticks(self, count)
 
-    monkeypatch.setattr(Driver, "tick", counted)
+    monkeypatch.setattr(Transfers, "on_ticks", counted)
     return names
 
 
@@ -124,8 +124,8 @@ def test_a_learner_that_returns_catches_up_with_a_group_at_rest():
 def test_groups_that_are_opened_together_write_their_promises_together(monkeypatch):
     async def scenario(hosts: Hosts):
         host = await hosts.start(1)
-        written, submit = [], host._log.submit
-        monkeypatch.setattr(host._log, "submit", lambda records, done: (written.extend(records), submit(records, done)))
+        written, commit = [], host._store.commit
+        monkeypatch.setattr(host._store, "commit", lambda records: (written.extend(records), commit(records)))
         await asyncio.gather(*(hosts.open_group(1, name, options=GroupOptions(promise_lease=True)) for name in NAMES))
         assert 1 <= sum(isinstance(record, NodesRecord) for record in written) < len(NAMES) / 4
         hosts.kill(1, loses_power=True)

@@ -11,7 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from virtual_time import run
 
-from pyraft.host.base.requests import REQUEST_BYTES, Batch, ClientNumber, Item, Kind, Registration, decode_entry
+from pyraft.host.base.client_number import ClientNumber
+from pyraft.host.base.requests import REQUEST_BYTES, Batch, Item, Kind, Registration, decode_entry
 from pyraft.host.base.sessions import Outcome, Refusal, Session
 from pyraft.host.errors import NotServedError, SessionExpiredError, TermChangedError
 from pyraft.host.options import GroupOptions

@@ -12,7 +12,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from virtual_cluster import Cluster, simulate
 
-from pyraft.host.base.requests import Batch, ClientNumber, Item, Kind, Registration
+from pyraft.host.base.client_number import ClientNumber
+from pyraft.host.base.requests import Batch, Item, Kind, Registration
 from pyraft.host.base.sessions import MAX_REPLIES, Outcome, Refusal, Sessions
 from pyraft.host.errors import SessionExpiredError, TermChangedError
 from pyraft.host.options import GroupOptions

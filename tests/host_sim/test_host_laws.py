@@ -10,17 +10,18 @@ from dataclasses import replace
 import pytest
 
 from pyraft.host import GroupStatus, Host, Request, Versions
+from pyraft.host.base.announcements import BEHIND
 from pyraft.host.base.workers import Workers
 from pyraft.host.group import Group
 from pyraft.host.log.interface import Write
 from pyraft.host.net.nodes import NodeTable
 from pyraft.host.options import Unset
-from pyraft.host.replica.driver import Driver
 from pyraft.host.replica.leadership import Leadership
+from pyraft.host.replica.leading.transfers import Transfers
 from pyraft.host.replica.machine.machine_owner import MachineOwner
-from pyraft.host.replica.replica import Replica
 from pyraft.host.replica.snapshots import making
 from pyraft.host.replica.snapshots.making import Snapshots
+from pyraft.host.runtime.network import HostNetwork
 from raftpb import Entry, EntryType, HardState, Snapshot, SnapshotMetadata
 from rafttest.host_sim import Application, Call, Ledger, Options, draw, run
 from rafttest.host_sim.checker.history import History, Report
@@ -205,10 +206,7 @@ def members_disagree(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
 
 
 def a_host_fails(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
-    def fail(self: Driver, count: int) -> None:
-        raise ZeroDivisionError
-
-    patch.setattr(Driver, "tick", fail)
+    patch.setattr(Transfers, "on_ticks", lambda self, count: 1 / 0)
     return Ledger(), CALM
 
 
@@ -222,9 +220,18 @@ def no_reason_is_given(patch: pytest.MonkeyPatch) -> tuple[Application, Options]
     return Ledger(), CALM
 
 
+def lose_messages(patch, is_lost):
+    send = HostNetwork.send
+
+    def send_or_lose(self, group, message, delay=0.0):
+        if not is_lost(message):
+            send(self, group, message, delay)
+
+    patch.setattr(HostNetwork, "send", send_or_lose)
+
+
 def a_member_is_left_out(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
-    step = Driver.step
-    patch.setattr(Driver, "step", lambda self, message: None if self.id == 2 else step(self, message))
+    lose_messages(patch, lambda message: message.to == 2)
     return Ledger(), CALM
 
 
@@ -264,19 +271,18 @@ def a_call_raises_anything(patch: pytest.MonkeyPatch) -> tuple[Application, Opti
 
 
 def only_one_leader_is_ever_elected(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
-    step = Driver.step
-    patch.setattr(Driver, "step", lambda self, message: None if message.term > 2 else step(self, message))
+    lose_messages(patch, lambda message: message.term > 2)
     return Ledger(), replace(CALM, faults={"minority": 1.0}, clients=0)
 
 
 def a_closed_machine_is_used(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
-    release = Driver._release
+    stop = MachineOwner.stop
 
-    async def look_again(self: Driver) -> None:
-        await release(self)
-        asyncio.get_running_loop().call_soon(self.state.digest)
+    def look_again(self: MachineOwner) -> None:
+        stop(self)
+        asyncio.get_running_loop().call_later(0.5, self.state.digest)
 
-    patch.setattr(Driver, "_release", look_again)
+    patch.setattr(MachineOwner, "stop", look_again)
     return Ledger(), replace(CALM, clients=0)
 
 
@@ -328,7 +334,12 @@ def the_log_outgrows_the_state(patch: pytest.MonkeyPatch) -> tuple[Application, 
 
 
 def a_node_that_replays_is_to_lead(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
-    patch.setattr(Replica, "is_behind", lambda *_: False)
+    announced = HostNetwork.announced
+
+    def never_behind(self, group, id):
+        return {name: level for name, level in announced(self, group, id).items() if name != BEHIND}
+
+    patch.setattr(HostNetwork, "announced", never_behind)
     return Ledger(), replace(LONG_LOG, faults={"replay": 1.0, "balance": 1.0, "drain": 0.5}, seconds=8.0)
 
 

@@ -11,8 +11,7 @@ from pathlib import Path
 import pytest
 
 import rafttest.host_sim as hosts
-from pyraft import COMPILED
-from pyraft.host.base.sessions import Session, Sessions
+from pyraft.host import Group
 from rafttest.__main__ import main
 from rafttest.host_sim import HostResult, draw, run
 from rafttest.host_sim.checker.coverage_points import COVERAGE_POINTS
@@ -98,13 +97,17 @@ def test_the_command_counts_and_goes_on_after_its_results(tmp_path: Path, capsys
 
 
 @pytest.mark.long
-@pytest.mark.skipif(COMPILED, reason="compiled code does not see the planted bug")
 def test_a_planted_bug_is_found_shrunk_and_shown(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Sessions do not remember what was applied. About a third of all seeds find that, whatever is drawn."""
-    use = Sessions.use
-    monkeypatch.setattr(Sessions, "use", lambda self, number: use(self, number) and Session())
+    """A request is proposed again, outside its session, although it was applied."""
+    propose = Group.propose
+
+    async def propose_twice(self, data, **more):
+        await propose(self, data, **more)
+        return await propose(self, data)
+
+    monkeypatch.setattr(Group, "propose", propose_twice)
     monkeypatch.setattr("rafttest.host_sim.seeded_run._MOST_RUNS", 5)
     seed = next(seed for seed in range(1, 50) if simulate(SeededRun(seed, until=30)).violation is not None)
     assert main(["sim-host", "--seed", f"{seed}", "--until", "30"]) == 1

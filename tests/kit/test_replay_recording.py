@@ -14,6 +14,7 @@ from random import Random
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from interpreted import INTERPRETED_PYTHON
 from random_cluster import SETTINGS
 from recordings import Alone, damage_in, inputs, play_all, recorded_history, rewritten, write_segment
 
@@ -99,13 +100,9 @@ def test_a_simulated_cluster_replays(tmp_path: Path, monkeypatch: pytest.MonkeyP
     assert sum(player.inputs for player in played) > 1000
 
 
-OTHER_BUILD = os.environ.get("PYRAFT_OTHER_PYTHON", "")
-
-
-@pytest.mark.skipif(not OTHER_BUILD, reason="PYRAFT_OTHER_PYTHON names no Python with the other build of pyraft")
-def test_what_one_build_recorded_replays_in_the_other(files: list[Path], tmp_path: Path) -> None:
+def test_what_this_build_recorded_replays_in_the_interpreted_one(files: list[Path], tmp_path: Path) -> None:
     done = subprocess.run(
-        [OTHER_BUILD, "-m", "rafttest", "replay", str(files[0].parent)],
+        [*INTERPRETED_PYTHON, "rafttest", "replay", str(files[0].parent)],
         cwd=tmp_path,
         capture_output=True,
         text=True,

@@ -16,12 +16,11 @@ from itertools import count, cycle
 from random import Random
 
 import pytest
-from installing import ROOT, install_with_web_servers
+from installing import install_with_web_servers
 
 from pyraft.processes import Child, Supervisor
 
-if not (ROOT / "setup.py").is_file():
-    pytest.skip("needs the checkout: it builds a wheel", allow_module_level=True)
+pytestmark = pytest.mark.checkout
 
 SECONDS = float(os.environ.get("PYRAFT_TEST_SECONDS", "20"))
 PATIENCE = 120

@@ -14,7 +14,6 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
-from compiled import skip_if_all_is_compiled
 from virtual_time import run
 
 import benchmarks.cluster_load.__main__ as command
@@ -132,7 +131,6 @@ class TestLatencies:
 
 
 def test_clients_of_the_stream_check_their_answers() -> None:
-    skip_if_all_is_compiled()
 
     class Values:
         """A store that forgets what is written last."""
@@ -286,19 +284,20 @@ class TestAMeasurement:
         assert round(syncs_on_critical_path(Store(), SHORT, lambda _: None)) == 2
 
 
-_INTERPRETED = pytest.mark.skipif(COMPILED, reason="system P is a checkout with the core interpreted")
+def as_imported_here():
+    """Return raftexample on the build that these tests run on."""
+    system = Raftexample("P", "raftexample", compiled=COMPILED, find=lambda: (ROOT,))
+    system.build()
+    return system
 
 
 class TestOurNodes:
     """The real ones: what the benchmark asks of them is there."""
 
     @pytest.mark.long
-    @_INTERPRETED
     def test_say_what_a_write_takes(self) -> None:
         load = Load("put", 4)
-        interpreted = SYSTEMS["P"]
-        interpreted.build()
-        result = measure([interpreted], [load], SHORT, lambda _: None)[load]["P"]
+        result = measure([as_imported_here()], [load], SHORT, lambda _: None)[load]["P"]
         assert result.failures == []
         (sample,) = result.samples
         assert 0 < sample.figures["log_syncs"] <= 4
@@ -306,13 +305,9 @@ class TestOurNodes:
         assert result.lag() is not None
 
     @pytest.mark.long
-    @_INTERPRETED
     def test_are_idle(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(idle_groups, "_REST_SECONDS", 0.0)
-        interpreted = SYSTEMS["P"]
-        assert isinstance(interpreted, Raftexample)
-        interpreted.build()
-        idle = idle_groups.measure_idle(interpreted, 3, 1.5, lambda _: None)
+        idle = idle_groups.measure_idle(as_imported_here(), 3, 1.5, lambda _: None)
         assert (idle.groups, idle.led) == (3, 3)
         assert 0 < idle.cores < 1
         assert 0 < idle.frames_a_second < 100

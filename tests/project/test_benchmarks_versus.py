@@ -16,18 +16,17 @@ from benchmarks.versus.__main__ import by_cluster, main, measure
 from benchmarks.versus.results import Result, Run, Sample
 from benchmarks.versus.rows import FAILOVER, ROWS, TAIL, Load
 from benchmarks.versus.sides import Side, client_address, sides
+from pyraft import COMPILED
 
-needs_nodes = pytest.mark.skipif(
-    not (ROOT / "pyraft").is_dir() or sys.platform != "linux", reason="needs the checkout, and /proc"
-)
+needs_nodes = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 
 
 def row_of(text):
     return next(row for row in ROWS if row.label.endswith(text))
 
 
-def interpreted(name):
-    side = sides(Raftexample("P", "interpreted", compiled=False, find=lambda: (ROOT,)))[name]
+def as_imported_here(name):
+    side = sides(Raftexample("P", "as imported here", compiled=COMPILED, find=lambda: (ROOT,)))[name]
     side.nodes.build()
     return side
 
@@ -93,7 +92,7 @@ def test_a_match_of_no_row_is_refused(capsys):
 @pytest.mark.long
 @needs_nodes
 def test_our_nodes_answer_both_loads_and_an_error_does_not_count():
-    side = interpreted("host")
+    side = as_imported_here("host")
     loads = [Load("host", "propose", 4), Load("host", "propose_all", 512)]
     assert list(measure(side, loads, 0.2, lambda _: None)) == loads
     with pytest.raises(ClusterError, match="host: 3 were lost"):
@@ -103,7 +102,7 @@ def test_our_nodes_answer_both_loads_and_an_error_does_not_count():
 @pytest.mark.long
 @needs_nodes
 def test_the_keys_come_first_a_snapshot_falls_into_the_tail_and_the_client_is_told_whom_to_kill():
-    store, jobs = interpreted("raftexample"), []
+    store, jobs = as_imported_here("raftexample"), []
 
     def client(place, job):
         jobs.append(job)
@@ -120,7 +119,7 @@ def test_the_keys_come_first_a_snapshot_falls_into_the_tail_and_the_client_is_to
     assert (tail.figure, tail.longest_ms, tail.snapshots, kill) == (7, 9, 1, Sample(7))
 
 
-@pytest.mark.skipif(not (ROOT / "pyraft").is_dir(), reason="needs the checkout")
+@pytest.mark.checkout
 def test_a_compiled_build_has_the_page_that_raftexample_reads_at_its_start():
     page = {path for path in (ROOT / "pyraft" / "admin" / "page").iterdir() if path.is_file()}
     assert page

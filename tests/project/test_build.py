@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-import importlib.util
 import inspect
 import runpy
 from collections.abc import Callable, Iterator
@@ -43,16 +42,11 @@ NOT_COMPILED = {
 
 
 def compiled_modules() -> list[str]:
-    """The sources of all that setup.py can compile."""
-    spec = importlib.util.spec_from_file_location("pyraft_setup", SETUP)
-    assert spec is not None
-    assert spec.loader is not None
-    setup = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(setup)
-    return [module.replace("pyraft/examples/", "examples/") for module in (*setup.MODULES, *setup.MORE_MODULES)]
+    """The sources of all that setup.py compiles."""
+    return runpy.run_path(str(SETUP))["MODULES"]
 
 
-@pytest.mark.skipif(not SETUP.is_file(), reason="needs the source checkout")
+@pytest.mark.checkout
 def test_every_module_is_compiled_or_named() -> None:
     """One that is left out by mistake is interpreted, and slows every module that uses it. What stands above the core
     waits for tasks and sockets, and stays interpreted, but for a few modules.
@@ -66,11 +60,11 @@ def test_every_module_is_compiled_or_named() -> None:
         if not str(path.relative_to(ROOT)).startswith(above)
     }
     left_out = {name for name in there if Path(name).stem in NOT_COMPILED}
-    assert {module for module in compiled_modules() if not module.startswith((*above, "examples/"))} == there - left_out
+    assert {module for module in compiled_modules() if not module.startswith(above)} == there - left_out
     assert {Path(name).stem for name in left_out} == NOT_COMPILED.keys()
 
 
-@pytest.mark.skipif(not SETUP.is_file(), reason="needs the source checkout")
+@pytest.mark.checkout
 def test_constants_of_compiled_modules_are_final() -> None:
     """Any other is looked up in the module's dict at each use, which takes over 100 instructions."""
     found = {
@@ -84,7 +78,7 @@ def test_constants_of_compiled_modules_are_final() -> None:
     assert not found
 
 
-@pytest.mark.skipif(not SETUP.is_file(), reason="needs the source checkout")
+@pytest.mark.checkout
 def test_compiled_coroutines_name_each_kind_of_exception_differently() -> None:
     """In a coroutine or a generator, mypyc 2.4.1 gives a name the type of its first `except`, and another one raises
     TypeError.
@@ -116,9 +110,6 @@ def sources() -> Iterator[tuple[str, Path]]:
                 yield name.removesuffix(".__init__"), path
 
 
-SOURCES = [pytest.param(name, path, id=name) for name, path in sources()]
-
-
 def documented(thing: object, tree: ast.AST, name: str) -> Iterator[tuple[str, object, str]]:
     """What has a docstring in the source: its name, the object that `help()` is asked about, and the text."""
     text = ast.get_docstring(tree) if isinstance(tree, ast.Module | ast.ClassDef | ast.FunctionDef) else None
@@ -133,36 +124,44 @@ def documented(thing: object, tree: ast.AST, name: str) -> Iterator[tuple[str, o
                 yield from documented(getattr(thing, node.name), node, f"{name}.{node.name}")
 
 
-@pytest.mark.long
-@pytest.mark.parametrize(("name", "path"), SOURCES)
-def test_help_shows_the_docstrings_of_the_source(name: str, path: Path) -> None:
+def test_help_shows_the_docstrings_of_the_source() -> None:
     """In the compiled build, too, where setup.py puts them in: mypyc leaves out all of them."""
-    tree = ast.parse(path.read_text(encoding="utf-8"))
-    shown = {what: (inspect.getdoc(thing), text) for what, thing, text in documented(import_module(name), tree, name)}
-    assert shown, "a module without a docstring"
-    assert {what: seen for what, (seen, _) in shown.items()} == {what: text for what, (_, text) in shown.items()}
+    wrong = []
+    for name, path in sources():
+        found = list(documented(import_module(name), ast.parse(path.read_text(encoding="utf-8")), name))
+        if not found:
+            wrong.append(f"{name} has no docstring")
+        wrong += [what for what, thing, text in found if inspect.getdoc(thing) != text]
+    assert wrong == []
 
 
-PUBLIC = [
-    pytest.param(getattr(package, name), id=f"{package.__name__}.{name}")
+PUBLIC = {
+    f"{package.__name__}.{name}": getattr(package, name)
     for package in (pyraft, pyraft.aio, raftpb)
     for name in package.__all__
     if inspect.isclass(getattr(package, name)) or inspect.isroutine(getattr(package, name))
-]
+}
 
 
-@pytest.mark.parametrize("thing", PUBLIC)
-def test_every_public_name_has_a_text_of_its_own(thing: object) -> None:
-    assert (inspect.getdoc(thing) or "").strip()
-    assert not isinstance(thing, type) or "__doc__" in vars(thing), "inherited"
+def has_text(thing):
+    return bool((inspect.getdoc(thing) or "").strip())
 
 
-@pytest.mark.parametrize("cls", [one for one in PUBLIC if inspect.isclass(one.values[0])])
-def test_so_have_its_methods(cls: type) -> None:
-    for name in vars(cls):
-        member = getattr(cls, name)
-        if not name.startswith("_") and (inspect.isroutine(member) or isinstance(member, property)):
-            assert (inspect.getdoc(member) or "").strip(), f"{cls.__name__}.{name}"
+def test_every_public_name_has_a_text_of_its_own() -> None:
+    assert [name for name, thing in PUBLIC.items() if not has_text(thing)] == []
+    assert [name for name, thing in PUBLIC.items() if inspect.isclass(thing) and "__doc__" not in vars(thing)] == []
+
+
+def test_so_have_its_methods() -> None:
+    members = {
+        f"{path}.{name}": getattr(cls, name)
+        for path, cls in PUBLIC.items()
+        if inspect.isclass(cls)
+        for name in vars(cls)
+        if not name.startswith("_")
+    }
+    methods = {name: one for name, one in members.items() if inspect.isroutine(one) or isinstance(one, property)}
+    assert [name for name, method in methods.items() if not has_text(method)] == []
 
 
 def callables(thing: object, tree: ast.Module | ast.ClassDef) -> Iterator[tuple[Callable[..., object], ast.arguments]]:
@@ -179,10 +178,11 @@ def callables(thing: object, tree: ast.Module | ast.ClassDef) -> Iterator[tuple[
                     yield found, node.args
 
 
-@pytest.mark.parametrize(("name", "path"), SOURCES)
-def test_help_tells_how_to_call(name: str, path: Path) -> None:
+def test_help_tells_how_to_call() -> None:
     """The names of the parameters in their order, and which have a default."""
-    for found, arguments in callables(import_module(name), ast.parse(path.read_text(encoding="utf-8"))):
+    trees = {name: ast.parse(path.read_text(encoding="utf-8")) for name, path in sources()}
+    wrong = []
+    for found, arguments in (one for name, tree in trees.items() for one in callables(import_module(name), tree)):
         given = [(one.name, one.default is not one.empty) for one in inspect.signature(found).parameters.values()]
         by_place = [*arguments.posonlyargs, *arguments.args]
         without = len(by_place) - len(arguments.defaults)
@@ -194,7 +194,9 @@ def test_help_tells_how_to_call(name: str, path: Path) -> None:
         ]
         due += [(arguments.kwarg.arg, False)] if arguments.kwarg is not None else []
         bound = 1 if due[:1] in ([("self", False)], [("cls", False)]) and given[:1] != due[:1] else 0
-        assert given == due[bound:], found
+        if given != due[bound:]:
+            wrong.append((found, given, due[bound:]))
+    assert wrong == []
 
 
 @pytest.mark.skipif(not pyraft.COMPILED, reason="only what is compiled has texts for its attributes")
@@ -203,16 +205,13 @@ def test_help_tells_of_attributes() -> None:
     assert inspect.getdoc(applied) == "Highest index that the application has acknowledged as applied."
 
 
+@pytest.mark.checkout
 def test_compiled_modules_set_the_causes_of_their_errors_themselves():
     """Without its cause, a full disk passes for a damaged directory."""
-    root = Path(__file__).parents[2]
-    if not (root / "setup.py").exists():
-        pytest.skip("needs the checkout")
-    setup = runpy.run_path(str(root / "setup.py"))
     lacking = [
         f"{module}:{node.lineno}"
-        for module in (*setup["MODULES"], *setup["MORE_MODULES"])
-        for node in ast.walk(ast.parse((root / module.replace("pyraft/examples", "examples")).read_text()))
+        for module in compiled_modules()
+        for node in ast.walk(ast.parse((ROOT / module).read_text()))
         if isinstance(node, ast.Raise) and node.cause is not None and not isinstance(node.cause, ast.Constant)
         if not ast.unparse(node.exc).startswith("with_cause(")
     ]

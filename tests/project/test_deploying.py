@@ -188,7 +188,7 @@ def test_kubernetes_knows_the_manifests():
         validator.validate(resource, "1.32", strict=True)
 
 
-@pytest.mark.skipif(not (ROOT / "pyraft").exists(), reason="needs the checkout")
+@pytest.mark.checkout
 def test_the_image_copies_what_there_is_and_does_not_run_as_root():
     text, guide = (DEPLOY / "Dockerfile").read_text(), (ROOT / "docs" / "guide" / "fastapi.md").read_text()
     of_checkout = " ".join(re.findall(r"^COPY --from=checkout (.+) \S+$", text, re.M)).split()

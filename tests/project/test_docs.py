@@ -203,10 +203,9 @@ def test_a_command_names_a_module_that_can_be_run(module: str) -> None:
 
 
 @pytest.mark.parametrize("path", sorted(DOCS.rglob("*.md")), ids=lambda path: path.stem)
+@pytest.mark.checkout
 def test_a_file_that_is_named_is_there(path: Path) -> None:
     """Names in backticks that look like paths from the project's root or below a package."""
-    if not (ROOT / "pyraft").is_dir():
-        pytest.skip("needs the checkout")
     folders = [
         ROOT,
         ROOT / "pyraft",

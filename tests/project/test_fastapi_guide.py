@@ -22,8 +22,7 @@ from pyraft.processes import Child, Supervisor, free_ports
 
 ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs" / "guide" / "fastapi.md"
-if not (ROOT / "setup.py").is_file():
-    pytest.skip("needs the checkout: it builds a wheel", allow_module_level=True)
+pytestmark = pytest.mark.checkout
 
 INSTALL = ["python3 -m venv env", "env/bin/pip install '../pyraft[service]' fastapi uvicorn flask gunicorn"]
 """The first commands of the page, which the test follows without a package registry."""

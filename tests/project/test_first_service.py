@@ -17,10 +17,8 @@ from installing import build_wheel, copy_source, install
 
 ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs" / "guide" / "first-service.md"
-if not (ROOT / "setup.py").is_file():
-    pytest.skip("needs the checkout: it builds a wheel", allow_module_level=True)
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.checkout]
 
 INSTALL = ["python3 -m venv env", "env/bin/pip install ../pyraft"]
 """The first commands of the page, which the fixture `folder` follows without a package registry."""

@@ -10,12 +10,15 @@ import importlib
 import subprocess
 import sys
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 from typing import Final
 
 import pytest
 
 ROOT: Final = Path(__file__).parents[2]
+
+pytestmark = pytest.mark.checkout
 
 OUTER: Final = ("pyraft.aio", "pyraft.host", "pyraft.io", "pyraft.blocks", "pyraft.admin", "pyraft.service")
 """Packages above the core, from the lowest up. Each may import those before it, by their public names."""
@@ -96,9 +99,14 @@ def modules(package: str) -> dict[str, Path]:
     return found
 
 
+@cache
+def tree_of(path):
+    return ast.parse(path.read_text(encoding="utf-8"))
+
+
 def imports(path: Path) -> Iterator[str]:
     """Every module that a file imports, wherever it does; `from a import b` is a.b if that is a module."""
-    for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+    for node in ast.walk(tree_of(path)):
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
@@ -111,7 +119,7 @@ def imports(path: Path) -> Iterator[str]:
 
 def imported_names(path: Path) -> Iterator[tuple[str, str | None]]:
     """Every import of a file, wherever it is, as the module and the name that is taken from it; None: the module."""
-    for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+    for node in ast.walk(tree_of(path)):
         if isinstance(node, ast.Import):
             yield from ((alias.name, None) for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
@@ -129,26 +137,36 @@ ROOMS: Final = sorted(set(CORE) - PACKAGES)
 ABOVE: Final = sorted(HOUSE.keys() - {*CORE, *BESIDE, *RUN})
 
 
-@pytest.mark.parametrize("module", ROOMS)
-def test_nothing_that_could_tell_two_runs_apart_is_imported(module: str) -> None:
-    outside = {imported.split(".")[0] for imported in imports(HOUSE[module])} - {"pyraft"}
-    assert outside - DETERMINISTIC == EXCEPTIONS.get(module, set())
+def found_in(names, find):
+    """Return what `find` has to say of each module, by name; it says nothing of a module that keeps the rule."""
+    assert names
+    return {module: found for module in names if (found := find(module))}
 
 
-@pytest.mark.parametrize("module", ROOMS)
-def test_no_clock_identity_or_hash_gets_in_by_a_builtin(module: str) -> None:
+def packages_imported_by(module):
+    return {imported.split(".")[0] for imported in imports(HOUSE[module])}
+
+
+def test_nothing_that_could_tell_two_runs_apart_is_imported() -> None:
+    assert found_in(ROOMS, lambda module: packages_imported_by(module) - {"pyraft"} - DETERMINISTIC) == EXCEPTIONS
+
+
+def test_no_clock_identity_or_hash_gets_in_by_a_builtin() -> None:
     """`id`, `hash` and the like differ from run to run; `id` as a name of one's own is a node."""
-    tree = ast.parse(HOUSE[module].read_text(encoding="utf-8"))
-    called = {node.func.id for node in ast.walk(tree) if isinstance(node, ast.Call) and isinstance(node.func, ast.Name)}
-    assert called.isdisjoint({"id", "hash", "open", "input", "print", "__import__", "exec", "eval", "globals", "vars"})
+    forbidden = {"id", "hash", "open", "input", "print", "__import__", "exec", "eval", "globals", "vars"}
+
+    def forbidden_calls(module):
+        calls = [node for node in ast.walk(tree_of(HOUSE[module])) if isinstance(node, ast.Call)]
+        return {call.func.id for call in calls if isinstance(call.func, ast.Name)} & forbidden
+
+    assert found_in(ROOMS, forbidden_calls) == {}
 
 
-@pytest.mark.parametrize("module", CORE)
-def test_the_core_knows_neither_io_nor_what_stands_above_it(module: str) -> None:
+def test_the_core_knows_neither_io_nor_what_stands_above_it() -> None:
     """Also the packages themselves, which the tests above leave out."""
-    found = set(imports(HOUSE[module]))
-    assert [imported for imported in found if outer_package(imported) is not None] == []
-    assert {imported.split(".")[0] for imported in found}.isdisjoint({"asyncio", "os", "socket", "threading", "time"})
+    forbidden = {"asyncio", "os", "socket", "threading", "time"}
+    assert found_in(CORE, lambda module: [one for one in imports(HOUSE[module]) if outer_package(one)]) == {}
+    assert found_in(CORE, lambda module: packages_imported_by(module) & forbidden) == {}
 
 
 def test_importing_the_core_loads_nothing_that_stands_above_it() -> None:
@@ -158,20 +176,25 @@ def test_importing_the_core_loads_nothing_that_stands_above_it() -> None:
     assert done.stdout == "[]\n"
 
 
-@pytest.mark.parametrize("module", BESIDE)
-def test_what_is_beside_the_core_needs_only_the_standard_library(module: str) -> None:
-    assert {imported.split(".")[0] for imported in set(imports(HOUSE[module])) - set(BESIDE)} <= STANDARD
+def test_what_is_beside_the_core_needs_only_the_standard_library() -> None:
+    def other_packages(module):
+        return {imported.split(".")[0] for imported in set(imports(HOUSE[module])) - set(BESIDE)} - STANDARD
+
+    assert found_in(BESIDE, other_packages) == {}
 
 
 def public_names(package: str) -> frozenset[str]:
     return frozenset(importlib.import_module(package).__all__) | {"__version__"}
 
 
-@pytest.mark.parametrize("module", ABOVE)
-def test_what_stands_above_the_core_sees_of_it_what_users_see(module: str) -> None:
+def test_what_stands_above_the_core_sees_of_it_what_users_see() -> None:
     """Besides its own modules: public names of `pyraft` and of the packages before it, `raftpb`, and what comes with
     Python; `mypy_extensions` and `librt`, which the core has as well.
     """
+    assert found_in(ABOVE, forbidden_imports) == {}
+
+
+def forbidden_imports(module):
     own = outer_package(module)
     assert own is not None
     open_packages = ("pyraft", *BESIDE, *OUTER[: OUTER.index(own)], *OPEN_MODULES)
@@ -187,7 +210,7 @@ def test_what_stands_above_the_core_sees_of_it_what_users_see(module: str) -> No
                 wrong.append(f"{package}.{name}")
         elif package.split(".")[0] not in STANDARD | extras | {"mypy_extensions", "librt"}:
             wrong.append(package)
-    assert wrong == []
+    return wrong
 
 
 def test_the_words_on_the_wire_know_nothing_of_raft() -> None:

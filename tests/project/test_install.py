@@ -9,10 +9,7 @@ from installing import ROOT, build_wheel, copy_source, install
 
 from pyraft.processes import free_ports
 
-if not (ROOT / "setup.py").is_file():
-    pytest.skip("needs the checkout: it builds wheels", allow_module_level=True)
-
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.checkout]
 
 
 def run(folder, command):

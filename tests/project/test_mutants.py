@@ -3,6 +3,7 @@
 import re
 import subprocess
 import sys
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,8 @@ ROWS = [CANARY, *all_rows()]
 PLANTED = [row for row in ROWS if row.edits]
 TESTS = HERE.parent
 
+pytestmark = pytest.mark.checkout
+
 
 def test_no_number_is_missing() -> None:
     assert {row.number for row in ROWS} >= set(range(129))
@@ -21,31 +24,42 @@ def test_no_number_is_missing() -> None:
     assert sum(row.star for row in ROWS) == 50
 
 
-@pytest.mark.parametrize("row", PLANTED, ids=lambda row: row.id)
-def test_a_row_applies_to_the_source_as_it_is(row: Row) -> None:
-    for edit in row.edits:
-        planted = edit.apply((ROOT / edit.file).read_text())
-        compile(planted, edit.file, "exec")
+@cache
+def text_of(path):
+    return path.read_text()
 
 
-@pytest.mark.parametrize("row", ROWS, ids=lambda row: row.id)
-def test_a_row_is_planted_or_says_why_not(row: Row) -> None:
-    assert row.bug.endswith(".")
-    assert bool(row.edits) != bool(row.reason)
-    assert not (row.reason and (row.star or row.tests or row.traces or row.seeds))
+def test_each_row_applies_to_the_source_as_it_is() -> None:
+    problems = []
+    for row in PLANTED:
+        for edit in row.edits:
+            try:
+                compile(edit.apply(text_of(ROOT / edit.file)), edit.file, "exec")
+            except (ValueError, SyntaxError, OSError) as error:
+                problems.append(f"row {row.id}: {error}")
+    assert problems == []
 
 
-@pytest.mark.parametrize("row", PLANTED, ids=lambda row: row.id)
-def test_what_is_to_kill_it_is_there(row: Row) -> None:
-    assert row.tests or row.traces or ((row.seeds or row.host_seeds) and not row.directed)
-    for test in row.tests:
-        file, _, name = test.partition("::")
-        function = re.escape(name.partition("[")[0])
-        assert re.search(
-            rf"^(?:(?:async )?def {function}\(|{function} = )", (TESTS / file).read_text(), re.MULTILINE
-        ), test
-    for trace in row.traces:
-        assert (TESTS / "traces" / trace).is_file()
+def test_each_row_is_planted_or_says_why_not() -> None:
+    assert [row.id for row in ROWS if not row.bug.endswith(".")] == []
+    assert [row.id for row in ROWS if bool(row.edits) == bool(row.reason)] == []
+    assert [row.id for row in ROWS if row.reason and (row.star or row.tests or row.traces or row.seeds)] == []
+
+
+def is_defined(test):
+    file, _, name = test.partition("::")
+    function = re.escape(name.partition("[")[0])
+    pattern = rf"^(?:(?:async )?def {function}\(|{function} = )"
+    return (TESTS / file).is_file() and re.search(pattern, text_of(TESTS / file), re.MULTILINE)
+
+
+def test_what_is_to_kill_each_row_is_there() -> None:
+    def has_killer(row):
+        return row.tests or row.traces or ((row.seeds or row.host_seeds) and not row.directed)
+
+    assert [row.id for row in PLANTED if not has_killer(row)] == []
+    assert [(row.id, test) for row in PLANTED for test in row.tests if not is_defined(test)] == []
+    assert [(row.id, one) for row in PLANTED for one in row.traces if not (TESTS / "traces" / one).is_file()] == []
 
 
 @pytest.mark.parametrize("text", ["no such text", "e"], ids=["never", "often"])

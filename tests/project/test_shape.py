@@ -13,8 +13,8 @@ import pytest
 
 ROOT: Final = Path(__file__).parents[2]
 PACKAGES: Final = ("raftpb", "pyraft", "rafttest", "examples", "benchmarks")
-if not (ROOT / "pyraft").is_dir():
-    pytest.skip("needs the checkout", allow_module_level=True)
+
+pytestmark = pytest.mark.checkout
 
 
 def files() -> Iterator[tuple[str, Path]]:

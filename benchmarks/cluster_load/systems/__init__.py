@@ -19,7 +19,7 @@ def _as_installed() -> tuple[Path, ...]:
 SYSTEMS: Final[dict[str, System]] = {
     system.name: system
     for system in (
-        Raftexample("I", "raftexample, all compiled, with the extra fast", compiled=True, find=_as_installed),
+        Raftexample("I", "raftexample, compiled, with the extra fast", compiled=True, find=_as_installed),
         Raftexample("P", "raftexample, all interpreted", compiled=False, find=lambda: (builds.ROOT,)),
         Stream("S", "raftexample as I, by its stream", compiled=True, find=_as_installed),
         PySyncObj(),

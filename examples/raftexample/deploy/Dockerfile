@@ -8,7 +8,7 @@ COPY pyraft pyraft
 COPY rafttest rafttest
 COPY examples examples
 RUN python -m venv /opt/raftexample \
-    && PYRAFT_COMPILE=all /opt/raftexample/bin/pip install --constraint requirements.txt '.[examples,fast]'
+    && PYRAFT_COMPILE=1 /opt/raftexample/bin/pip install --constraint requirements.txt '.[examples,fast]'
 
 FROM python:3.13-slim
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from mypy_extensions import mypyc_attr
-
 from pyraft.blocks.history import Event
 from pyraft.host import Request
 
@@ -48,7 +46,6 @@ class Page(NamedTuple):
     is_last: bool
 
 
-@mypyc_attr(allow_interpreted_subclasses=True)
 class Store:
     """The state machine (`pyraft.host.StateMachine`). A store that would become too large changes nothing."""
 
@@ -223,7 +220,7 @@ class Store:
 
 
 def _ignore(*_: object) -> None:
-    """Do nothing. A compiled lambda could not be copied with its store."""
+    """Do nothing."""
 
 
 def _holds(contents: Contents, condition: Item) -> bool:

@@ -116,7 +116,7 @@ class Lifecycle:
         self,
         condition: Callable[[], bool],
         changed: Flag,
-        seconds: float,
+        seconds: float | None,
         reason: str,
         *,
         may_still_happen: bool = True,

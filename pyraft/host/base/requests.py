@@ -16,10 +16,11 @@ from __future__ import annotations
 import struct
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Final, NamedTuple
+from typing import Final
 
 from librt.strings import BytesWriter, read_i32_be, read_i64_be, write_i32_be, write_i64_be
-from mypy_extensions import mypyc_attr
+
+from pyraft.host.base.client_number import ClientNumber
 
 VERSION: Final = 2
 
@@ -37,7 +38,6 @@ REQUEST_BYTES: Final = _REQUEST_HEAD + _TERM.size + _CLIENT.size
 """Bytes that a request takes in an entry besides its data, at most."""
 
 _NUMBERS: Final = 2**64
-_MAX_NUMBER: Final = _NUMBERS - 1
 
 _HAS_TERM: Final = 0x10
 _HAS_CLIENT: Final = 0x20
@@ -65,36 +65,6 @@ _KINDS: Final = tuple(Kind)
 
 _new: Final = tuple.__new__
 """Makes a named tuple in a third of the time."""
-
-
-def check_number(name: str, value: int) -> None:
-    """Raise TypeError or ValueError unless `value` has a place in a request."""
-    if not isinstance(value, int):
-        raise TypeError(f"expected {name} as an int, got {type(value).__name__}")
-    if not 0 <= value <= _MAX_NUMBER:
-        raise ValueError(f"expected {name} as a number from 0 to 2^64 - 1, got {value!r:.60}")
-
-
-class _ClientNumber(NamedTuple):
-    session: int
-    number: int
-    low: int = 0
-
-
-@mypyc_attr(native_class=False)
-class ClientNumber(_ClientNumber):
-    """A client's own name for a request. `low`: the least number that it still wants a reply to.
-
-    All three come from outside, so they are checked here. Raises TypeError, ValueError. `_make` checks nothing: it is
-    for numbers that were read from 8 bytes each.
-    """
-
-    __slots__ = ()
-
-    def __new__(cls, session: int, number: int, low: int = 0) -> ClientNumber:
-        for name, value in (("session", session), ("number", number), ("low", low)):
-            check_number(name, value)
-        return cls._make((session, number, low))
 
 
 class Item:

@@ -15,8 +15,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Protocol
 
-from mypy_extensions import mypyc_attr
-
 from pyraft import MemoryStorage, Storage, WritableStorage
 from pyraft.host.base import forks
 from pyraft.host.identity import MAX_ID, Identity
@@ -25,39 +23,19 @@ from pyraft.host.log.interface import Admission, GroupRecord, Record, Write
 from raftpb import Entry, HardState, Snapshot, SnapshotMetadata
 
 
-@dataclass(slots=True, init=False)
+@dataclass(slots=True)
 class LogSummary:
     """The numbers of one group's log: what is known of it without reading it."""
 
     group: int
-    term: int
-    vote: int
-    commit: int
-    offset: int
+    term: int = 0
+    vote: int = 0
+    commit: int = 0
+    offset: int = 0
     """Index of the last entry that was compacted."""
-    offset_term: int
-    last: int
-    snapshot: int
-
-    def __init__(  # each write makes one, and mypyc does not compile the `__init__` of a dataclass
-        self,
-        group: int,
-        term: int = 0,
-        vote: int = 0,
-        commit: int = 0,
-        offset: int = 0,
-        offset_term: int = 0,
-        last: int = 0,
-        snapshot: int = 0,
-    ) -> None:
-        self.group = group
-        self.term = term
-        self.vote = vote
-        self.commit = commit
-        self.offset = offset
-        self.offset_term = offset_term
-        self.last = last
-        self.snapshot = snapshot
+    offset_term: int = 0
+    last: int = 0
+    snapshot: int = 0
 
     def copy(self) -> LogSummary:
         """Return an equal one; `dataclasses.replace` takes ten times as long, and this is done with every write."""
@@ -242,8 +220,7 @@ class Transaction:
         return log.offset_term if index == log.offset else self._rows.term_at(log.group, index)
 
 
-@mypyc_attr(allow_interpreted_subclasses=True)
-class CheckedStore:  # compiled, a class with a base such as ABC does not survive a weak reference
+class CheckedStore:
     """A LogStore that keeps the rules of `Transaction`. After an error it neither writes nor reads any more."""
 
     def __init__(self, contents: Contents) -> None:

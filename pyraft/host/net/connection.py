@@ -25,7 +25,7 @@ WRITE_BUFFER_BYTES: Final = 256 * 1024
 _UNSENT_OPTION: Final[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 0)
 """Keeps the system from taking megabytes more, which nothing could overtake any more."""
 
-_GOODBYE_SECONDS: Final = 1.0
+_GOODBYE_SECONDS: float = 1.0  # not Final, so that a test can change it in the compiled build too
 
 _WORK_A_TURN: Final = 1024
 """After so many messages of one peer the loop's other work comes first."""

@@ -14,8 +14,6 @@ from enum import IntEnum
 from struct import Struct
 from typing import Any, Final
 
-from mypy_extensions import mypyc_attr
-
 from pyraft.host.base.checksum import crc32
 from pyraft.host.identity import MAX_ADDRESS_BYTES, MAX_ID
 from pyraft.host.net.nodes import MAX_NAME_BYTES, Hello, Node, Refusal
@@ -52,12 +50,10 @@ MESSAGE_OVERHEAD: Final = 1 + _MESSAGE.size
 """A frame with one message is so much longer than the message, as `length` counts."""
 
 
-@mypyc_attr(native_class=False)
 class FrameError(Exception):
     """The bytes are no frame, or none that was expected."""
 
 
-@mypyc_attr(native_class=False)
 class ProtocolMismatchError(FrameError):
     """A hello of another version of the protocol."""
 

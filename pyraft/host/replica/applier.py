@@ -244,7 +244,7 @@ class Applier:
 
     # -- snapshots that this node makes
 
-    async def snapshot(self, seconds: float) -> int:
+    async def snapshot(self, seconds: float | None) -> int:
         """As `Group.snapshot`."""
         replica, snapshots = self._replica, self.snapshots
         index, refusals = self._state.index, snapshots.refusals

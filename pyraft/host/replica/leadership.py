@@ -34,10 +34,6 @@ class Leadership:
         """The term of the last entry that was applied."""
         self._has_ended = False
 
-    def _is_over(self) -> bool:
-        """A call, since mypyc would take an attribute that it has once seen to be False for False."""
-        return self._has_ended
-
     def note(self, term: int, soft_state: SoftState | None) -> bool:
         """Take the state of a Ready; return True if there is a new leader, or the same in another term."""
         leader = self.leader
@@ -47,7 +43,7 @@ class Leadership:
             return False
         before = self.leader
         self._stop_role()
-        if self._is_over():  # the listener has stopped the host
+        if self._has_ended:  # the listener has stopped the host
             return False
         self.leader, self.term = leader, term
         self.changed.set()

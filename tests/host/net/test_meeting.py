@@ -30,7 +30,6 @@ from transport_hosts import (
 )
 
 from pyraft.host.identity import Identity
-from pyraft.host.net.connection import Connection
 from pyraft.host.net.frames import PROTOCOL, Kind, Lane, encode_hello, encode_refusal
 from pyraft.host.net.limits import Limits
 from pyraft.host.net.nodes import Node, Refusal
@@ -406,23 +405,15 @@ class TestGroups:
 
 
 class TestLoad:
-    def test_ten_thousand_messages_of_one_turn_arrive_in_order(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_ten_thousand_messages_of_one_turn_arrive_in_order(self) -> None:
         async def test() -> None:
             async with hosts(1, 2, limits=Limits(queued_messages=10_000)) as (one, two):
-                write = Connection.write
-                writes: list[int] = []
-
-                def noted(connection: Connection, data: bytes) -> None:
-                    writes.append(len(data))
-                    write(connection, data)
-
-                monkeypatch.setattr(Connection, "write", noted)
                 for term in range(1, 10_001):
                     one.send(term, heartbeat(1, 2, term))
                 await until(lambda: len(two.received) == 10_000)
                 assert two.received == [(term, heartbeat(1, 2, term)) for term in range(1, 10_001)]
-                long = [size for size in writes if size > 1000]  # the others are signs of life
-                assert len(long) == 1, "a quarter of a MiB in one write"
+                longest_write = max(connection._longest_write for connection in one.transport._open_ones)
+                assert longest_write == one.transport._figures.sent_bytes, "a quarter of a MiB in one write"
                 assert one.unreachable == []
 
         run(test())

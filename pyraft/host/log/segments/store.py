@@ -38,7 +38,6 @@ from pyraft.host.log.segments.logs import Logs
 from pyraft.host.log.segments.reading import FoundInSegments, read_segments
 from pyraft.host.log.transaction import CheckedStore, Contents, LogSummary, Transaction, View
 from pyraft.user_input import StrPath, as_path
-from raftpb.errors import with_cause
 
 SEGMENT_BYTES: Final = 64 << 20
 """The length of a full segment. It is shorter if less is needed, or was in the last cycle: an eighth of that."""
@@ -288,7 +287,7 @@ def _open(path: Path, asked: Identity | None, random: Callable[[int], int]) -> S
         try:
             return _open_locked(directory, mark, asked, random, resources)
         except OSError as error:
-            raise with_cause(unusable(directory.database, error), error) from error
+            raise unusable(directory.database, error) from error
     except BaseException:
         resources.close()
         raise

@@ -16,7 +16,8 @@ import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, Generic, TypeVar
 
-from pyraft.host.base.requests import REQUEST_BYTES, Batch, ClientNumber, Item, Kind, Registration
+from pyraft.host.base.client_number import ClientNumber
+from pyraft.host.base.requests import REQUEST_BYTES, Batch, Item, Kind, Registration
 from pyraft.host.base.sessions import Outcome, Refusal, Session
 from pyraft.host.errors import NotServedError, SessionExpiredError, TermChangedError
 from pyraft.host.machine import Waiter

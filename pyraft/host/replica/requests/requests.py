@@ -13,7 +13,8 @@ import asyncio
 
 from pyraft import DropReason, ProposalDroppedError
 from pyraft.host.base.announcements import ENTRY_REQUESTS, REQUEST_BYTES
-from pyraft.host.base.requests import ClientNumber, Kind
+from pyraft.host.base.client_number import ClientNumber
+from pyraft.host.base.requests import Kind
 from pyraft.host.replica.machine.pace import MOST_REQUESTS
 from pyraft.host.replica.replica import Replica
 from pyraft.host.replica.requests.outbox import Outbox, Pending, Series, W
