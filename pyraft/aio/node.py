@@ -93,6 +93,11 @@ def join_node(config: Config) -> Node:
     return Node(config, node)
 
 
+def _without_bool(number: int) -> int:
+    """The compiled core takes a bool for a number and the interpreted one refuses it. A Node takes it in both."""
+    return int(number) if isinstance(number, bool) else number
+
+
 def _is_new(node: RawNode) -> bool:
     status = node.basic_status()
     return status.last_index == 0 and status.term == 0
@@ -308,7 +313,7 @@ class Node:
         With lease-based reads, a leader that was held up must take all ticks that it has missed before it takes reads,
         and a follower only one: the promise that it has just given to a leader must not end early (`pyraft.lease`).
         """
-        self._call(self._node.tick, count)
+        self._call(self._node.tick, _without_bool(count))
         if self._is_taking and self._awaits_advance:
             if self._overdue < self._patience <= self._overdue + count:
                 self._logger.warning("%x: ready() waits for advance() of the last Ready; was it forgotten?", self._id)
@@ -322,7 +327,7 @@ class Node:
         """Hand leadership to voter `target`, or ask the leader to; why nothing was started, or None. What is proposed
         on the leader meanwhile waits.
         """
-        return self._call(self._node.transfer_leader, target)
+        return self._call(self._node.transfer_leader, _without_bool(target))
 
     def forget_leader(self) -> None:
         """On a follower: act as if no leader were known; see `RawNode.forget_leader`."""
@@ -330,11 +335,11 @@ class Node:
 
     def report_unreachable(self, id: int) -> None:
         """Report that the last message to `id` was not delivered."""
-        self._call(self._node.report_unreachable, id)
+        self._call(self._node.report_unreachable, _without_bool(id))
 
     def report_snapshot(self, id: int, status: SnapshotStatus) -> None:
         """Report the fate of the snapshot sent to `id`: to be called for every MsgSnap."""
-        self._call(self._node.report_snapshot, id, status)
+        self._call(self._node.report_snapshot, _without_bool(id), status)
 
     def status(self) -> Status:
         """Everything worth knowing, as a copy. Never raises, also on a node that has failed or was stopped."""

@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import closing
 from functools import partial
 
+from pyraft.host.base.arguments import as_int
 from pyraft.host.base.sessions import Sessions
 from pyraft.host.identity import founding_number, group_number, normalize_address
 from pyraft.host.log.directory import kind_of
@@ -58,6 +59,7 @@ def write_directory(
     conversions with different results. The first start chooses the kind of log. Raises DataDirectoryError, OSError.
     """
     directory = as_path(directory, "directory")
+    index, term = as_int("index", index), as_int("term", term)
     state = ReplicaState(machine)
     state.install_snapshot(SavedState(index, members, 0, 0, Sessions(), Sessions()))
     number = group_number(group)

@@ -21,7 +21,7 @@ from typing import cast
 from pyraft import Config, NodeProxy, RawNode
 from pyraft.host.base import forks
 from pyraft.host.base.announcements import DRAINING, HOST, NOTHING, PRIORITIES, Announcements, Levels
-from pyraft.host.base.arguments import check_ids, check_is_number, check_type
+from pyraft.host.base.arguments import as_int, check_ids, check_is_number, check_type
 from pyraft.host.base.figures import Figures
 from pyraft.host.base.lifecycle import Lifecycle, Phase
 from pyraft.host.base.scope import Scope
@@ -453,6 +453,7 @@ class Host:
         forks.check(self)
         if not 0 < id <= MAX_ID:
             raise ValueError(f"expected the id of a node in [1, 2^63), got {id}")
+        id = as_int("id", id)
         if self._nodes.is_removed(id):
             self._nodes.add(id)
         self._nodes.hint(id, address)
@@ -672,11 +673,12 @@ class Host:
 
     def send(self, group: int, message: Message) -> None:
         """Send, or lose, a message."""
-        self._network.send(group, message)
+        check_type("message", message, Message)
+        self._network.send(as_int("group", group), message)
 
     def set_peer(self, group: int, id: int, address: str) -> None:
         """Take note that node `id`, at `address` when it joined, is a member of `group`."""
-        self._network.set_peer(group, id, address)
+        self._network.set_peer(group, as_int("id", id), address)
 
     def forget_peer(self, group: int, id: int) -> None:
         """Forget that node `id` was a member of `group`."""
@@ -696,7 +698,9 @@ class Host:
 
     def send_digest(self, group: int, members: frozenset[int], index: int, digest: bytes) -> None:
         """Send the digest of this node's state to `members`, or lose it."""
-        self._network.send_digest(group, members, index, digest)
+        check_type("digest", digest, bytes | bytearray | memoryview, "bytes")
+        ids = frozenset(as_int("a member", id) for id in members)
+        self._network.send_digest(as_int("group", group), ids, as_int("index", index), bytes(digest))
 
     # -- other nodes
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import sqlite3
 import weakref
 from collections.abc import Sequence
@@ -9,7 +10,7 @@ from itertools import pairwise
 from threading import Lock
 from typing import Self
 
-from pyraft import LogWrite, MemoryStorage, MisuseError, Ready, SnapshotOutOfDateError, StorageError
+from pyraft import NO_LIMIT, LogWrite, MemoryStorage, MisuseError, Ready, SnapshotOutOfDateError, StorageError
 from pyraft.host.base import forks
 from pyraft.host.base.arguments import check_type
 from pyraft.io.log_file import Bounds, LogFile
@@ -186,7 +187,7 @@ class SqliteStorage:
         """Entries [lo, hi), at least one, cut before `max_size` encoded bytes are exceeded."""
         self._check()
         with self._reading:
-            return self._log.entries(lo, hi, max_size)
+            return self._log.entries(lo, hi, math.floor(min(max_size, NO_LIMIT)))
 
     def term(self, index: int, /) -> int:
         """Term of the entry at `index`; also of the last one that was compacted."""

@@ -10,20 +10,28 @@ import math
 from collections.abc import Collection, Mapping
 from dataclasses import fields
 from numbers import Integral, Real
+from types import UnionType
 from typing import Any, Final
 
 _NO_LIMIT: Final = 2**62
 
 
-def check_type(name: str, value: object, kind: type, expected: str = "") -> None:
+def check_type(name: str, value: object, kind: type | UnionType, expected: str = "") -> None:
     """Raise TypeError unless `value` is of that `kind`; `expected` describes it if its name does not."""
     if not isinstance(value, kind):
-        raise TypeError(f"{name} is {value!r:.60}; expected {expected or kind.__name__}")
+        raise TypeError(f"{name} is {value!r:.60}; expected {expected or getattr(kind, '__name__', kind)}")
 
 
 def check_is_number(name: str, value: object) -> None:
     """Raise TypeError unless `value` is a number."""
     check_type(name, value, Real, "a number")
+
+
+def as_int(name: str, value: Any) -> int:
+    """Return a whole number of any type, such as 2.0, as an int: compiled code takes no other. Raises TypeError."""
+    if not isinstance(value, Real) or value % 1 != 0:
+        raise TypeError(f"{name} is {value!r:.60}; expected a whole number")
+    return math.floor(value)
 
 
 def check_id(name: str, value: object) -> None:
