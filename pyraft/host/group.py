@@ -274,6 +274,7 @@ class Group:
 
     def forget_request(self, pending: Pending[W]) -> None:
         """Drop a request whose outcome nobody wants any more."""
+        check_type("pending", pending, Pending, "what begin_request has returned")
         self._requests.outbox.forget(pending)
 
     def _registration(self) -> bytes:

@@ -394,7 +394,7 @@ class Host:
             storage = await self._log.load(number)
         founding = None
         if storage.initial_state()[0].is_empty():
-            wanted = self.options.founders.keys() if founders is None else {*founders}
+            wanted = {as_int("a founder", id) for id in (self.options.founders if founders is None else founders)}
             founding = founders_here(name, wanted, record, self._nodes)
         if record is None:
             cluster = self._nodes.identity.cluster_id

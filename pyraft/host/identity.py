@@ -16,7 +16,7 @@ from ipaddress import IPv6Address, ip_address
 from typing import Final
 from urllib.parse import urlsplit
 
-from pyraft.host.base.arguments import check_type
+from pyraft.host.base.arguments import as_int, check_type
 
 MAX_ID: Final = 2**63 - 1
 MAX_ADDRESS_BYTES: Final = 300
@@ -45,7 +45,7 @@ class Identity:
         `node` 0, the id is drawn.
         """
         directory = 1 + random(62)
-        node = node or drawn_id(directory)
+        node = as_int("node", node or drawn_id(directory))
         return Identity(cluster=cluster, cluster_id=cluster_id, node=node, directory=directory, incarnation=0)
 
 

@@ -276,13 +276,13 @@ def only_one_leader_is_ever_elected(patch: pytest.MonkeyPatch) -> tuple[Applicat
 
 
 def a_closed_machine_is_used(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
-    stop = MachineOwner.stop
+    make = Group.__init__
 
-    def look_again(self: MachineOwner) -> None:
-        stop(self)
-        asyncio.get_running_loop().call_later(0.5, self.state.digest)
+    def look_again_when_closed(self, driver, *arguments):
+        make(self, driver, *arguments)
+        driver.life.on_closed(lambda: asyncio.get_running_loop().call_soon(driver.state.digest))
 
-    patch.setattr(MachineOwner, "stop", look_again)
+    patch.setattr(Group, "__init__", look_again_when_closed)
     return Ledger(), replace(CALM, clients=0)
 
 

@@ -64,7 +64,7 @@ def convert_to_declared_types(options: Any) -> None:
             value = bool(value)
         elif field.type == "float" and not isinstance(value, int | float):
             value = float(value)
-        elif field.type == "int" and not isinstance(value, int):
+        elif field.type == "int" and (isinstance(value, bool) or not isinstance(value, int)):
             if math.isnan(value):
                 raise ValueError(f"{field.name} is {value}; expected a number")
             value = math.ceil(max(-_NO_LIMIT, min(value, _NO_LIMIT)))

@@ -1,0 +1,110 @@
+"""Programs on `pyraft.aio` and `pyraft.io`."""
+
+import asyncio
+from random import Random
+
+from programs_core import ADD_LEARNER, lead
+
+from pyraft import Config, MemoryStorage, Peer, RawNode, Ready, SnapshotStatus, aio
+from pyraft.io import SqliteStorage, Transport
+from raftpb import ConfChange, ConfState, EntryType, Message, MessageType, decode_change
+
+
+def config_of(id, storage, **more):
+    return Config(id=id, storage=storage, random=Random(id), **more)
+
+
+async def settle(node, storage):
+    applied = []
+    while True:
+        try:
+            ready = await asyncio.wait_for(node.ready(), 0.01)
+        except TimeoutError:
+            return applied
+        storage.append(ready.entries)
+        if ready.hard_state is not None:
+            storage.set_hard_state(ready.hard_state)
+        for entry in ready.committed_entries:
+            if entry.type is EntryType.EntryNormal:
+                applied.append(entry.data)
+            else:
+                node.apply_conf_change(decode_change(entry))
+        node.advance()
+
+
+async def call_a_node(trial):
+    storage = MemoryStorage()
+    config = config_of(1, storage)
+    node = trial.call(aio.start_node, config, [Peer(1)])
+    await settle(node, storage)
+    for _ in range(2):
+        trial.call(node.tick, 10)
+    await settle(node, storage)
+    await trial.call(node.propose, b"data")
+    await trial.call(node.read_index, b"context")
+    await trial.call(node.propose_conf_change, ConfChange(ADD_LEARNER, 2))
+    applied = await settle(node, storage)
+    trial.call(node.apply_conf_change, ConfChange(ADD_LEARNER, 3))
+    await trial.call(node.step, Message(MessageType.MsgHeartbeatResp, 1, 2, node.status().term))
+    trial.call(node.report_unreachable, 2)
+    trial.call(node.report_snapshot, 2, SnapshotStatus.SnapshotFailure)
+    trial.call(node.transfer_leader, 2)
+    return applied, trial.call(aio.restart_node, config).status().last_index
+
+
+async def write_asynchronously(trial):
+    trial.call(aio.join_node, config_of(2, MemoryStorage()))
+    storage = MemoryStorage()
+    config = config_of(1, storage, async_storage_writes=True)
+    raw = RawNode(config)
+    raw.bootstrap([Peer(1)])
+    node = trial.call(aio.Node, config, raw)
+    write = next(one for one in (await node.ready()).messages if one.type is MessageType.MsgStorageAppend)
+    storage.append(write.entries)
+    trial.call(node.step_storage, write.responses[-1])
+    return node.status().last_index
+
+
+def keep_a_log(trial):
+    with trial.call(SqliteStorage, "raft.db") as storage:
+        node = RawNode(config_of(1, storage))
+        node.bootstrap([Peer(1)])
+
+        def handle_readys():
+            while node.has_ready():
+                ready = node.ready()
+                trial.call(storage.save, ready)
+                for entry in ready.committed_entries:
+                    if entry.type is not EntryType.EntryNormal:
+                        node.apply_conf_change(decode_change(entry))
+                node.advance()
+
+        handle_readys()
+        node.campaign()
+        handle_readys()
+        is_due = trial.call(storage.needs_snapshot, node, 1)
+        trial.call(storage.make_snapshot, node, b"first", 2)
+        node.propose(b"data")
+        handle_readys()
+        trial.call(storage.keep_snapshot, 3, ConfState((1,)), b"second", 2)
+        return is_due, storage.snapshot(), trial.call(storage.term, 3), trial.call(storage.entries, 2, 4, 1000)
+
+
+async def carry_messages(trial):
+    peers = {1: "10.0.0.1:7001", 2: "10.0.0.1:7002"}
+    storage = MemoryStorage()
+    sender, receiver = RawNode(config_of(1, storage)), RawNode(config_of(2, MemoryStorage()))
+    lead(sender, storage)
+    async with (
+        trial.call(Transport, sender, group="g", peers=peers, listen=peers[1]) as transport,
+        Transport(receiver, group="g", peers=peers) as other,
+    ):
+        trial.call(transport.remove_peer, 2)
+        trial.call(transport.add_peer, 2, peers[2])
+        trial.call(transport.send, [Message(MessageType.MsgHeartbeat, 2, 1, 5)])
+        await trial.call(other.wait, 1.0)
+        ready = await anext(trial.call(other.readies, 0.5))
+        return isinstance(ready, Ready), receiver.basic_status().term
+
+
+PROGRAMS = (call_a_node, write_asynchronously, keep_a_log, carry_messages)

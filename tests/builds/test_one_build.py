@@ -1,0 +1,91 @@
+"""There is one compiled build. Above the core nothing public is compiled, and every build gives the same outcome."""
+
+import ast
+import inspect
+import os
+import re
+import runpy
+import subprocess
+import sys
+from importlib.machinery import EXTENSION_SUFFIXES
+from pathlib import Path
+
+import pytest
+from interpreted import INTERPRETED_PYTHON
+from public_api import ROOT, compiled_modules, public_things
+
+import pyraft
+
+DIFFERENCES_OF_THE_CORE = {
+    "core/test_misuse.py": "compiled, a bool that is passed for a number is that number",
+    "host/test_disk.py": "compiled, a value with a number beyond 2^63 - 1 cannot be made",
+    "kit/test_lease_search.py": "compiled, the core cannot be patched",
+    "project/test_build.py": "interpreted, attributes have no docstrings at run time",
+}
+"""The files in which a test depends on the build. The list may only shrink."""
+
+
+@pytest.mark.parametrize("choice", ["auto", "1", "all"])
+def test_each_way_to_ask_for_it_compiles_the_same_modules(choice, monkeypatch):
+    extensions = runpy.run_path(str(ROOT / "setup.py"))["extensions"]
+    monkeypatch.setitem(extensions.__globals__, "translate", lambda modules: modules)
+    monkeypatch.setitem(extensions.__globals__, "problem_of_compiler", lambda *flags: "")
+    monkeypatch.setattr(sys, "argv", ["setup.py", "bdist_wheel"])
+    monkeypatch.setenv("PYRAFT_COMPILE", choice)
+    assert extensions() == extensions.__globals__["MODULES"]
+
+
+def test_this_build_has_all_of_these_modules_compiled_or_none():
+    installed = Path(pyraft.__file__).parents[1]
+    found = {
+        ".".join(path.relative_to(installed).parts).removesuffix(EXTENSION_SUFFIXES[0])
+        for package in ("raftpb", "pyraft", "rafttest")
+        for path in (installed / package).rglob(f"*{EXTENSION_SUFFIXES[0]}")
+    }
+    assert found == (compiled_modules() if pyraft.COMPILED else set())
+
+
+def test_above_the_core_nothing_public_is_compiled():
+    """Users derive from these, patch them, copy them, and pass them whatever Python takes."""
+    above_the_core = compiled_modules() - compiled_modules("CORE_MODULES")
+    assert len(public_things()) > 400
+    compiled = [
+        f"{path}: {part.__module__}.{part.__qualname__}"
+        for path, thing in public_things().items()
+        for part in (thing.__mro__ if inspect.isclass(thing) else [thing])
+        if part.__module__ in above_the_core
+    ]
+    assert compiled == []
+    assert [module for module in above_the_core if not module.startswith("pyraft.host.")] == []
+
+
+def depends_on_the_build(path):
+    """Tell whether a file skips a test, or branches, on whether the library is compiled."""
+    signs = re.compile(r"\bCOMPILED\b|__file__.*endswith")
+    text = path.read_text()
+    if not signs.search(text):
+        return False
+    nodes = list(ast.walk(ast.parse(text)))
+    conditions = [node.test for node in nodes if isinstance(node, ast.If)]
+    conditions += [node for node in nodes if isinstance(node, ast.Call) and ast.unparse(node.func).endswith("skipif")]
+    return any(signs.search(ast.unparse(condition)) for condition in conditions)
+
+
+def test_no_test_is_skipped_because_of_the_build():
+    tests = ROOT / "tests"
+    found = {path.relative_to(tests).as_posix() for path in tests.rglob("*.py") if depends_on_the_build(path)}
+    assert found - {"builds/outcomes.py"} == DIFFERENCES_OF_THE_CORE.keys()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "command",
+    ["sim --seed 3", "sim-host --seed 2 --until 40", "sim-host --parts --seed 1", "sim-host --replicas --seed 1"],
+)
+def test_a_seed_has_the_same_history_in_both_builds(command):
+    def hash_in(python, hash_seed):
+        environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
+        said = subprocess.check_output([*python, "rafttest", *command.split()], env=environment, text=True)
+        return re.search(r"^trace (\w+)$", said, re.MULTILINE)[1]
+
+    assert hash_in((sys.executable, "-m"), "1") == hash_in(INTERPRETED_PYTHON, "2")
