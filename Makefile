@@ -11,12 +11,7 @@ ABOVE_CORE := pyraft/host/*,pyraft/io/*,pyraft/blocks/*,pyraft/admin/*,pyraft/se
 TRACES ?= tests/traces
 MINUTES ?= 10
 SIM_MINUTES ?= 5
-# Of `make test-long`. With `sample` it leaves out the random tests that `make test` has run with that profile,
-# and those with the mark `extended`.
-PROFILE ?= fast
-LONG_fast := long or histories or hypothesis
-LONG_sample := long and not extended
-REPLICA_MINUTES_sample := 0.15
+MARKS ?= not slow and not long
 JOBS ?= $(shell nproc 2>/dev/null || echo 1)
 # Many tests wait for processes and timers, so there is one process more than processors. The tests of a file stay together,
 # because they share what it sets up; tests/conftest.py has the order.
@@ -50,15 +45,15 @@ demo: $(VENV)/.runs  ## a replicated store that survives the loss of its leader;
 	@$(PY) -m examples.raftexample.demo
 	@$(PY) -m rafttest replay $(TRACES)
 
-test: $(VENV)/.ready  ## the quick tests of every part, in about five minutes
-	@$(PY) -m pytest $(PARALLEL) --hypothesis-profile=sample -m 'not long'
+test: $(VENV)/.ready  ## the quick tests of every part, in under two minutes
+	@$(PY) -m pytest $(PARALLEL) --hypothesis-profile=sample -m '$(MARKS)'
 
-test-long: $(VENV)/.ready  ## the long tests, all random histories, and each simulator for SIM_MINUTES
-	@$(PY) -m pytest $(PARALLEL) --hypothesis-profile=$(PROFILE) -m '$(LONG_$(PROFILE))'
+test-long: $(VENV)/.ready  ## the slow and the long tests, all random histories, and each simulator for SIM_MINUTES
+	@$(PY) -m pytest $(PARALLEL) -m 'slow or long or histories or hypothesis'
 	@$(PY) -m rafttest sim --minutes $(SIM_MINUTES) --jobs $(JOBS)
 	@$(PY) -m rafttest sim-host --minutes $(SIM_MINUTES) --jobs $(JOBS)
 	@$(PY) -m rafttest sim-host --parts --minutes $(SIM_MINUTES) --jobs $(JOBS)
-	@$(PY) -m rafttest sim-host --replicas --minutes $(or $(REPLICA_MINUTES_$(PROFILE)),$(SIM_MINUTES)) --jobs $(JOBS)
+	@$(PY) -m rafttest sim-host --replicas --minutes $(SIM_MINUTES) --jobs $(JOBS)
 	@$(PY) -m rafttest lease-search --states 700 --jobs $(JOBS)
 
 check: $(VENV)/.ready  ## lint, format and types, in seconds
@@ -106,7 +101,7 @@ docs: requirements-docs.txt  ## the guides and the API as a site, in build/site
 wheel: $(VENV)/.ready  ## build the wheel into dist/, compiled unless PYRAFT_COMPILE=0
 	@$(PY) -m build --no-isolation --wheel --outdir dist .
 
-compiled: $(VENV)/.ready  ## install as the README says; then the traces and the quick tests
+compiled: $(VENV)/.ready  ## install as the README says; then the traces, the tests and the simulators
 	@.ci/compiled
 
 interpreters:  ## all tests on the oldest and the newest Python that is installed, interpreted and compiled

@@ -2,6 +2,7 @@
 
 import shutil
 
+import pytest
 from admin_cluster import operated, patient, pyraft  # noqa: F401
 from real_hosts import cluster, run, until
 
@@ -35,6 +36,7 @@ def test_commands_find_the_secret_and_the_port_in_the_environment_of_a_node(tmp_
     run(scenario())
 
 
+@pytest.mark.slow
 def test_an_address_stands_for_its_member(tmp_path, monkeypatch):
     monkeypatch.setattr(peers, "_FAREWELL_SECONDS", 0.0)  # a repetition comes after node 3 is no peer any more
 
@@ -64,6 +66,7 @@ def test_an_address_stands_for_its_member(tmp_path, monkeypatch):
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_successor_at_the_same_address_is_never_taken_for_its_predecessor(tmp_path):
     async def scenario():
         async with operated(tmp_path, "main", spare=1) as nodes:

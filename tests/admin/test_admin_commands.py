@@ -45,6 +45,7 @@ def test_status_needs_one_address_and_no_quorum(tmp_path):
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_node_is_replaced_once_however_often_it_is_asked(tmp_path):
     async def scenario():
         async with operated(tmp_path, "main", spare=1) as nodes:
@@ -147,6 +148,7 @@ def test_many_groups_are_changed_wherever_they_are(tmp_path):
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_node_is_drained_by_way_of_another(tmp_path):
     async def scenario():
         async with operated(tmp_path, "main", size=2) as nodes:
@@ -170,6 +172,7 @@ def test_a_node_is_drained_by_way_of_another(tmp_path):
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_drain_fails_while_a_group_of_three_cannot_do_without_the_node(tmp_path):
     async def scenario():
         async with operated(tmp_path, "main") as nodes:

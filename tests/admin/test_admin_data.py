@@ -217,6 +217,7 @@ def test_status_says_once_what_a_node_that_is_not_fit_waits_for(tmp_path):
     run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("chromium"), reason="needs chromium")
 def test_the_dashboard_shows_data_as_text(tmp_path):
     def look(address):

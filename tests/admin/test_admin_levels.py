@@ -107,6 +107,7 @@ class Unsaved(Notebook):
         return checked
 
 
+@pytest.mark.slow
 def test_a_snapshot_that_fails_is_shown_with_its_reason(tmp_path):
     async def scenario():
         async with operated(tmp_path, size=1) as nodes:

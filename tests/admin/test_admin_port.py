@@ -95,6 +95,7 @@ def test_tokens_have_roles_and_are_read_again(tmp_path, monkeypatch, caplog):
     assert TOKEN not in caplog.text
 
 
+@pytest.mark.slow
 def test_only_an_administrators_certificate_is_taken_also_after_a_renewal(tmp_path):
     async def ask(server, tls):
         async with AdminClient(server.address, authority=tls.authority, certificate=tls.certificate, key=tls.key) as it:

@@ -44,6 +44,7 @@ def warnings(caplog):
     return [one.getMessage() for one in caplog.records if one.levelno == logging.WARNING and " is open" in one.message]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("nodes", "clients", "secured", "kinds"),
     [

@@ -493,6 +493,7 @@ class BreakingStorage:
         return self.log.entries(low, high, max_size)
 
 
+@pytest.mark.slow
 @each_that_waits
 def test_a_storage_that_fails_ends_whoever_waits(name: str) -> None:
     async def scenario() -> None:

@@ -63,6 +63,7 @@ moves = st.lists(
 # -- the law
 
 
+@pytest.mark.slow
 @settings(max_examples=5 * settings().max_examples)
 @given(st.sampled_from(sorted(SETTINGS)), st.integers(0, 3), st.booleans(), moves)
 def test_a_node_built_from_an_export_goes_on_alike(setting: str, seed: int, led: bool, history: list[Move]) -> None:

@@ -163,6 +163,7 @@ def _propose(node: Host) -> None:
     node.settle()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("async_storage_writes", [False, True], ids=["sync", "async"])
 @pytest.mark.parametrize("life", [follower_life, leader_life])
 def test_a_long_log_costs_no_more_than_a_short_one(

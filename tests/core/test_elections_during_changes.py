@@ -130,6 +130,7 @@ def serves(nodes):
     return False
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pair", [*STALLED[:2], (0, 1, 1), (1, 1, 1)], ids=str)
 def test_a_leader_is_elected_at_each_step_of_some_changes(pair):
     assert list(Change(*pair).stalls()) == []

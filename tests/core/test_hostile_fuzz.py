@@ -277,6 +277,7 @@ def bombard(node: Host, random: Random, count: int) -> None:
 MODES = pytest.mark.parametrize("async_storage_writes", [False, True], ids=["sync", "async"])
 
 
+@pytest.mark.slow
 @MODES
 @pytest.mark.parametrize("role", ROLES)
 @given(random=st.randoms(use_true_random=False), count=st.integers(1, 10))

@@ -166,6 +166,7 @@ def test_a_log_needs_a_place() -> None:
         ReadyLoop().add(node, None, App())
 
 
+@pytest.mark.slow
 def test_nodes_rest_until_they_are_called() -> None:
     loop = ReadyLoop()
     logs = [MemoryStorage() for _ in range(5000)]
@@ -557,6 +558,7 @@ class FullDisk(NullLogger):
             raise OSError("the disk is full")
 
 
+@pytest.mark.slow
 def test_a_node_that_fails_at_a_tick_holds_up_no_others() -> None:
     """The reason comes from `run`."""
     loop = ReadyLoop()

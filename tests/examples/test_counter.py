@@ -25,6 +25,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Servers]:
         yield servers
 
 
+@pytest.mark.slow
 def test_the_commands_of_the_guide(servers: Servers) -> None:
     outputs = [servers.client("client", *words).communicate()[0] for words in (("add", "5"), ("add",), ("get",))]
     before = int(outputs[0]) - 5

@@ -143,6 +143,7 @@ def test_both_ways_answer_the_same_to_split_bodies(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("event", "status"), [("refused", 403), ("late", 408), ("closing", 204), ("given up", 503), ("too many", 503)]
 )
@@ -309,6 +310,7 @@ def test_a_request_is_neither_hidden_in_another_one_nor_the_end_of_a_node(tmp_pa
     run(scenario())
 
 
+@pytest.mark.slow
 def test_requests_are_answered_in_their_order_wherever_they_are_cut(tmp_path: Path) -> None:
     requests = [
         request("PUT /a", "1"),
@@ -330,6 +332,7 @@ def test_requests_are_answered_in_their_order_wherever_they_are_cut(tmp_path: Pa
     run(scenario())
 
 
+@pytest.mark.slow
 def test_random_streams_are_answered_the_same(tmp_path: Path) -> None:
     async def scenario() -> None:
         assert await compare(tmp_path, seed=1, most=150, seconds=10)

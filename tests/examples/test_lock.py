@@ -66,6 +66,7 @@ def test_a_lease_ends_with_its_steps_and_not_before() -> None:
     simulate(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0.3, 0.95, 2.5, 4.9])
 def test_a_lease_outlasts_its_leader(seconds: float) -> None:
     """No time passes while nobody leads; what a leader had not counted is lost, and never counted twice."""

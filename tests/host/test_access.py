@@ -2,6 +2,8 @@
 
 from itertools import product
 
+import pytest
+
 from pyraft.host.replica.machine.access import Access, Mode
 
 KINDS = (Mode.SAVING, Mode.CAPTURING, Mode.SKIPPING, Mode.INSTALLING)
@@ -59,6 +61,7 @@ class Observer:
         assert access.may_flush == (self.is_closed and self.is_whole and not self.is_broken)
 
 
+@pytest.mark.slow
 def test_every_order_of_events():
     modes = set()
     for events in product(EVENTS, repeat=6):

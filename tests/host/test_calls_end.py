@@ -347,6 +347,7 @@ atexit.register(lambda: print(group.propose(b"x").result(), host.call(group.grou
 """
 
 
+@pytest.mark.slow
 def test_a_blocking_host_works_and_closes_at_the_exit_of_the_interpreter(tmp_path):
     program = f"import sys; sys.path[:] = {sys.path!r}\n{AT_EXIT}"
     command = [sys.executable, "-c", program, tmp_path]

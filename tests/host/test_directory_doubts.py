@@ -182,6 +182,7 @@ def test_a_damaged_state_is_refused_and_keeps_its_files(tmp_path: Path, kind: Ki
     assert files(state) == before
 
 
+@pytest.mark.slow
 def test_a_forked_child_does_not_keep_a_state_locked(tmp_path: Path) -> None:
     source = """if True:
         import os, pathlib, sys

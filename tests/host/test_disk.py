@@ -103,6 +103,7 @@ MOVES = st.tuples(
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", PLACES)
 @given(batches=st.lists(st.lists(MOVES, min_size=1, max_size=3), max_size=12), kill=st.booleans())
 def test_a_log_comes_back_as_it_was_written(kind: str, batches: list[list[tuple[int, str, int]]], kill: bool) -> None:
@@ -267,6 +268,7 @@ def test_closing_finishes_what_is_being_written(place: Place) -> None:
     assert reopened(place)[1][1] == 2
 
 
+@pytest.mark.slow
 def test_the_loop_goes_on_while_the_disk_writes(tmp_path: Path) -> None:
     async def run() -> int:
         log = await start(SqlitePlace(tmp_path), 1)

@@ -172,6 +172,7 @@ def test_every_acknowledged_write_was_synced(faults: FaultyDisk, servers: list[S
         assert "raft.db-wal" in faults.synced()
 
 
+@pytest.mark.slow
 def test_a_start_syncs_the_name_of_a_directory_that_a_killed_one_may_have_made(
     faults: FaultyDisk, servers: list[Server]
 ) -> None:
@@ -191,6 +192,7 @@ def test_a_write_that_need_not_be_synced_is_not(faults: FaultyDisk, servers: lis
     assert faults.synced() == ["raft.db-wal"]
 
 
+@pytest.mark.slow
 def test_the_loop_goes_on_while_a_sync_hangs(faults: FaultyDisk, servers: list[Server]) -> None:
     server = start(servers, faults)
     faults.begin("slow", 1000)

@@ -180,6 +180,7 @@ def test_an_undone_end_of_a_group_brings_all_of_it_back(place: Place) -> None:
     assert reopened(place) == before
 
 
+@pytest.mark.slow
 def test_the_memory_of_a_destroyed_group_is_free(place: Place) -> None:
     tracemalloc.start()
     try:

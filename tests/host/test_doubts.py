@@ -44,6 +44,7 @@ async def assert_stopped(hosts: Hosts, id: int, accuser: int, name: str = "main"
     assert not group.leader
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "emptied"), [(3, (1, 2)), (5, (1, 2, 3, 4))])
 def test_a_quorum_with_empty_directories_serves_nothing(
     size: int, emptied: tuple[int, ...], caplog: pytest.LogCaptureFixture
@@ -194,6 +195,7 @@ def test_an_old_copy_stays_refused_and_the_real_directory_is_admitted() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["readmit", "recover"])
 def test_the_ways_out_when_a_copy_was_taken_for_newer(
     tmp_path: Path, command: str, capsys: pytest.CaptureFixture[str]

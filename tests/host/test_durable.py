@@ -140,6 +140,7 @@ def options(directory: Path, id: int, addresses: dict[int, str]) -> HostOptions:
     return HostOptions(cluster="c", node=id, founders=addresses, data_dir=directory / f"data-{id}", tick_seconds=TICK)
 
 
+@pytest.mark.slow
 def test_a_durable_state_goes_on_where_it_was(tmp_path: Path, kind: Kind) -> None:
     async def scenario() -> None:
         addresses = dict(enumerate(free_addresses(1), 1))
@@ -180,6 +181,7 @@ def test_what_was_not_saved_is_applied_again_and_once(tmp_path: Path, kind: Kind
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_follower_of_durable_states_gets_all_of_it_in_files(tmp_path: Path, kind: Kind) -> None:
     async def scenario() -> None:
         addresses = dict(enumerate(free_addresses(3), 1))
@@ -446,6 +448,7 @@ STEPS = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(STEPS)
 def test_a_large_dict_is_a_dict_and_its_captures_stand_still(steps: list[tuple[str, int, int | None]]) -> None:

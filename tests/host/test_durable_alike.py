@@ -251,6 +251,7 @@ def test_copies_of_the_whole_state_are_removed(tmp_path, monkeypatch):
     run(scenario(), 20)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("by_snapshot", [False, True])
 @pytest.mark.parametrize("kind", KINDS.values(), ids=KINDS)
 def test_an_older_program_takes_no_newer_state(tmp_path, kind, by_snapshot):

@@ -36,6 +36,7 @@ def written(texts: Texts, capture: object, index: int) -> tuple[SnapshotStore, S
     return store, writer.finish(SnapshotMetadata(index=index, term=1), Members(), b"", has_machine=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_pairs_are_a_dict_and_captures_stand_still(tmp_path: Path, seed: int) -> None:
     random = Random(seed)

@@ -32,6 +32,7 @@ async def return_far_behind(hosts: Hosts, *names: str) -> None:
     await asyncio.sleep(6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, len(NAMES)])
 def test_a_node_that_lacks_what_is_committed_is_neither_ready_nor_green(count):
     async def scenario(hosts: Hosts) -> None:
@@ -79,6 +80,7 @@ def test_a_transfer_waits_for_its_target_and_the_group_goes_on():
     play(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 2, 3])
 def test_groups_of_any_size_become_green_and_a_check_wakes_none(size):
     async def scenario(hosts: Hosts) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("log", "state"), [("sqlite", "sqlite"), ("segments", "sqlite"), ("rocksdb", "rocksdb")])
 def test_a_host_is_unharmed_by_children_and_reopens_while_one_lives(tmp_path, log, state):
     if log == "rocksdb":

@@ -16,6 +16,7 @@ from pyraft.host.recovery import recover
 from rafttest.host_sim.system.disk import VirtualDisk
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["restored", "recovered"])
 def test_emptied_founders_stop(tmp_path: Path, how: str) -> None:
     async def scenario() -> None:

@@ -91,5 +91,6 @@ def test_the_library_does_not(tmp_path: Path) -> None:
     assert "the same: True" in output(tmp_path, LIBRARY)
 
 
+@pytest.mark.slow
 def test_a_higher_threshold_stays_and_so_does_none(tmp_path: Path) -> None:
     assert output(tmp_path, THRESHOLDS).splitlines() == ["50000 7", "90000 7", "0 7"]

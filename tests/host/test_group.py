@@ -363,6 +363,7 @@ def test_a_restart_goes_on_from_the_disk_alone() -> None:
 FEW = GroupOptions(snapshot_entries=20, catch_up_entries=5, slow_follower_bytes=0)
 
 
+@pytest.mark.slow
 def test_endless_writes_keep_the_log_short() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(options=FEW)

@@ -164,6 +164,7 @@ def test_who_joins_after_the_snapshot_gets_one_that_lists_it() -> None:
     simulate(scenario())
 
 
+@pytest.mark.slow
 def test_a_snapshot_that_takes_long_has_the_members_of_its_index() -> None:
     async def scenario() -> None:
         loop = asyncio.get_running_loop()
@@ -190,6 +191,7 @@ def test_a_snapshot_that_takes_long_has_the_members_of_its_index() -> None:
 # -- leaving
 
 
+@pytest.mark.slow
 def test_a_removed_member_serves_nothing_ever_again() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()
@@ -479,6 +481,7 @@ def test_a_new_id_at_the_address_of_the_one_it_replaces() -> None:
 # -- somebody dies, or is away
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dies", ["who asked", "who leads", "all"])
 def test_a_change_survives(dies: str) -> None:
     async def scenario() -> None:
@@ -505,6 +508,7 @@ def test_a_change_survives(dies: str) -> None:
     simulate(scenario())
 
 
+@pytest.mark.slow
 def test_a_member_that_was_away_learns_of_all_changes_later() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()

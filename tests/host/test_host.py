@@ -72,6 +72,7 @@ def test_a_node_removed_from_one_group_stays_in_the_others(tmp_path: Path) -> No
     run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("founders", [[3], [1, 3]], ids=["joins", "founds"])
 def test_a_node_removed_from_one_group_lets_others_into_the_next(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, founders: list[int]
@@ -106,6 +107,7 @@ def test_who_was_away_when_it_was_removed_learns_of_it(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_snapshots_go_through_log_and_network(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, "main") as nodes:
@@ -188,6 +190,7 @@ class TestGroupsComeAndGo:
 
         run(scenario())
 
+    @pytest.mark.slow
     def test_what_it_used_is_given_back(self, tmp_path: Path) -> None:
         async def scenario() -> None:
             async with cluster(tmp_path, "main") as nodes:

@@ -46,6 +46,7 @@ def test_a_node_that_was_away_catches_up_from_the_log(
     run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS[-2:])
 def test_a_new_group_does_not_keep_its_whole_log_in_memory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str

@@ -276,6 +276,7 @@ def test_a_time_to_close_that_makes_no_sense_is_refused(seconds):
         replace(ALONE, close_seconds=seconds)
 
 
+@pytest.mark.slow
 def test_closing_does_not_raise_what_answers_another_call():
     async def scenario():
         host = await Host.open(ALONE)

@@ -208,6 +208,7 @@ def test_a_host_is_closed_while_a_group_waits_for_its_state(tmp_path: Path) -> N
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_leader_whose_snapshot_is_damaged_sends_another(tmp_path: Path) -> None:
     seldom = GroupOptions(request_seconds=5.0, catch_up_entries=10, slow_follower_bytes=0)
 

@@ -39,6 +39,7 @@ def test_a_node_answers_about_itself():
     run(scenario())
 
 
+@pytest.mark.slow
 def test_clients_are_redirected_to_a_node_that_has_their_group():
     async def scenario():
         options = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"})

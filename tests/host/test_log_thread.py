@@ -42,6 +42,7 @@ def test_the_thread_ends_when_nobody_has_the_executor_any_more():
     assert not thread.is_alive()
 
 
+@pytest.mark.slow
 def test_the_exit_waits_for_a_job_and_later_functions_of_atexit_are_served():
     program = """
 import asyncio, atexit, time

@@ -8,6 +8,7 @@ from virtual_hosts import play
 from pyraft.host import GroupOptions
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("at_start", [True, False])
 @pytest.mark.parametrize("latency", [0.5, 0.75, 1.0, 2.0])
@@ -31,6 +32,7 @@ def test_the_term_settles(latency, at_start, size):
     play(scenario, size)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("latency", [1.9, 2.1, 2.4])
 def test_links_with_long_round_trips_are_made_and_stay(latency, caplog):
     async def scenario(hosts):
@@ -45,6 +47,7 @@ def test_links_with_long_round_trips_are_made_and_stay(latency, caplog):
     play(scenario, 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_terms_without_a_winner_slow_the_clock_though_each_pre_vote_takes_four_timeouts(seed):
     async def scenario(hosts):

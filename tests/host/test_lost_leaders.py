@@ -43,6 +43,7 @@ def test_members_campaign_in_turn_until_there_is_a_leader(behind):
     play(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("idle_seconds", [0.52, 3.07])
 def test_the_groups_of_a_dead_node_spread_over_the_survivors(idle_seconds):
     async def scenario(hosts: Hosts):

@@ -71,6 +71,7 @@ def test_entries_that_do_not_fill_their_record_are_damage(tmp_path, count, entri
         frames.decode_entries(frames.ENTRIES_HEAD.pack(1, 1, count, 0) + entries, tmp_path)
 
 
+@pytest.mark.slow
 def test_the_fuzzer_can_run_its_samples(samples):
     for target, inputs in samples.values():
         assert inputs

@@ -47,6 +47,7 @@ async def until_rest(hosts, names=NAMES):
             await asyncio.sleep(0.2)
 
 
+@pytest.mark.slow
 def test_groups_start_spread_and_rest_without_a_dead_node(small_limits, ticked, caplog):
     async def scenario(hosts: Hosts):
         await hosts.start_all(*NAMES)
@@ -73,6 +74,7 @@ def test_groups_start_spread_and_rest_without_a_dead_node(small_limits, ticked, 
     play(scenario)
 
 
+@pytest.mark.slow
 def test_groups_without_a_quorum_take_turns_and_keep_no_other_from_its_election(small_limits, ticked):
     async def scenario(hosts: Hosts):
         await hosts.start(1, *NAMES, options=GroupOptions(request_seconds=1))
@@ -92,6 +94,7 @@ def test_groups_without_a_quorum_take_turns_and_keep_no_other_from_its_election(
     play(scenario)
 
 
+@pytest.mark.slow
 def test_groups_at_rest_elect_when_their_leader_loses_power(small_limits):
     async def scenario(hosts: Hosts):
         names = NAMES[:15]

@@ -161,6 +161,7 @@ def test_a_context_survives_the_log(after: int) -> None:
     assert Context.decode(Context(after).encode()) == Context(after)
 
 
+@pytest.mark.slow
 @given(
     st.frozensets(IDS),
     st.frozensets(IDS),

@@ -45,6 +45,7 @@ def found(kind: str, directory: Path) -> tuple[object, ...]:
         return store.identity, store.nodes, store.groups, contents(store)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("source", "target"), list(permutations(KINDS, 2)))
 def test_everything_is_in_the_new_log(tmp_path: Path, source: str, target: str) -> None:
     open_kind(target, tmp_path / "other").close()

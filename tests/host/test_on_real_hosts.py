@@ -85,6 +85,7 @@ def lose_a_write(steps, undo):
     steps.cluster.sites()[0].machine(GROUP).install(b"\x80\x04}.")  # an empty dict
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "law"),
     [

@@ -107,6 +107,7 @@ def test_a_value_that_cannot_work_is_refused_by_its_name(kind, name, value):
         kind(**{name: value})
 
 
+@pytest.mark.slow
 def test_data_dir_is_annotated_as_it_is_taken():
     assert isinstance("data", get_type_hints(HostOptions)["data_dir"].__args__[0])
     assert HostOptions(cluster="c", node=1, listen="a:1", data_dir="data").data_dir == Path("data")

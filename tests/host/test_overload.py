@@ -44,6 +44,7 @@ async def offer(group, rate: int, seconds: int, size: int = 8) -> Counter[str]:
     return outcomes
 
 
+@pytest.mark.slow
 def test_a_slow_state_machine_refuses_what_it_cannot_apply_in_time(caplog) -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(1, make_machine=lambda _: SlowNotebook())
@@ -62,6 +63,7 @@ def test_a_slow_state_machine_refuses_what_it_cannot_apply_in_time(caplog) -> No
     assert caplog.text.count("its state machine applies requests more slowly than they come") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "speed",
     [
@@ -184,6 +186,7 @@ def test_a_membership_change_on_slow_disks_costs_no_term() -> None:
     simulate(scenario())
 
 
+@pytest.mark.slow
 def test_a_client_stays_with_a_node_that_is_only_busy() -> None:
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main", options=GroupOptions(max_requests=4))

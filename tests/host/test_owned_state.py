@@ -97,6 +97,7 @@ def test_a_state_stays_with_its_log_through_migration_and_recovery(node: Node) -
     assert node.add("real", "state", 3, log="segments") == 6
 
 
+@pytest.mark.slow
 def test_a_restored_backup_does_not_take_up_a_later_state_of_the_old_cluster(node: Node) -> None:
     node.add("backed up", "state", 1)
     node.restore()

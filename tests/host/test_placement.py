@@ -51,6 +51,7 @@ def test_the_preferred_node_leads_and_transfers_cease():
     play(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loses_power", [False, True])
 def test_the_next_priority_follows_and_the_favourite_gets_a_resting_group_back(loses_power):
     async def scenario(hosts: Hosts):
@@ -89,6 +90,7 @@ def test_the_lowest_priority_wins_if_it_alone_has_the_log(loses_power):
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_flapping_favourite_gets_the_leadership_a_few_times():
     async def scenario(hosts: Hosts):
         await hosts.start_all("main")
@@ -200,6 +202,7 @@ def test_a_newcomer_that_does_not_know_priorities_gets_no_snapshot():
     play(scenario)
 
 
+@pytest.mark.slow
 def test_balancing_undoes_a_rolling_restart():
     async def scenario(hosts: Hosts):
         for id in hosts.founders:
@@ -216,6 +219,7 @@ def test_balancing_undoes_a_rolling_restart():
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_drained_node_leads_nothing_until_the_drain_ends():
     async def scenario(hosts: Hosts):
         names = NAMES[:8]
@@ -320,6 +324,7 @@ def test_snapshots_by_time_are_made_at_rest_and_only_after_a_change():
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_blocking_host_has_the_same_calls():
     with BlockingHost(HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"})) as host:
         group = host.open_group("main", Notebook(), options=GroupOptions(election_ticks=10**6, request_seconds=60))

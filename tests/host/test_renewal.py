@@ -50,6 +50,7 @@ def test_nodes_and_clients_move_to_another_authority_without_a_restart(tmp_path)
     run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["other key", "half", "empty", "missing"])
 def test_a_pair_that_cannot_be_used_keeps_the_old_one_and_says_so_once(tmp_path, caplog, fault):
     async def scenario():

@@ -187,6 +187,7 @@ def test_some_groups_never_rest(tmp_path: Path, options: GroupOptions) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_only_who_has_everything_rests(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as nodes:

@@ -108,6 +108,7 @@ def is_split(world):
     return world.first is True and any(one.has_run for one in world.members)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "restarts"), [(1, 4), (2, 3), pytest.param(3, 2, marks=pytest.mark.long)])
 def test_a_request_that_has_run_anywhere_is_never_skipped(size, restarts):
     for programs in itertools.combinations_with_replacement((False, True), size):

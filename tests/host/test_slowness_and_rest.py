@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
+import pytest
 from virtual_cluster import Cluster, simulate
 from virtual_hosts import Hosts, play
 
@@ -74,6 +75,7 @@ def test_data_of_another_group_is_no_heartbeat_of_a_leader_that_has_closed_this_
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_retry_does_not_wait_for_entries_that_the_leader_has_replaced() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()

@@ -95,6 +95,7 @@ def test_raftexample_tells_a_count_that_is_set() -> None:
     assert parse(["--snapshot-count", "10000"], {}).snapshot_count == 10_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("log", ["segments", ROCKSDB])
 @pytest.mark.parametrize("options", [BY_ENTRIES, BY_BYTES], ids=["entries", "bytes"])
 def test_the_log_grows_to_four_times_the_last_snapshot(tmp_path: Path, options: GroupOptions, log: str) -> None:
@@ -116,6 +117,7 @@ def test_only_the_last_snapshot_counts(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "count"),
     [
@@ -184,6 +186,7 @@ def test_a_restart_forgets_neither_the_size_nor_the_log(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_the_size_of_a_snapshot_of_the_leader_counts(tmp_path: Path) -> None:
     async def open_group(nodes: Cluster, id: int) -> Group:
         return await nodes.hosts[id].open_group("main", Large(), options=replace(BY_ENTRIES, request_seconds=20))

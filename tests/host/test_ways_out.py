@@ -74,6 +74,7 @@ def test_a_repair_ends_if_the_node_was_removed(away):
     play(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("call", ["close_group", "destroy_group"])
 def test_a_repair_that_waits_says_why_once_and_can_be_ended(call, caplog):
     async def scenario(hosts):

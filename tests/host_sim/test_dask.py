@@ -56,6 +56,7 @@ def test_nobody_is_there(capsys: pytest.CaptureFixture[str]) -> None:
     assert "error: " in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_seed_that_kills_its_workers_is_given_up_and_the_others_are_not(tmp_path: Path) -> None:
     def run(seed: int) -> int:
         """Seed 2 always ends as Dask ends a task that was on too many dying workers; seed 3 does so once."""

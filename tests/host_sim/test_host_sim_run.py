@@ -34,6 +34,7 @@ def results() -> list[HostResult]:
     return [run(seed) for seed in SEEDS]
 
 
+@pytest.mark.slow
 def test_nothing_is_violated(results: list[HostResult]) -> None:
     assert [str(result.violation) for result in results if result.violation is not None] == []
 
@@ -78,6 +79,7 @@ def test_every_coverage_point_is_counted_somewhere() -> None:
 # -- the command
 
 
+@pytest.mark.slow
 def test_the_command_counts_and_goes_on_after_its_results(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = tmp_path / "results.jsonl"
     arguments = ["sim-host", "--until", "20", "--results", str(file)]
@@ -162,6 +164,7 @@ def test_shrinking_leaves_what_matters(monkeypatch: pytest.MonkeyPatch) -> None:
 # -- the viewer
 
 
+@pytest.mark.slow
 def test_the_viewer_shows_a_seed_and_does_not_touch_it() -> None:
     timeline, result = timeline_of_host_seed(SeededRun(3, until=30))
     assert result.trace_hash == simulate(SeededRun(3, until=30)).trace_hash

@@ -77,6 +77,7 @@ def test_each_law_has_a_planted_bug():
     assert {law for law, _, _ in BUGS} == set(LAWS)
 
 
+@pytest.mark.slow
 def test_a_seed_takes_the_same_course_each_time():
     first, second = (simulate(ReplicasRun(3, until=40)) for _ in range(2))
     assert first.violation is None

@@ -16,6 +16,7 @@ SLOW_DISKS = Plan(sync_seconds=dict.fromkeys(ALL, 1.2), burst=4)
 SLOW_LINKS = Plan(bytes_per_second=dict.fromkeys(ALL, 200_000), rounds=1, request_bytes=500_000, groups=2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("plan", "terms", "said"),
     [

@@ -8,6 +8,8 @@ import re
 from dataclasses import fields
 from random import Random
 
+import pytest
+
 from pyraft.host import (
     Client,
     ClientLimits,
@@ -67,6 +69,7 @@ def test_the_table_names_nothing_that_is_gone():
     assert sorted(gone - {("ClientServer.served", "")}) == []  # compiled, it is no property
 
 
+@pytest.mark.slow
 def test_every_value_of_every_option_is_accepted_and_drawn():
     choose = Choices.of(Random(1))
     drawn = [draw_settings(choose, Settings()) for _ in range(1500)]

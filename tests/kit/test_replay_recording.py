@@ -81,6 +81,7 @@ def test_every_segment_replays_alone_and_leads_to_the_next(
     assert joints > 5
 
 
+@pytest.mark.slow
 def test_a_simulated_cluster_replays(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Crashes, lost messages and changed members, and nobody notices that they are recorded."""
     unrecorded = simulate(3)

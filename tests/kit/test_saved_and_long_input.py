@@ -66,6 +66,7 @@ def test_of_long_outputs_the_first_difference_is_shown():
     assert found[-1] == "(only 1000 lines from line 19998 of the output are shown)"
 
 
+@pytest.mark.slow
 def test_results_that_were_saved_again_are_kept_and_other_files_are_not_touched(tmp_path, capsys):
     file = tmp_path / "results.jsonl"
     command = ["sim", "--runs=1", "--until=5", f"--results={file}"]

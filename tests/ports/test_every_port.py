@@ -43,6 +43,7 @@ async def status(url, **headers):
         return response.status
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ALL)
 def test_strangers_neither_use_up_files_nor_push_out_known_callers(tmp_path, name):
     """They say nothing, begin a handshake, or are refused and stay."""
@@ -66,6 +67,7 @@ def test_strangers_neither_use_up_files_nor_push_out_known_callers(tmp_path, nam
     run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["admin, TLS", "raftexample, TLS"])
 def test_neither_a_handshake_nor_a_health_check_makes_a_caller_known(tmp_path, name):
     """Half of them are told to go, and do not end TLS."""
@@ -133,6 +135,7 @@ def test_whoever_does_not_finish_a_request_is_hung_up_on(tmp_path, name, monkeyp
     run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 @pytest.mark.parametrize("name", ALL)
 def test_a_forked_child_has_none_of_the_sockets(tmp_path, name):
@@ -165,6 +168,7 @@ def test_without_tokens_the_names_of_other_sites_are_refused(tmp_path, name):
     run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["admin", "raftexample"])
 def test_a_token_that_has_left_its_file_counts_no_more(tmp_path, name):
     async def scenario():

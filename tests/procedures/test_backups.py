@@ -33,6 +33,7 @@ async def backed_up(cluster):
     cluster.kill(1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("log", "machine"), list(zip(LOGS, MACHINES, strict=True)))
 def test_a_member_that_lags_catches_up_first(log, machine, tmp_path):
     async def scenario(cluster):

@@ -120,6 +120,7 @@ def test_each_group_has_its_own_survivor(tmp_path):
     simulate(scenario, tmp_path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("log", "machine"), KINDS)
 def test_a_group_that_has_its_quorum_is_left_alone(log, machine, tmp_path):
     async def scenario(cluster):

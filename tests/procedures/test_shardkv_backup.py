@@ -59,6 +59,7 @@ async def once(client, key):
     return Operation(Kind.ADD, key, b"1", int(await client.send(Operation(Kind.OPEN, key))), 1, 1)
 
 
+@pytest.mark.slow
 def test_a_slot_that_moves_while_it_is_read_is_restored_once(tmp_path):
     file = tmp_path / "store.backup"
 
@@ -102,6 +103,7 @@ def test_a_slot_that_moves_while_it_is_read_is_restored_once(tmp_path):
     simulate(scenario, tmp_path, kind=Shards)
 
 
+@pytest.mark.slow
 def test_moves_and_a_leaving_group_are_settled(tmp_path, capsys):
     file = tmp_path / "store.backup"
 

@@ -61,6 +61,7 @@ class Shards(Deployment):
         assert await self.count() == {1}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lagging", [4, pytest.param(5, marks=pytest.mark.long)])
 def test_a_shard_group(lagging, tmp_path):
     show, recover, members, wait = commands(section(*SECTION))

@@ -418,6 +418,7 @@ def test_the_baseline_is_a_commit_of_this_project() -> None:
     assert instructions.has_commit(ROOT, instructions.BASELINE.read_text().strip())
 
 
+@pytest.mark.slow
 def test_a_baseline_is_checked_out_for_as_long_as_it_is_needed(tmp_path: Path) -> None:
     def git(*arguments: str) -> str:
         names = ("-c", "user.name=a", "-c", "user.email=a@b")

@@ -58,6 +58,7 @@ def test_loads_share_a_cluster_by_their_keys_and_none_follows_the_kill():
     assert by_cluster([kill, put, tail, get]) == [[put, get], [tail, kill]]
 
 
+@pytest.mark.slow
 def test_the_chart_is_drawn_from_the_file_alone(results):
     titles = {load.side: f"{load.side}-1.0" for row in ROWS for load in (row.ours, row.theirs)}
     rows = [Result(row, [Sample(200, 1, 31, 2)], [Sample(1600, 1, 47)]) for row in ROWS]
@@ -119,6 +120,7 @@ def test_the_keys_come_first_a_snapshot_falls_into_the_tail_and_the_client_is_to
     assert (tail.figure, tail.longest_ms, tail.snapshots, kill) == (7, 9, 1, Sample(7))
 
 
+@pytest.mark.slow
 @pytest.mark.checkout
 def test_a_compiled_build_has_the_page_that_raftexample_reads_at_its_start():
     page = {path for path in (ROOT / "pyraft" / "admin" / "page").iterdir() if path.is_file()}

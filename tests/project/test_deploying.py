@@ -221,6 +221,7 @@ def test_compose_knows_the_file_and_demands_the_secret():
     assert len({volume["source"] for service in services.values() for volume in service["volumes"]}) == 3
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="there is no systemd-analyze")
 def test_systemd_knows_the_unit(tmp_path):
     text = (DEPLOY / "shop.service").read_text().replace("/opt/shop/env/bin/uvicorn", sys.executable)

@@ -89,6 +89,7 @@ def test_a_block_of_code_runs(
     exec(compile(text, f"{name}, block {number}", "exec"), given)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", PROGRAMS, ids=lambda path: path.stem)
 def test_the_code_of_a_guide_is_one_program(path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its blocks run one after the other, in one event loop, and at ports that are free."""

@@ -23,6 +23,7 @@ def test_an_edited_block_is_noticed_and_restored(tmp_path):
     assert page.read_text() == right
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "complaint"),
     [

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import re
 from collections.abc import Iterator
+from functools import cache
 from importlib.util import resolve_name
 from pathlib import Path
 from typing import Final
@@ -46,8 +47,14 @@ def imports(name: str, tree: ast.Module) -> Iterator[str]:
                     yield module
 
 
-TREES: Final = {name: ast.parse(path.read_text()) for name, path in MODULES.items()}
-GRAPH: Final = {name: set(imports(name, tree)) - {name} for name, tree in TREES.items()}
+@cache
+def tree_of(name):
+    return ast.parse(MODULES[name].read_text())
+
+
+@cache
+def imported_by(name):
+    return set(imports(name, tree_of(name))) - {name}
 
 
 def circle() -> list[str]:
@@ -59,28 +66,28 @@ def circle() -> list[str]:
             return way[way.index(name) :]
         if name in done:
             return []
-        for other in sorted(GRAPH[name]):
+        for other in sorted(imported_by(name)):
             if found := search(other, [*way, name]):
                 return found
         done.add(name)
         return []
 
-    return next((found for name in GRAPH if (found := search(name, []))), [])
+    return next((found for name in MODULES if (found := search(name, []))), [])
 
 
 def test_no_module_imports_itself_on_any_way() -> None:
     assert circle() == []
 
 
-HOST: Final = {name: tree for name, tree in TREES.items() if name.startswith("pyraft.host.")}
+HOST: Final = [name for name in MODULES if name.startswith("pyraft.host.")]
 DRIVER_PARTS: Final = {"node", "storage", "state"}
 
 
 def test_only_the_parts_of_a_group_use_its_core_and_change_its_state() -> None:
     """Looks at the modules that are given drivers, and at the names that they have for one."""
     found = []
-    for name in (name for name in HOST if GRAPH[name] & {"pyraft.host.replica.driver", "pyraft.host.group"}):
-        for node in ast.walk(HOST[name]):
+    for name in (name for name in HOST if imported_by(name) & {"pyraft.host.replica.driver", "pyraft.host.group"}):
+        for node in ast.walk(tree_of(name)):
             if not isinstance(node, ast.Attribute):
                 continue
             owner = ast.unparse(node.value).partition("[")[0].rpartition(".")[2]
@@ -91,7 +98,7 @@ def test_only_the_parts_of_a_group_use_its_core_and_change_its_state() -> None:
 
 
 def test_one_place_in_the_host_moves_the_leadership() -> None:
-    calls = [(name, node) for name, tree in HOST.items() for node in ast.walk(tree) if isinstance(node, ast.Attribute)]
+    calls = [(name, node) for name in HOST for node in ast.walk(tree_of(name)) if isinstance(node, ast.Attribute)]
     assert [name for name, node in calls if node.attr == "transfer_leader"] == ["pyraft.host.replica.leading.transfers"]
 
 
@@ -121,8 +128,8 @@ def assignments_to_others(tree: ast.Module) -> Iterator[ast.Attribute]:
 def test_no_module_of_the_host_assigns_the_state_of_another() -> None:
     allowed = {name for names in RECORDS for name in names.split()}
     found = []
-    for name, tree in HOST.items():
-        for node in assignments_to_others(tree):
+    for name in HOST:
+        for node in assignments_to_others(tree_of(name)):
             owner = ast.unparse(node.value).rpartition(".")[2]
             if allowed.isdisjoint({owner, f"{owner}.{node.attr}"}):
                 found.append(f"{name}:{node.lineno}: {ast.unparse(node)}")

@@ -27,6 +27,7 @@ def test_the_core_is_imported():
     assert run("import pyraft, pyraft.aio, raftpb.pb, rafttest, rafttest.record").stderr == ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "words", [["--help"], ["replay", TRACE], ["view", TRACE], ["sim", "--help"]], ids=lambda w: w[0]
 )
@@ -39,6 +40,7 @@ def test_the_host_says_what_it_needs():
     assert "pyraft.host needs a POSIX system" in run("import pyraft.host").stderr.splitlines()[-1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "words",
     [

@@ -23,6 +23,7 @@ def test_the_old_path_is_the_same_module(old, new):
     assert importlib.import_module(f"pyraft.host.{old}") is importlib.import_module(f"pyraft.host.{new}")
 
 
+@pytest.mark.slow
 def test_an_old_path_may_be_the_first_import():
     program = "import pyraft.host.driver as d; from pyraft.host.snapshots.making import Snapshots; print(d.logger.name)"
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == "pyraft.host.driver\n"

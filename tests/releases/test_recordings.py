@@ -49,6 +49,7 @@ def test_a_changed_behaviour_is_a_difference_with_a_hint(capsys):
     assert "docs/upgrading.md" in said
 
 
+@pytest.mark.slow
 def test_the_first_format_is_read_as_the_release_read_it():
     code = """if True:
         import pathlib, sys

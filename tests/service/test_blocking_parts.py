@@ -215,6 +215,7 @@ with client.lock("script", ttl=600):
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ENDS)
 def test_a_program_that_ends_while_it_waits_leaves_no_token(node, client, name):
     with client.lock(name, ttl=600):
@@ -256,6 +257,7 @@ connect(None, sys.argv[1]).kv.get("a")
 """
 
 
+@pytest.mark.slow
 def test_greenlets_share_a_client_whose_loop_has_a_real_thread(node):
     pytest.importorskip("gevent")
     done = subprocess.run(

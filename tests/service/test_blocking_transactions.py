@@ -19,6 +19,7 @@ def client(node):  # noqa: F811
         yield client
 
 
+@pytest.mark.slow
 def test_threads_run_their_own_functions_and_lose_no_update(client):
     def add(tx):
         tx.set(numbers, "sum", tx.get(numbers, "sum", 0) + 1)
@@ -88,6 +89,7 @@ assert client.table(numbers).get("n") == 22
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("library", ["threading", "gevent"])
 def test_a_forked_child_does_not_commit_for_its_parent(node, library):  # noqa: F811
     pytest.importorskip(library)

@@ -66,6 +66,7 @@ def alarms():
         logging.getLogger("pyraft").removeHandler(handler)
 
 
+@pytest.mark.slow
 @DRAWN
 @given(programs())
 def test_a_snapshot_is_made_exactly_if_it_gives_the_state_back(text):
@@ -84,6 +85,7 @@ def test_a_snapshot_is_made_exactly_if_it_gives_the_state_back(text):
         assert "kept" in machine.snapshot_problem
 
 
+@pytest.mark.slow
 @DRAWN
 @given(programs())
 def test_an_argument_and_a_result_raise_an_alarm_exactly_if_they_change(text):

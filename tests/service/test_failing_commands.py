@@ -60,6 +60,7 @@ async def fail_beside_a_member_that_is_down(nodes):
     return away, [leader, other]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3])
 @pytest.mark.parametrize("snapshot_entries", [3, 10_000])
 def test_it_has_no_effect_and_the_calls_around_it_have_theirs(size, snapshot_entries, caplog):
@@ -88,6 +89,7 @@ def test_it_has_no_effect_and_the_calls_around_it_have_theirs(size, snapshot_ent
     assert [type(one.exc_info[1]) for one in tracebacks] == [KeyError] * 3 * size
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("failing", [1, 2])
 @pytest.mark.parametrize("leader_fails", [False, True])
 def test_members_on_which_alone_it_fails_stop(failing, leader_fails):
@@ -108,6 +110,7 @@ def test_members_on_which_alone_it_fails_stop(failing, leader_fails):
     run(test())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 def test_it_waits_for_a_member_that_is_down_and_says_so(restarts, caplog):
     async def test():
@@ -174,6 +177,7 @@ def test_a_bad_deploy_does_not_skip_what_was_acknowledged():
     run(test())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("service", [BUGGY, CORRECT], ids=["buggy", "corrected"])
 @pytest.mark.parametrize("writes", [0, 40])
 def test_a_member_that_has_marked_it_and_missed_the_verdict_learns_it(service, writes, caplog):
@@ -196,6 +200,7 @@ def test_a_member_that_has_marked_it_and_missed_the_verdict_learns_it(service, w
     assert not writes or any("installed a snapshot" in one for one in caplog.messages)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("makes_snapshots", [True, False])
 def test_a_node_that_joins_with_a_corrected_program_does_not_run_it(makes_snapshots, monkeypatch):
     def refuse():
@@ -216,6 +221,7 @@ def test_a_node_that_joins_with_a_corrected_program_does_not_run_it(makes_snapsh
     run(test())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("milliseconds", [0, 2, 3, 4, 5, 6, 10, 28, 32, 55, 60, 100])
 def test_a_power_failure_at_any_step_leaves_all_members_equal(milliseconds, seed):

@@ -59,6 +59,7 @@ def test_a_law_fails_for_a_planted_bug(law, plant, suits, monkeypatch):
     assert any(found is not None and found.law == law for found in (simulate_failing(one).violation for one in runs))
 
 
+@pytest.mark.slow
 def test_a_seed_skips_commands_and_keeps_the_laws():
     result = simulate_failing(PartsRun(2, ("level",)))
     assert (result.violation, "commands skipped" in result.counts) == (None, True)

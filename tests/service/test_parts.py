@@ -144,6 +144,7 @@ def test_full_keys_refuse_growth_only(monkeypatch):
     on_cluster(test)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kills", [False, True])
 def test_a_key_expires_on_time_whoever_leads(kills):
     async def test(nodes):
@@ -241,6 +242,7 @@ def test_a_watch_on_a_node_that_is_cut_off_says_so_and_goes_on_later():
 # -- locks
 
 
+@pytest.mark.slow
 def test_callers_of_one_process_and_of_several_take_turns():
     async def test(nodes):
         inside, order = [], []
@@ -427,6 +429,7 @@ def test_what_is_no_job_is_refused_where_it_is_defined():
         app.singleton(every=0)
 
 
+@pytest.mark.slow
 def test_a_lock_outlives_a_leader_that_falls_silent():
     async def main():
         nodes = await start_cluster(Service(), replay=False)

@@ -327,6 +327,7 @@ def test_a_key_expires_in_time_after_a_question_for_the_time_has_waited_for_a_qu
     assert simulate(PartsRun(107)).violation is None
 
 
+@pytest.mark.slow
 def test_an_unknown_fault_is_refused():
     with pytest.raises(ValueError, match="got power"):
         PartsRun(1, ("crash", "power")).options()

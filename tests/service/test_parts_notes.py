@@ -143,6 +143,7 @@ def test_a_holder_that_loses_its_lock_says_so_later():
     assert (last.who, last.outcome, last.error.partition(":")[0]) == (f"node {id}", "failed", "LockLostError")
 
 
+@pytest.mark.slow
 def test_at_level_1_a_client_tries_the_new_commands_rarely(calls, monkeypatch):
     async def stay(group):
         return True

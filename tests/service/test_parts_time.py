@@ -59,12 +59,14 @@ async def write(nodes, seconds):
             await asyncio.sleep(seconds)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("ttl", "pause"), [(10, 0.1), pytest.param(120, 0.01, marks=pytest.mark.long)])
 def test_leases_end_on_time_beside_writes_with_a_ttl(ttl, pause):
     least, most = lifetimes(ttl, lambda nodes: write(nodes, pause), latency=0.025)
     assert ttl <= least <= most <= ttl + 1
 
 
+@pytest.mark.slow
 def test_slow_writes_delay_expiry_by_a_few_writes_only():
     least, most = lifetimes(60, lambda nodes: write(nodes, 0.5), latency=0.3)
     assert 60 <= least <= most <= 63
@@ -85,6 +87,7 @@ def test_elections_lose_no_time():
     assert 60 <= least <= most <= 61
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("is_clean", [True, False])
 def test_rolling_restarts_lose_no_time(is_clean, seed):
@@ -236,6 +239,7 @@ def test_level_1_has_the_results_snapshots_and_digests_of_its_release():
     assert whole.hexdigest() == "6b87f7bc2733c74f"
 
 
+@pytest.mark.slow
 def test_a_state_from_a_snapshot_goes_on_as_the_one_that_has_made_it(monkeypatch):
     monkeypatch.setattr(state, "AT_ONCE", 1)
     monkeypatch.setattr(state, "IDLE_JOB", 40)
@@ -299,6 +303,7 @@ def test_a_suspend_brings_the_renewal_forward_and_a_long_one_ends_it(suspend):
     asyncio.run(asyncio.wait_for(main(), 10))
 
 
+@pytest.mark.slow
 def test_virtual_time_knows_no_suspend(suspend):
     async def main():
         held = Held("a", 1, now() + 1)

@@ -48,6 +48,7 @@ async def answer(method, address, path, context, **more):
         return response.status
 
 
+@pytest.mark.slow
 def test_a_worker_can_call_and_can_neither_administer_nor_join(tmp_path, worker_files, caplog):
     async def scenario():
         async with one_node(tmp_path) as (_, settings):
@@ -90,6 +91,7 @@ def test_a_worker_cannot_pose_as_a_node_at_any_port(tmp_path, worker_files, capl
     run(scenario())
 
 
+@pytest.mark.slow
 def test_without_the_secret_there_is_only_health_and_readiness(tmp_path, caplog):
     async def scenario():
         async with one_node(tmp_path, ADMIN_TOKEN="t" * 32) as (_, settings):
@@ -139,6 +141,7 @@ def test_the_overview_asks_the_other_nodes_of_a_plain_host(tmp_path):
     run(scenario(), seconds=20)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "node_name", "is_trusted"),
     [
@@ -236,6 +239,7 @@ assert os.waitpid(child, 0)[1] == 0 and client.kv.get("key") == 2
 """
 
 
+@pytest.mark.slow
 def test_a_credential_works_after_a_fork(tmp_path):
     async def scenario():
         async with one_node(tmp_path) as (service, settings):

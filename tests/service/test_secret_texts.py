@@ -217,6 +217,7 @@ def test_no_key_needs_a_disk_and_a_secret_may_come_through_a_pipe(monkeypatch):
     assert names(secret) == ["client"]
 
 
+@pytest.mark.slow
 def test_only_a_secret_needs_the_extra():
     code = (
         "import sys; sys.modules['cryptography'] = None; from pyraft.host import Credential, Secret;"

@@ -58,6 +58,7 @@ class NamedTree(Struct):
     name: str = ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("old", "new", "harmless", "newer", "text"),
     [
@@ -197,6 +198,7 @@ async def test_a_service_without_a_class_does_not_erase_a_state(raft_cluster):
     assert await node.call(Bank.tag, "a", "kept") == {"a": ["kept"]}
 
 
+@pytest.mark.slow
 async def test_a_new_field_whose_default_varies_is_not_made_up_in_silence(raft_cluster, caplog):
     stamped = make_dataclass("Order", [("id", int), ("key", UUID, field(default_factory=uuid4))])
     (desk, old), (new_desk, new) = program(plain := order()), program(stamped)

@@ -210,6 +210,7 @@ async def test_a_node_that_is_cut_off_answers_no_query(raft_cluster):
     assert await old.call(Shop.items) == {"tea": 1}
 
 
+@pytest.mark.slow
 async def test_snapshots_keep_the_order_of_dicts_and_a_joiner_adds_itself(raft_cluster):
     nodes = await raft_cluster(app, options=GroupOptions(snapshot_entries=5, catch_up_entries=0))
     items = [*"zyxabcmlk"]
@@ -243,6 +244,7 @@ async def test_at_level_1_an_undeclared_exception_stops_the_node(raft_cluster, m
     nodes[1].kill()
 
 
+@pytest.mark.slow
 async def test_a_rolling_upgrade(raft_cluster):
     nodes = await raft_cluster(app)
     await nodes[1].call(Shop.add, "tea")
@@ -297,6 +299,7 @@ class Forgetful(Shop):
         return number // by
 
 
+@pytest.mark.slow
 async def test_a_command_without_since_waits_for_the_members_that_lack_it(raft_cluster):
     nodes, newer = await raft_cluster(app), Service(Forgetful)
     for id in (1, 2):
@@ -313,6 +316,7 @@ async def test_a_command_without_since_waits_for_the_members_that_lack_it(raft_c
     assert await nodes[2].call(Forgetful.divide, 2, 8) == 4
 
 
+@pytest.mark.slow
 async def test_a_new_cluster_begins_at_its_newest_version(raft_cluster):
     nodes = await raft_cluster(app2)
     assert await nodes.client().call(Shop2.double, "tea") == 2
@@ -354,6 +358,7 @@ async def test_tasks_run_while_their_node_runs_or_leads(raft_cluster, caplog):
     assert not leading
 
 
+@pytest.mark.slow
 async def test_changed_returns_after_a_command_and_raises_after_the_stop(raft_cluster):
     node = (await raft_cluster(app, size=1))[1]
     waits = [asyncio.ensure_future(node.node.changed()) for _ in range(2)]

@@ -49,6 +49,7 @@ async def post(node, path, seconds=0.0):
         return (await node.run(client.post(path, params={"seconds": seconds}))).json()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["/dependency", "/plain", "/thread"])
 def test_the_speed_of_threads_changes_neither_the_time_nor_the_order(path):
     async def main(*delays):
@@ -158,6 +159,7 @@ async def test_skipped(skipping):
 LOOP_SCOPE = "--override-ini=asyncio_default_fixture_loop_scope=function"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("plugin", "marks", "options"),
     [

@@ -56,6 +56,7 @@ class Careless(State):
         self.lists["a"].append(2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("calls", "text"),
     [
@@ -206,6 +207,7 @@ class Counting(State):
         pass
 
 
+@pytest.mark.slow
 def test_a_query_that_changes_the_state_fails_the_test():
     async def main():
         leader = await (await start_cluster(Service(Counting), replay=False)).leader()

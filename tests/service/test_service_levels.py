@@ -74,6 +74,7 @@ async def sold(raft_cluster, **options):
 # -- snapshots
 
 
+@pytest.mark.slow
 async def test_a_snapshot_that_changes_the_state_is_refused_and_nothing_is_lost(raft_cluster, caplog):
     nodes = await sold(raft_cluster)
     with pytest.raises(NotServedError, match=r"Theatre\.shows\[\]\.left comes back with another value"):
@@ -113,6 +114,7 @@ def test_level_1_makes_the_snapshot_and_raises_the_alarm():
     assert "Theatre.shows[].left" in machine.snapshot_problem
 
 
+@pytest.mark.slow
 def test_the_fixture_fails_at_the_first_loss():
     async def main():
         node = (await start_cluster(Service(Theatre), 1))[1]
@@ -233,6 +235,7 @@ class Rows(State):
         self.rows += range(count)
 
 
+@pytest.mark.slow
 def test_a_difference_is_not_forgotten_when_the_window_moves_on():
     async def main():
         nodes = await start_cluster(Service(Rows), replay=False)
@@ -323,6 +326,7 @@ def with_codes(count):
     return Service(Post), Post.ship, [*code]
 
 
+@pytest.mark.slow
 async def test_no_new_value_of_a_large_enum_passes_also_while_an_old_member_is_down(raft_cluster):
     (old, _, _), (new, ship, codes) = with_codes(1500), with_codes(1510)
     nodes = await raft_cluster(old, replay=False)
@@ -425,6 +429,7 @@ async def test_a_command_sees_neither_the_context_of_its_caller_nor_that_of_an_e
     assert await node.call(Bank.all) == ["nobody 0.333333"] * 2
 
 
+@pytest.mark.slow
 def test_commands_keep_the_precision_that_the_service_has_started_with():
     with decimal.localcontext(prec=4):
         machine = machine_of(Bank)

@@ -85,6 +85,7 @@ def test_a_start_that_fails_leaves_nothing_open(tmp_path):
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_a_single_node_grows_by_joiners_and_not_by_founders(tmp_path):
     one, two, three = addresses(3)
     alone = Settings(data_dir=tmp_path / "1", listen=one, tick_seconds=0.05)
@@ -130,6 +131,7 @@ def test_a_backup_is_restored_by_the_command_and_begins_a_higher_epoch(tmp_path)
     assert asyncio.run(main(replace(settings, data_dir=tmp_path / "new", epoch=5), 4)) == first + 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("groups", [None, ["service"]])
 def test_tokens_rise_after_a_recovery_that_has_lost_some(tmp_path, groups):
     settings, names = local(tmp_path), iter(range(3))

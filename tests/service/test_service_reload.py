@@ -63,6 +63,7 @@ def test_lifespan_waits_for_the_old_process(settings, caplog):
     assert len(waits(caplog)) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("is_old", "most_seconds"), [(False, 15), (True, 40)])
 def test_a_second_worker_is_refused(settings, is_old, most_seconds):
     async def main():
@@ -76,6 +77,7 @@ def test_a_second_worker_is_refused(settings, is_old, most_seconds):
     run(main())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("edited", "error"), [(OtherCommand, NewerVersionError), (OtherField, ValueError)])
 def test_an_edited_program_is_told_how_to_start_afresh(settings, edited, error):
     async def main():

@@ -95,6 +95,7 @@ def start(settings):
     return asyncio.run(main())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("log", ["segments", "sqlite", "rocksdb"])
 def test_a_directory_keeps_the_id_that_it_has_drawn(tmp_path, log):
     if log == "rocksdb":

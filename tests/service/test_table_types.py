@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 
+@pytest.mark.slow
 def test_mypy_follows_tables_and_finds_mistakes():
     pytest.importorskip("mypy")
     program = Path(__file__).with_name("typed_tables.py")

@@ -171,6 +171,7 @@ def test_a_stored_value_that_does_not_fit_names_its_key(kind, data):
         Codec(kind).decode("a/b", data)
 
 
+@pytest.mark.slow
 def test_pydantic_is_imported_only_by_the_user():
     code = "import sys, pyraft.service as s; s.Table('a', list[s.Item[int]]); assert 'pydantic' not in sys.modules"
     subprocess.run([sys.executable, "-c", code], check=True, timeout=60)

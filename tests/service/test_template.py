@@ -74,6 +74,7 @@ def cluster_ids(cluster):
 # -- founding
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("late", [1, 3])
 @virtual
 async def test_all_wait_for_a_silent_name_and_then_the_first_founds_once(late, caplog):
@@ -92,6 +93,7 @@ async def test_all_wait_for_a_silent_name_and_then_the_first_founds_once(late, c
     assert (entered[0], sorted(entered), len(cluster_ids(cluster))) == (1, [1, 2, 3], 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("listed", [1, 2, 5])
 @virtual
 async def test_a_new_cluster_has_the_newest_level_and_its_tables_work(listed):
@@ -105,6 +107,7 @@ async def test_a_new_cluster_has_the_newest_level_and_its_tables_work(listed):
     assert await cluster[listed].table(prices).get("tea") == 4
 
 
+@pytest.mark.slow
 @virtual
 async def test_nothing_is_served_until_a_majority_of_the_list_votes():
     cluster = Replicas(APP, 5, QUICK)
@@ -165,6 +168,7 @@ async def test_a_probe_in_the_midst_of_the_founding_changes_nothing():
     assert cluster[1].node.machine.cluster.startswith(cluster[1].node.host.cluster_id)
 
 
+@pytest.mark.slow
 @virtual
 async def test_the_founders_volume_is_lost_while_founding():
     cluster = Replicas(APP, 3, QUICK)
@@ -189,6 +193,7 @@ async def test_the_founders_volume_is_lost_while_founding():
     await ready(cluster)
 
 
+@pytest.mark.slow
 @virtual
 async def test_new_cluster_no_forbids_founding_but_not_replacing():
     cluster = await founded()
@@ -230,6 +235,7 @@ async def test_a_wrong_advertised_address_is_named_and_nothing_is_founded():
     await check_waits(cluster[1], "10.0.0.3:9021: the node there advertises 10.0.0.2:9021")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("listed", [1, 3])
 @virtual
 async def test_two_that_advertise_the_first_address_do_not_both_found(listed):
@@ -263,6 +269,7 @@ async def test_a_joiner_does_not_replace_a_member_that_is_connected(caplog):
 # -- replacing
 
 
+@pytest.mark.slow
 @virtual
 async def test_each_is_emptied_as_soon_as_all_are_ready_and_one_twice_running():
     cluster = await founded()
@@ -288,6 +295,7 @@ async def test_a_restart_keeps_the_id_and_a_stop_does_not_leave():
     assert cluster.members() == before
 
 
+@pytest.mark.slow
 @virtual
 async def test_two_are_emptied_while_the_third_is_away_and_then_it_returns():
     cluster = await founded()
@@ -308,6 +316,7 @@ async def test_two_are_emptied_while_the_third_is_away_and_then_it_returns():
     await check_whole(cluster)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cure", ["empty", "successor"])
 @virtual
 async def test_a_replaced_volume_returns(cure):
@@ -366,6 +375,7 @@ async def test_the_old_volume_returns_before_its_successor_has_taken_over():
     await check_whole(cluster)
 
 
+@pytest.mark.slow
 @virtual
 async def test_a_volume_returns_that_was_replaced_before_it_had_a_log():
     cluster = await founded()
@@ -421,6 +431,7 @@ async def test_a_successor_is_emptied_twice_before_it_votes():
 # -- scaling
 
 
+@pytest.mark.slow
 @virtual
 async def test_further_replicas_are_learners_and_can_go_at_once():
     cluster = await founded()
@@ -445,6 +456,7 @@ async def roll(cluster, listed):
         await ready(cluster)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("short", "long"), [(1, 3), (3, 5)])
 @virtual
 async def test_the_list_is_lengthened_and_shortened(short, long):
@@ -461,6 +473,7 @@ async def test_the_list_is_lengthened_and_shortened(short, long):
     await check_whole(cluster)
 
 
+@pytest.mark.slow
 @virtual
 async def test_a_replacement_logs_no_advice_that_does_not_fit(caplog):
     cluster = await founded()
@@ -521,6 +534,7 @@ async def test_a_cluster_of_one_that_serves_stops_when_a_second_one_answers():
     await check_whole(cluster)
 
 
+@pytest.mark.slow
 @virtual
 async def test_a_replica_that_has_joined_under_a_wrong_address_replaces_its_predecessor_once_that_is_corrected():
     cluster = await founded()

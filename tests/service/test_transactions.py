@@ -172,6 +172,7 @@ def test_an_old_program_keeps_fields_also_without_reading():
     on_cluster(test)
 
 
+@pytest.mark.slow
 @either
 def test_a_misfit_does_not_end_a_watch_and_batches_end_with_commits(pick):
     async def test(nodes):
@@ -198,6 +199,7 @@ def test_a_misfit_does_not_end_a_watch_and_batches_end_with_commits(pick):
 # -- conflicts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("others", [0, 30])
 @pytest.mark.parametrize("between", [0, 1500])
 @pytest.mark.parametrize("first", ["key", "absent", "insert", "delete", "update", "empty", "page"])
@@ -231,6 +233,7 @@ def test_each_read_checks_the_earlier_ones(first, others, between):
     on_cluster(test)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["swallowed", "replaced", "gather", "group"])
 def test_a_conflict_counts_whatever_becomes_of_it(way):
     async def test(nodes):
@@ -275,6 +278,7 @@ def test_a_read_that_is_left_behind_does_not_commit_twice():
     on_cluster(test)
 
 
+@pytest.mark.slow
 def test_many_reads_are_cheap_and_log_nothing(monkeypatch):
     async def one_by_one(tx):
         return [await tx.get(numbers, str(n)) for n in range(1000)]
@@ -358,6 +362,7 @@ def test_nothing_that_was_read_holds_in_another_epoch():
 # -- hot keys
 
 
+@pytest.mark.slow
 def test_sixteen_callers_of_two_hot_keys_all_get_their_turns():
     async def test(nodes):
         apps, waits = [nodes[1].node, nodes[2].node, nodes.client(), nodes.client()], []
@@ -377,6 +382,7 @@ def test_sixteen_callers_of_two_hot_keys_all_get_their_turns():
     on_cluster(test)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("quick", ["adds", "sets"])
 @pytest.mark.parametrize("slow", ["key", "range", "keys"])
 def test_a_slow_transaction_does_not_starve(quick, slow):
@@ -403,6 +409,7 @@ def test_a_slow_transaction_does_not_starve(quick, slow):
     on_cluster(test)
 
 
+@pytest.mark.slow
 def test_contention_ends_at_the_time_limit_and_leaves_nothing():
     async def test(nodes):
         async def work(tx):
@@ -485,6 +492,7 @@ def test_mistakes_are_explained():
     on_cluster(test)
 
 
+@pytest.mark.slow
 @either
 def test_limits_are_refused_before_the_log(pick, monkeypatch):
     async def large(tx, size):
@@ -582,6 +590,7 @@ def test_level_1_names_the_way_out(pick, monkeypatch):
     on_cluster(test)
 
 
+@pytest.mark.slow
 @either
 @pytest.mark.parametrize("function", [add, fill])
 def test_a_call_waits_for_the_last_founder(pick, function):
@@ -598,6 +607,7 @@ def test_a_call_waits_for_the_last_founder(pick, function):
     run(main())
 
 
+@pytest.mark.slow
 async def test_that_a_page_has_more_is_part_of_what_was_read(raft_cluster):
     nodes, doctors = await raft_cluster(Service()), Table("doctors/", int)
     for name in "ab":

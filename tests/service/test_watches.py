@@ -332,6 +332,7 @@ def test_slow_reads_of_a_client_leave_the_leader_its_turns(monkeypatch):
 # -- locks and turns
 
 
+@pytest.mark.slow
 @either
 def test_those_who_wait_for_a_lock_or_turn_do_not_poll_and_get_it_at_once(pick, monkeypatch):
     looks = count_calls(monkeypatch, PartsState, "_place")
@@ -384,6 +385,7 @@ def test_closing_interrupts_holders_and_waiters_and_frees_their_locks(is_node):
     on_cluster(test)
 
 
+@pytest.mark.slow
 def test_closing_is_bounded_and_releases_no_lock_whose_block_goes_on():
     async def test(nodes):
         client = nodes.client()

@@ -18,6 +18,7 @@ from pyraft.processes import free_ports
 ROOT = Path(__file__).parents[2]
 
 
+@pytest.mark.slow
 def test_ctl_changes_the_map_and_the_keys(tmp_path: Path, capsysbinary: pytest.CaptureFixture[bytes]) -> None:
     key, other = (one.decode() for one in KEYS[:2])
 

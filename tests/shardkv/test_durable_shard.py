@@ -69,6 +69,7 @@ def draw(random, shard):
     return Order(step, slot, view.epoch + (step in (Step.PREPARE, Step.FREEZE)), data)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_it_does_what_a_shard_in_memory_does_through_restarts_and_snapshots(open_shard, seed, monkeypatch):
     monkeypatch.setattr(table, "_CACHE_BYTES", 1000)

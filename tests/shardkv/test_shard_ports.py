@@ -62,6 +62,7 @@ async def is_served(port, credentials=None):
     return False
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_secured", [False, True])
 def test_beside_tls_the_grpc_port_is_secured_or_told(tmp_path, caplog, capsys, monkeypatch, is_secured):
     monkeypatch.setattr(serve, "tune_garbage_collector", lambda: None)
@@ -242,6 +243,7 @@ def test_a_step_needs_its_move_in_the_map(group, order, error):
         check_order(found, group, order.encode())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_tls", [False, True])
 def test_a_client_cannot_drop_a_slot_but_can_move_it(tmp_path, has_tls):
     authority = trustme.CA()

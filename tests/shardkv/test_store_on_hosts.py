@@ -238,6 +238,7 @@ def test_a_group_begins_with_a_node_that_is_in_no_other(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_client_has_all_operations(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with store(tmp_path, 1) as (_, routes):
@@ -258,6 +259,7 @@ def test_a_client_has_all_operations(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["node 9 nonsense 127.0.0.1:2", "node 9 127.0.0.1:1 nonsense 2", "carried 9"])
 def test_a_command_that_would_end_every_node_does_not_reach_the_map(tmp_path: Path, command: str) -> None:
     async def scenario() -> None:
@@ -332,6 +334,7 @@ def test_the_only_member_with_another_state_directory_says_so_and_loses_nothing(
     run(scenario())
 
 
+@pytest.mark.slow
 def test_only_a_leader_refuses_writes_for_lack_of_space(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with store(tmp_path, 2) as (nodes, routes):

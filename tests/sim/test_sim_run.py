@@ -161,6 +161,7 @@ def test_an_exception_that_escapes_is_a_violation(monkeypatch: pytest.MonkeyPatc
     assert str(run(3).violation) == "S24: OSError escaped: no space"
 
 
+@pytest.mark.slow
 def test_the_command_counts(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["sim", "--seed", "3", "--runs", "2"]) == 0
     last = capsys.readouterr().out.splitlines()[-1]

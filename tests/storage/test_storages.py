@@ -121,6 +121,7 @@ def test_a_log_store_that_loses_data_is_refused_by_the_law_that_it_breaks(store:
 # -- what the core reads
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("make", [SavedMemory, lambda: SqliteStorage(Path(":memory:"))], ids=["memory", "sqlite"])
 def test_our_storages_give_the_core_what_was_written(make: Callable[[], WrittenStorage]) -> None:
     made = []
@@ -208,6 +209,7 @@ def test_a_function_that_opens_no_store_is_told_so(
     assert capsys.readouterr().err.startswith(problem)
 
 
+@pytest.mark.slow
 def test_a_function_written_in_c_is_tried() -> None:
     with pytest.raises(TypeError, match="expected dict to return a LogStore, got dict, which has no close"):
         try_function(dict, LogStore)

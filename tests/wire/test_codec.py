@@ -48,6 +48,7 @@ each_kind = pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.name)
 KIND_OF: Final = {kind.name: kind for kind in KINDS}
 
 
+@pytest.mark.slow
 @each_kind
 @given(data=st.data())
 def test_values_survive_the_wire_and_protobuf_reads_and_writes_the_same_bytes(kind: Kind, data: st.DataObject) -> None:
@@ -59,6 +60,7 @@ def test_values_survive_the_wire_and_protobuf_reads_and_writes_the_same_bytes(ki
     assert pb.SerializeToString(deterministic=True) == encoded
 
 
+@pytest.mark.slow
 @each_kind
 @given(data=st.data())
 def test_objects_of_protobuf_are_read_whatever_is_set_and_written_without_zeros(
@@ -262,6 +264,7 @@ def test_cut_short_at_every_byte(kind: Kind, data: st.DataObject) -> None:
         agree(kind, encoded[:size])
 
 
+@pytest.mark.slow
 @each_kind
 @given(data=st.data())
 def test_unknown_fields_and_groups_anywhere_are_skipped(kind: Kind, data: st.DataObject) -> None:
@@ -281,6 +284,7 @@ def test_two_encodings_in_a_row_are_merged_as_protobuf_does(kind: Kind, data: st
     assert kind.decode(encoded) == kind.value_of(kind.pb.FromString(encoded))
 
 
+@pytest.mark.slow
 @each_kind
 @given(data=st.data())
 def test_corrupted_bytes(kind: Kind, data: st.DataObject) -> None:

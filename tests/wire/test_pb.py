@@ -36,6 +36,7 @@ def test_values_become_objects_and_come_back(kind: Kind, data: st.DataObject) ->
     assert type(pb) is kind.pb
 
 
+@pytest.mark.slow
 @each_kind
 @given(data=st.data())
 def test_objects_become_values(kind: Kind, data: st.DataObject) -> None:
@@ -115,6 +116,7 @@ def test_a_schema_of_ones_own_embeds_raft_messages() -> None:
     assert from_pb(envelope_class.FromString(sent).message) == message
 
 
+@pytest.mark.slow
 def test_only_this_module_imports_protobuf() -> None:
     program = "import sys, raftpb; sys.exit(any(name.startswith('google.protobuf') for name in sys.modules))"
     assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0

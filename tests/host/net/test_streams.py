@@ -219,6 +219,7 @@ def test_what_is_no_streams_is_refused_before_anything_is_opened(tmp_path):
     assert not (tmp_path / "data").exists()
 
 
+@pytest.mark.slow
 def test_a_stream_that_fails_with_its_library_s_own_error_is_opened_again(folder):
     class Nothing:
         def apply(self, requests):
