@@ -3,49 +3,63 @@
 Each release is taken from git history. Its API is what its packages export, what its manual imports, the modules that
 its page `INDEX` lists, and its commands with their flags. If it has no such page, every import path that its manual
 names counts. griffe compares the signatures. A deprecated alias counts if it is there when the code runs. The only
-breaks allowed are those in the first column of a table in docs/upgrading.md, below the heading `EXCUSING`;
-after the first release, only changed defaults.
+breaks allowed are those in `EXCUSES`, which earlier releases have shipped. That list only shrinks.
 """
 
 from __future__ import annotations
 
 import argparse
+import gc
 import importlib
 import json
 import re
 import subprocess
 import sys
-import tempfile
 import warnings
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import griffe
+from released_code import FIRST, RELEASES, ROOT, SECOND, THIRD, unpack
 
-ROOT = Path(__file__).parents[2]
-RELEASES = ("ae89cbd", "1069777", "bcd9ed3")
 LIBRARY = ("raftpb", "pyraft", "rafttest")
 PACKAGES = (*LIBRARY, "examples")
-EXCUSING = "Calls that changed"
 INDEX = "docs/api/index.md"
+
+Break = tuple[str, str]
+"""What is broken, as its import path or command, and the kind of break."""
+
+_DEFAULT = "parameter default was changed"
+_DEFAULTS_OF_THE_HOST = {
+    ("examples.raftexample.settings.Settings(log)", _DEFAULT),
+    ("examples.raftexample.settings.Settings(snapshot_count)", _DEFAULT),
+    ("pyraft.host.GroupOptions(snapshot_bytes)", _DEFAULT),
+    ("pyraft.host.GroupOptions(snapshot_entries)", _DEFAULT),
+    ("pyraft.host.HostOptions(log)", _DEFAULT),
+}
+EXCUSES: dict[str, set[Break]] = {
+    FIRST: {
+        ("pyraft.Config(max_inflight_bytes)", _DEFAULT),
+        ("rafttest.record.Input(answers)", "positional parameter was moved"),
+        ("rafttest.record.Input(arguments)", "parameter was added as required"),
+        ("rafttest.record.Input(output)", "positional parameter was moved"),
+        ("rafttest.record.Input(run)", "parameter was removed"),
+        ("rafttest.record.Input.run", "public object points to a different kind of object"),
+    },
+    SECOND: _DEFAULTS_OF_THE_HOST,
+    THIRD: {
+        *_DEFAULTS_OF_THE_HOST,
+        ("pyraft.host.backup.restore(log)", _DEFAULT),
+        ("pyraft.service.Settings(log)", _DEFAULT),
+    },
+}
+"""Where two releases differ, the later one holds. Never add to this: keep the old call working instead."""
 
 _PATH = rf"(?:{'|'.join(PACKAGES)})(?:\.[A-Za-z_]\w*)*"
 _IMPORT = re.compile(rf"from ({_PATH}) import (\([^)]*\)|[\w, ]+)")
 _NAMED = re.compile(rf"(?:`|^::: |^import )({_PATH})(?=[`(\s])", re.MULTILINE)
 _WHOLE = re.compile(rf"^\s*import ({_PATH})", re.MULTILINE)
 _COMMAND = re.compile(rf"-m ({_PATH})((?: \[?[a-z][a-z-]*\b(?![/.]))?)")
-
-
-def export(commit: str, to: Path) -> Path:
-    """Write the packages and the manual of a commit into a folder."""
-    command = ["git", "archive", commit, *PACKAGES, "README.md", "docs"]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
-    if done.returncode:
-        raise LookupError(
-            f"release {commit} is not in this checkout's history; a shallow clone needs `git fetch --unshallow`"
-        )
-    subprocess.run(["tar", "-x"], cwd=to, input=done.stdout, check=True)
-    return to
 
 
 def manual(tree: Path) -> str:
@@ -146,10 +160,8 @@ def _is_exported(modules: griffe.ModulesCollection, path: str) -> bool:
     return name in (getattr(find(modules, module), "exports", None) or ())
 
 
-def api_breaks(
-    old: griffe.ModulesCollection, new: griffe.ModulesCollection, named: set[str]
-) -> Iterator[tuple[str, str]]:
-    """What is broken, as its import path and the kind of break."""
+def api_breaks(old: griffe.ModulesCollection, new: griffe.ModulesCollection, named: set[str]) -> Iterator[Break]:
+    """The classes, functions, parameters and values that are gone or changed."""
     for path in public_paths(old, named):
         before, now = find(old, path), find(new, path)
         if _is_exported(old, path) and not _is_exported(new, path):
@@ -185,18 +197,30 @@ def _is_parameter(value: object) -> bool:
 
 def _flags(tree: Path, commands: dict[str, list[str]]) -> dict[str, list[str]]:
     script = Path(__file__).with_name("flags.py")
-    said = subprocess.check_output([sys.executable, "-B", script], cwd=tree, input=json.dumps(commands), text=True)
+    said = subprocess.check_output([sys.executable, script], cwd=tree, input=json.dumps(commands), text=True)
     return json.loads(said)
 
 
-def command_breaks(old: Path, new: Path) -> Iterator[tuple[str, str]]:
-    """The commands, flags and choices that are gone."""
-    mains = [path for package in PACKAGES for path in (old / package).rglob("__main__.py")]
-    text = "\n".join([manual(old), *(path.read_text() for path in mains)])
+def commands_of(tree: Path) -> dict[str, list[str]]:
+    """The commands of a release, each with its flags and choices."""
+    mains = [path for package in PACKAGES for path in (tree / package).rglob("__main__.py")]
+    text = "\n".join([manual(tree), *(path.read_text() for path in mains)])
     named = {module + word.replace("[", "") for module, word in _COMMAND.findall(text)}
-    named |= {".".join(path.parent.relative_to(old).parts) for path in mains}
-    before = _flags(old, {command: [] for command in sorted(named)})
-    now = _flags(new, before)
+    named |= {".".join(path.parent.relative_to(tree).parts) for path in mains}
+    return _flags(tree, {command: [] for command in sorted(named)})
+
+
+def still_there(tree: Path, released: Iterable[dict[str, list[str]]]) -> dict[str, list[str]]:
+    """The flags and choices that `tree` has for the commands of all releases."""
+    together: dict[str, list[str]] = {}
+    for commands in released:
+        for command, flags in commands.items():
+            together.setdefault(command, []).extend(flags)
+    return _flags(tree, together)
+
+
+def command_breaks(before: dict[str, list[str]], now: dict[str, list[str]]) -> Iterator[Break]:
+    """The commands, flags and choices that are gone."""
     for command, flags in before.items():
         if command not in now:
             yield command, "command removed"
@@ -204,14 +228,12 @@ def command_breaks(old: Path, new: Path) -> Iterator[tuple[str, str]]:
             yield from ((f"{command} {flag}", "flag removed") for flag in flags if flag not in now[command])
 
 
-def excused(tree: Path) -> set[str]:
-    """What docs/upgrading.md lists as changed."""
-    found = set()
-    for section in re.split(r"^#+ ", (tree / "docs/upgrading.md").read_text(), flags=re.MULTILINE):
-        if section.startswith(EXCUSING):
-            for cell in re.findall(r"^\|([^|]*)\|", section, re.MULTILINE):
-                found |= set(re.findall(r"`([^`]+)`", cell))
-    return found
+def complaints(release: str, found: set[Break]) -> list[str]:
+    """A line for each break without an excuse, and for each excuse without a break."""
+    excuses = EXCUSES.get(release, set())
+    breaks = [f"{release}: {place}: {kind}" for place, kind in sorted(found - excuses)]
+    needless = [f"{release}: {place}: needs no excuse; take it out of EXCUSES" for place, _ in sorted(excuses - found)]
+    return breaks + needless
 
 
 def main() -> int:
@@ -219,21 +241,18 @@ def main() -> int:
     parser.add_argument("--tree", type=Path, default=ROOT, help="the code to check; default: this checkout")
     tree = parser.parse_args().tree.resolve()
     sys.path.insert(0, str(tree))
-    new, entries, failed = load(tree), excused(tree), False
-    for release in RELEASES:
-        with tempfile.TemporaryDirectory() as folder:
-            try:
-                old = export(release, Path(folder))
-            except LookupError as error:
-                sys.exit(str(error))
-            found = {*api_breaks(load(old), new, promised(old)), *command_breaks(old, tree)}
-        # Where the first two releases differ the second holds, so of a later one only a default can be excused.
-        excusable = {one for one in found if release == RELEASES[0] or one[1] == "parameter default was changed"}
-        breaks = sorted(found - {one for one in excusable if one[0] in entries})
-        for place, kind in breaks:
-            print(f"{release}: {place}: {kind}")
-        print(f"{release}: {len(breaks)} breaks; {len(found) - len(breaks)} more are in docs/upgrading.md", flush=True)
-        failed = failed or bool(breaks)
+    gc.disable()  # griffe builds millions of objects that all stay in use
+    try:
+        trees = {release: unpack(release) for release in RELEASES}
+    except LookupError as error:
+        sys.exit(str(error))
+    commands = {release: commands_of(old) for release, old in trees.items()}
+    new, new_commands, failed = load(tree), still_there(tree, commands.values()), False
+    for release, old in trees.items():
+        found = {*api_breaks(load(old), new, promised(old)), *command_breaks(commands[release], new_commands)}
+        lines = complaints(release, found)
+        print(*lines, f"{release}: {len(lines)} complaints", sep="\n", flush=True)
+        failed = failed or bool(lines)
     return int(failed)
 
 

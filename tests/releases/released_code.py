@@ -1,8 +1,6 @@
 """The code of the releases, taken from the history of git, and processes that run it."""
 
-import atexit
 import os
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -14,13 +12,38 @@ import pytest
 FIRST = "ae89cbd"
 SECOND = "1069777"
 THIRD = "bcd9ed3"
+FOURTH = "ca95568"
+RELEASES = (FIRST, SECOND, THIRD, FOURTH)
 TODAY = "today"
 
 ROOT = Path(__file__).parents[2]
 REPOSITORY = Path(os.environ.get("PYRAFT_REPOSITORY", ROOT))
 """A copy of the tests has no history; the variable names a checkout that has."""
 
-_PACKAGES = ("raftpb", "pyraft", "rafttest", "examples")
+_PATHS = ("raftpb", "pyraft", "rafttest", "examples", "README.md", "docs")
+_UNPACKED = ROOT.resolve() / ".pytest_cache" / "releases"
+"""A commit never changes, so all processes and later runs share its files and their bytecode."""
+
+
+def unpack(release):
+    """Return the folder with the packages and the manual of a release. Raises LookupError without its history."""
+    folder = _UNPACKED / release
+    if folder.exists():
+        return folder
+    archive = subprocess.run(["git", "archive", release, *_PATHS], cwd=REPOSITORY, capture_output=True, check=False)
+    if archive.returncode != 0:
+        raise LookupError(f"needs commit {release}; run `git fetch --unshallow`: {archive.stderr.decode().strip()}")
+    _UNPACKED.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=_UNPACKED) as temporary:
+        unfinished = Path(temporary, release)
+        unfinished.mkdir()
+        subprocess.run(["tar", "-x"], cwd=unfinished, input=archive.stdout, check=True)
+        try:
+            unfinished.rename(folder)
+        except OSError:
+            if not folder.exists():  # otherwise another process was faster
+                raise
+    return folder
 
 
 @cache
@@ -30,13 +53,11 @@ def source_of(version):
         return ROOT
     if not (REPOSITORY / ".git").exists():
         pytest.skip("needs the history of git")
-    archive = subprocess.run(["git", "archive", version, *_PACKAGES], cwd=REPOSITORY, capture_output=True, check=False)
-    if archive.returncode != 0:
+    try:
+        folder = unpack(version)
+    except LookupError as error:
         give_up = pytest.fail if os.environ.get("CI") == "true" else pytest.skip
-        give_up(f"needs commit {version}; run `git fetch --unshallow`: {archive.stderr.decode().strip()}")
-    folder = Path(tempfile.mkdtemp(prefix=f"pyraft-{version}-")).resolve()
-    atexit.register(shutil.rmtree, folder, ignore_errors=True)
-    subprocess.run(["tar", "-x"], cwd=folder, input=archive.stdout, check=True)
+        give_up(str(error))
     code = "import examples, pyraft, raftpb; print(examples.__file__, pyraft.__file__, raftpb.__file__, sep='\\n')"
     found = subprocess.check_output([sys.executable, "-c", code], cwd=folder, env=_environment(folder), text=True)
     assert all(Path(line).is_relative_to(folder) for line in found.splitlines()), f"not the release: {found}"

@@ -10,7 +10,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from released_code import FIRST, REPOSITORY, ROOT, SECOND, THIRD, source_of
+from api import EXCUSES, complaints
+from released_code import FIRST, FOURTH, RELEASES, REPOSITORY, ROOT, SECOND, THIRD, source_of
 
 PAGE = (ROOT / "docs/api/index.md").read_text()
 ROWS = [
@@ -71,6 +72,26 @@ def test_the_examples_import_public_names_alone():
     assert not is_public("pyraft.host.backup", "table_replacing")
 
 
+def test_the_excuses_do_not_grow_and_the_manual_names_each():
+    most = {FIRST: 6, SECOND: 5, THIRD: 7}
+    assert [release for release, excuses in EXCUSES.items() if len(excuses) > most.get(release, 0)] == []
+    notes = (ROOT / "docs/upgrading.md").read_text()
+    assert [place for excuses in EXCUSES.values() for place, _ in excuses if f"`{place}`" not in notes] == []
+
+
+def test_an_excuse_counts_for_one_release_and_one_kind_of_break():
+    place, kind = "pyraft.host.HostOptions(log)", "parameter default was changed"
+    assert complaints(THIRD, EXCUSES[THIRD]) == []
+    assert complaints(FOURTH, {(place, kind)}) == [f"{FOURTH}: {place}: {kind}"]
+    assert complaints(THIRD, {*EXCUSES[THIRD], (place, "removed")}) == [f"{THIRD}: {place}: removed"]
+
+
+def test_an_excuse_that_is_not_needed_is_reported():
+    mended = ("pyraft.Config(max_inflight_bytes)", "parameter default was changed")
+    (said,) = complaints(FIRST, EXCUSES[FIRST] - {mended})
+    assert said.startswith(f"{FIRST}: pyraft.Config(max_inflight_bytes): needs no excuse")
+
+
 PLANTED = [
     ("pyraft/__init__.py", "_deprecated.install()", "", f"{FIRST}: pyraft.Config(hold_vote_requests): parameter"),
     ("pyraft/rawnode.py", "def forget_leader(", "def forget(", f"{SECOND}: pyraft.RawNode.forget_leader: public"),
@@ -87,7 +108,15 @@ PLANTED = [
     ),
     ("pyraft/processes.py", "def resume(", "def go_on(", f"{THIRD}: pyraft.processes.Supervisor.resume: public"),
     ("pyraft/admin/commands.py", '"--stale"', '"--old"', f"{THIRD}: pyraft backup --stale: flag removed"),
-    ("docs/upgrading.md", "`pyraft.Config(max_inflight_bytes)`", "", f"{FIRST}: pyraft.Config(max_inflight_bytes)"),
+    ("pyraft/io/transport.py", "def wake(", "def rouse(", f"{FOURTH}: pyraft.io.Transport.wake: public"),
+    ("pyraft/io/storage.py", "every: int = 10_000", "every: int = 9", f"{FOURTH}: pyraft.io.SqliteStorage.needs_snap"),
+    ("pyraft/admin/commands.py", '"--stale"', '"--old"', f"{FOURTH}: pyraft backup --stale: flag removed"),
+    (
+        "pyraft/config.py",
+        "max_inflight_bytes: int | None = None",
+        "max_inflight_bytes: int | None = 0",
+        f"{FIRST}: pyraft.Config(max_inflight_bytes): needs no excuse",
+    ),
 ]
 
 
@@ -100,12 +129,15 @@ def test_the_check_names_each_planted_break(tmp_path):
         pytest.skip("needs the source")
     for folder in (*LIBRARY, "examples", "docs"):
         shutil.copytree(ROOT / folder, tmp_path / folder, ignore=shutil.ignore_patterns("*.so", "*.png"))
-    for name, old, new, _ in PLANTED:
+    for name, old, new in {planted[:3] for planted in PLANTED}:
         text = (tmp_path / name).read_text()
         assert old in text, name
         (tmp_path / name).write_text(text.replace(old, new))
+    with (tmp_path / "docs/upgrading.md").open("a") as notes:
+        notes.write("\n### Calls that changed\n\n| call | now |\n|---|---|\n| `pyraft.Config(election_tick)` | 20 |\n")
     command = [sys.executable, Path(__file__).with_name("api.py"), "--tree", tmp_path]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 1
     assert [said for *_, said in PLANTED if said not in done.stdout] == [], done.stdout + done.stderr
+    assert all(f"{release}: pyraft.Config(election_tick)" in done.stdout for release in RELEASES), "despite the notes"
     assert "rafttest.record" not in done.stdout
