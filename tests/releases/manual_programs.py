@@ -1,0 +1,217 @@
+"""What a reader does with each block of code in the manuals of the releases.
+
+A block is named by its release, its page and its place among the page's blocks of Python. One that several manuals
+have is listed for the newest. test_manuals.py checks that none is left out.
+"""
+
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from manuals import blocks_of
+from released_code import FIRST, FOURTH, SECOND, THIRD
+
+
+@dataclass
+class Code:
+    release: str
+    page: str
+    numbers: tuple[int, ...] | None = None
+    """None stands for all blocks of the page."""
+
+    def blocks(self):
+        blocks = blocks_of(self.release, self.page)
+        return blocks if self.numbers is None else [blocks[number] for number in self.numbers]
+
+    def __str__(self):
+        return "-".join(map(str, (self.release, Path(self.page).stem, *(self.numbers or ()))))
+
+
+@dataclass
+class Program(Code):
+    """Blocks that run one after the other in one process, between what the page takes for given and a check."""
+
+    before: str = ""
+    after: str = ""
+    follows: Code | None = None
+    """Blocks of another page that come first."""
+    saved: dict[str, int] = field(default_factory=dict)
+    """Blocks of the page that are saved as modules."""
+    prints: str | None = None
+    clock: str = "virtual"
+
+
+_WORDS = "{1: ['hello'], 2: ['hello'], 3: ['hello']}\n"
+_HOST = """
+import contextlib
+from pyraft.host import Host, HostOptions, NotServedError
+from pyraft.host.backup import save_all
+options = HostOptions(cluster="shop", node=1, founders={1: "127.0.0.1:9021"}, data_dir="data-1")
+"""
+_USERNAMES = Code(FOURTH, "docs/host.md", (0, 1))
+_WHOLE_HOST = Code(FOURTH, "docs/host.md")
+_SERVICE = "from pyraft.service import Service\napp = Service()\nawait app.start()"
+_STOP = "await app.stop()"
+_LOOP = (Path(__file__).parent / "programs" / "around_the_loop.py").read_text()
+_LOOP += "from pyraft import *\nfrom raftpb import *"
+_COMPACT = """
+snapshot_and_compact(node, log, conf_states[-1], b"state", spare=0)
+print(applied[0], served[0].context, conf_states[-1].voters, log.snapshot().data, log.first_index() > 4)
+"""
+_CONFIG = """
+from pyraft import Config, MemoryStorage
+config = Config(id=2, storage=MemoryStorage())
+"""
+_RECORDING = f"""{_CONFIG}
+from pathlib import Path
+from rafttest.record import RecordingNode
+node = RecordingNode(config, Path("recording"))
+node.tick()
+node.close()
+next(Path("recording").glob("*.rec")).rename("recording/node-2-00000008.rec")
+"""
+_WEB = """
+from fastapi.testclient import TestClient
+import shop, web
+with TestClient(shop.api) as node:
+    worker = web.web.test_client()
+    assert node.post("/import").json() < int(worker.post("/import").text)
+"""
+_WEB_OF_0_4 = f"""{_WEB}
+    print(node.put("/orders/a/tea").json(), worker.put("/orders/b/tea").json, worker.get("/").json["products/tea"])
+"""
+_WEB_OF_0_3 = f"""{_WEB}
+    node.put("/settings/colour?value=green").raise_for_status()
+    print(worker.post("/orders/tea").text, (shown := worker.get("/").json)["orders"], shown["keys"]["settings/colour"])
+"""
+_PRICE = """
+async with Service(Shop) as app:
+    await app.call(Shop.price, "tea", 3)
+    print(await app.version())
+"""
+_ADAPT = """
+class Old:
+    def apply(self, index, data): return len(data)
+    def snapshot(self): return bytes
+    def restore(self, data): pass
+async with await Host.open(options) as host:
+    print(await (await host.open_group("old", Adapter(Old(), lambda result: b"%d" % result))).propose(b"four"))
+"""
+
+PROGRAMS = [
+    Program(FOURTH, "README.md", (0,), prints=_WORDS),
+    Program(FOURTH, "docs/admin.md", (0,), before=_HOST),
+    Program(
+        FOURTH,
+        "docs/guide/fastapi.md",
+        (),
+        after=_WEB_OF_0_4,
+        saved={"data.py": 0, "shop.py": 1, "web.py": 2},
+        prints="{'item': 'tea', 'number': 1} {'item': 'tea', 'number': 2} {'sold': 2}\n",
+    ),
+    Program(FOURTH, "docs/guide/from-braft.md"),
+    Program(FOURTH, "docs/guide/from-eraft.md"),
+    Program(FOURTH, "docs/guide/from-etcd.md"),
+    Program(FOURTH, "docs/guide/from-floyd.md"),
+    Program(FOURTH, "docs/guide/from-jraft.md"),
+    Program(
+        FOURTH,
+        "docs/guide/own-loop.md",
+        (1,),
+        before="from pyraft import Config, MemoryStorage, Peer\nME, log = 1, MemoryStorage()",
+        after="print(len((await node.ready()).entries))\nawait node.stop()",
+        prints="3\n",
+    ),
+    Program(FOURTH, "docs/guide/state.md"),
+    Program(FOURTH, "docs/host-simulator.md"),
+    Program(FOURTH, "docs/logs.md"),
+    Program(FOURTH, "docs/members.md", follows=_WHOLE_HOST),
+    Program(FOURTH, "docs/operating.md", (1, 4, 2), before=_HOST, follows=_USERNAMES),
+    Program(
+        FOURTH, "docs/ready.md", (0, 1), _LOOP, after=_COMPACT, prints="b'hello' b'read' (1, 2, 3) b'state' True\n"
+    ),
+    Program(FOURTH, "docs/ready.md", (2,), prints="[['hello'], ['hello'], ['hello']]\n"),
+    Program(FOURTH, "docs/recording.md", (0,), before=_CONFIG, after="node.close()"),
+    Program(FOURTH, "docs/recording.md", (1,), before=_RECORDING),
+    Program(FOURTH, "docs/secret.md"),
+    Program(FOURTH, "docs/service-parts.md", before=_SERVICE, after=_STOP, clock="real"),
+    Program(
+        FOURTH,
+        "docs/service.md",
+        (2,),
+        before="from pyraft.service import Service, State, command, migration",
+        after=_PRICE,
+        prints="2\n",
+        clock="real",
+    ),
+    Program(FOURTH, "docs/simulator.md"),
+    Program(FOURTH, "docs/storage.md"),
+    Program(FOURTH, "docs/streams.md", (0,), before=_HOST, after="await host.close()", clock="real"),
+    Program(
+        FOURTH,
+        "docs/tables.md",
+        before=_SERVICE,
+        after=f"print(dict(copy))\n{_STOP}",
+        prints="{'tea': 12}\n",
+        clock="real",
+    ),
+    Program(FOURTH, "docs/testing.md"),
+    Program(FOURTH, "docs/threads.md", follows=_WHOLE_HOST),
+    Program(FOURTH, "docs/traces.md", after="test_election()"),
+    Program(FOURTH, "docs/transport.md"),
+    Program(FOURTH, "docs/upgrading.md", before=_HOST, after=_ADAPT, prints="b'4'\n"),
+    Program(THIRD, "README.md", (0,), prints=_WORDS),
+    Program(
+        THIRD,
+        "docs/guide/fastapi.md",
+        (),
+        after=_WEB_OF_0_3,
+        saved={"shop.py": 0, "web.py": 1},
+        prints="1 ['tea'] green\n",
+    ),
+    Program(THIRD, "docs/guide/from-braft.md"),
+    Program(THIRD, "docs/guide/from-etcd.md"),
+    Program(THIRD, "docs/guide/from-floyd.md"),
+    Program(THIRD, "docs/guide/from-jraft.md"),
+    Program(THIRD, "docs/guide/state.md"),
+    Program(THIRD, "docs/host.md"),
+    Program(THIRD, "docs/storage.md"),
+    Program(THIRD, "docs/streams.md", (0,), before=_HOST, after="await host.close()", clock="real"),
+    Program(SECOND, "docs/guide/from-eraft.md"),
+    Program(FIRST, "docs/recording.md", (1,), before=_RECORDING),
+    Program(FIRST, "docs/testing.md", (1,)),
+]
+
+# Programs of several processes, each kind with a test of its own.
+COUNTERS = [Code(THIRD, "README.md", (1,)), Code(SECOND, "README.md", (0,))]
+BACKUPS = [Code(release, "docs/guide/backup.md") for release in (FOURTH, THIRD, SECOND)]
+FIRST_SERVICE = Code(FOURTH, "docs/guide/first-service.md")
+OWN_LOOP = Code(FOURTH, "docs/guide/own-loop.md", (0,))
+WORKER = Code(FOURTH, "README.md", (1,))
+SHOP = Code(FOURTH, "docs/service.md", (1,))
+CLIENTS_OF_THE_SHOP = [Code(FOURTH, "docs/service.md", (0,)), Code(THIRD, "docs/service.md", (1,))]
+TESTS_OF_STORAGES = [Code(FOURTH, "docs/storage.md", (1,)), *(Code(THIRD, "docs/storage.md", (one,)) for one in (0, 1))]
+TEST_OF_THE_SHOP = Code(FOURTH, "docs/service.md", (3,))
+WITH_OWN_TESTS = [*COUNTERS, *BACKUPS, FIRST_SERVICE, OWN_LOOP, WORKER, SHOP, *CLIENTS_OF_THE_SHOP, TEST_OF_THE_SHOP]
+
+
+@dataclass
+class Fragment(Code):
+    """Blocks that cannot run by themselves: they need other machines or the reader's code, or never end."""
+
+    own: str = ""
+    """The names that stand for something of the reader's."""
+
+
+FRAGMENTS = [
+    Fragment(FOURTH, "docs/admin.md", (1,), own="token"),
+    Fragment(FOURTH, "docs/operating.md", (0, 3)),
+    Fragment(
+        FOURTH,
+        "docs/streams.md",
+        (1, 2),
+        own="protocol_factory websocket_read websocket_write MyStreams certificate_of",
+    ),
+    Fragment(THIRD, "docs/guide/fastapi.md", (2,)),
+    Fragment(THIRD, "docs/ready.md", (2,), own="change"),
+    Fragment(FIRST, "README.md", own="send apply"),
+]

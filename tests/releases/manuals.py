@@ -1,0 +1,81 @@
+"""The code in the manuals of the releases, and a reader who types it into an empty folder."""
+
+import ast
+import os
+import re
+import subprocess
+import sys
+import textwrap
+from contextlib import ExitStack
+from pathlib import Path
+
+from released_code import ROOT, source_of
+
+from pyraft.processes import free_ports
+
+SECONDS = 120
+RUNNER = Path(__file__).parent / "programs" / "awaiting.py"
+
+_BLOCK = re.compile(r"^ *```py(?:thon)?\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
+_TENS = ("710", "800", "802", "810", "900", "902", "912")
+"""The ports of the manuals, without their last digit, which is often computed from a node's id."""
+_PORT = re.compile(rf"\b(?:{'|'.join(_TENS)}|910)(?=\d\b|\{{)")
+
+
+def text_of(release, page):
+    return (source_of(release) / page).read_text()
+
+
+def blocks_of(release, page):
+    return [textwrap.dedent(block) for block in _BLOCK.findall(text_of(release, page))]
+
+
+def pages_of(release):
+    tree = source_of(release)
+    return ["README.md", *(path.relative_to(tree).as_posix() for path in sorted((tree / "docs").rglob("*.md")))]
+
+
+def essence(code):
+    """Return what is equal for two blocks that differ only in comments and layout."""
+    return ast.dump(ast.parse(code))
+
+
+class Reader(ExitStack):
+    """Runs Python in a folder outside the checkout, so it imports the pyraft that is installed."""
+
+    def __init__(self, folder):
+        super().__init__()
+        self.folder = folder
+        first = -(-free_ports(10 * len(_TENS) + 10)[0] // 10)
+        self._tens = {tens: str(first + place) for place, tens in enumerate(_TENS)}
+        self._tens["910"] = self._tens[
+            "802"
+        ]  # the tutorial's first node serves clients where the others' only one does
+        self._environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
+        for name, port in (("LISTEN", 9021), ("CLIENT_LISTEN", 8021), ("ADDRESSES", 8021)):  # in place of the defaults
+            self._environment[f"PYRAFT_{name}"] = self.here(f"127.0.0.1:{port}")
+
+    def here(self, text):
+        """Return the text with this machine for every host, free ports, and no absolute path."""
+        text = re.sub(r"\b10\.0\.0\.\d\b", "127.0.0.1", text).replace("/var/lib/app/", "")
+        return _PORT.sub(lambda found: self._tens[found[0]], text)
+
+    def save(self, name, text):
+        (self.folder / name).write_text(self.here(text))
+        if re.search(r"^from examples\b", text, re.MULTILINE):  # never installed: the manuals say to use the checkout's
+            (self.folder / "examples").symlink_to(ROOT / "examples")
+
+    def start(self, *arguments):
+        """Start Python; it is killed when the reader ends. What it logs goes to the test's own output."""
+        command = [sys.executable, "-u", *map(str, arguments)]
+        process = subprocess.Popen(command, cwd=self.folder, env=self._environment, stdout=subprocess.PIPE, text=True)
+        self.enter_context(process)
+        self.callback(process.kill)
+        return process
+
+    def run(self, *arguments):
+        """Run Python to a good end, and return what it has printed."""
+        process = self.start(*arguments)
+        printed, _ = process.communicate(timeout=SECONDS)
+        assert process.returncode == 0, printed
+        return printed
