@@ -1,19 +1,22 @@
-"""What real processes of 1069777 and bcd9ed3 have stored opens today, whole, whether they were stopped or killed.
+"""What real processes of the releases have stored opens today, whole, whether they were stopped or killed.
 
-The data of ae89cbd is in test_convert.py; services and priorities are in test_service_of_a_release.py.
+The data of ae89cbd is in test_convert.py; services and priorities are in test_service_of_a_release.py and
+test_service_at_level_2.py; `pyraft.io` is in test_io_of_a_release.py.
 """
 
 import asyncio
 import importlib.util
 import json
+import shutil
 import subprocess
 from collections import Counter
-from functools import partial
+from functools import cache, partial
+from itertools import product
 from pathlib import Path
 
 import pytest
 from mixed_cluster import SECONDS, Nodes, ShardNodes
-from released_code import SECOND, THIRD, TODAY, run, start
+from released_code import FOURTH, SECOND, THIRD, TODAY, run, start
 
 from examples.raftexample.client import Client, Once, write_all
 from examples.shardkv.client import ShardClient
@@ -29,7 +32,7 @@ PROGRAMS = Path(__file__).parent / "programs"
 HAS_ROCKSDB = importlib.util.find_spec("rocksdict") is not None
 ROCKSDB = pytest.param("rocksdb", marks=pytest.mark.skipif(not HAS_ROCKSDB, reason="needs rocksdict"))
 GROUPS = ["memory", "sqlite", *(["rocksdb"] if HAS_ROCKSDB else [])]
-each_release = pytest.mark.parametrize("release", [SECOND, THIRD])
+extended = partial(pytest.param, marks=pytest.mark.extended)
 
 
 # -- the host: logs, snapshots, durable state machines, backups of groups
@@ -58,17 +61,31 @@ def write_host_data(release, folder, log, how):
             process.kill()
 
 
+@pytest.fixture(scope="module")
+def copy_host_data(tmp_path_factory):
+    """A function that fills a folder as `write_host_data` does. The release runs once for the same arguments."""
+
+    @cache
+    def written(release, log, how):
+        folder = tmp_path_factory.mktemp("host")
+        write_host_data(release, folder, log, how)
+        return folder
+
+    return lambda release, folder, log, how: shutil.copytree(written(release, log, how), folder, dirs_exist_ok=True)
+
+
 def read_host_data(folder, log, *groups):
     lines = run(TODAY, PROGRAMS / "host_data.py", "read", folder, log, *groups).splitlines()
     (state,) = [line for line in lines if line.startswith("{")]
     return json.loads(state)
 
 
-@pytest.mark.parametrize("how", ["stop", "kill"])
 @pytest.mark.parametrize("log", ["sqlite", "segments", ROCKSDB])
-@each_release
-def test_a_host(tmp_path, release, log, how):
-    write_host_data(release, tmp_path, log, how)
+@pytest.mark.parametrize(
+    ("release", "how"), [*product([SECOND, THIRD], ["stop", "kill"]), extended(FOURTH, "stop"), (FOURTH, "kill")]
+)
+def test_a_host(copy_host_data, tmp_path, release, log, how):
+    copy_host_data(release, tmp_path, log, how)
     groups = {group.record.name: group for group in describe(tmp_path / "data").groups}
     assert groups.keys() == {*GROUPS, "destroyed"}
     assert 0 < groups["memory"].snapshot < groups["memory"].last, "a snapshot, and entries after it"
@@ -77,14 +94,57 @@ def test_a_host(tmp_path, release, log, how):
         assert read_host_data(tmp_path, log) == state_after(30, "bank reader 1", "bank reader 1")
 
 
-@each_release
-def test_backups_of_groups(tmp_path, release):
-    write_host_data(release, tmp_path, "sqlite", "kill")
+@pytest.mark.parametrize("release", [SECOND, THIRD, extended(FOURTH)])
+def test_backups_of_groups(copy_host_data, tmp_path, release):
+    copy_host_data(release, tmp_path, "sqlite", "kill")
     for group in GROUPS:
         backup, folder = str(tmp_path / f"{group}.tar"), tmp_path / f"restored-{group}"
         assert pyraft(["verify", backup]) == 0
         assert pyraft(["restore", backup, str(folder / "data"), "--name", "bank", "--node", "1", "1=127.0.0.1:1"]) == 0
         assert read_host_data(folder, "", group) == {group: state_after(20, "bank reader 1")[group]}
+
+
+_RESTORE_HALF = """if True:
+    import os, pathlib, sys
+    from pyraft.host.__main__ import main
+
+    rename = pathlib.Path.rename
+    pathlib.Path.rename = lambda path, to: os._exit(9) if to.name == "raft.mark" else rename(path, to)
+    main(sys.argv[1:])
+"""
+
+
+def test_a_set_of_backups_and_a_directory_that_the_release_has_half_restored(copy_host_data, tmp_path):
+    copy_host_data(FOURTH, tmp_path, "sqlite", "kill")
+    backups, folder = tmp_path / "set", tmp_path / "restored"
+    restore = ["restore", str(backups), str(folder / "data"), "--name", "bank", "--node", "1", "1=127.0.0.1:1"]
+    run(FOURTH, "-c", _RESTORE_HALF, *restore, code=9)
+    assert (folder / "data" / "unfinished-log").is_dir()
+    assert "DataDirectoryError" in run(TODAY, PROGRAMS / "host_data.py", "read", folder, "", *GROUPS, code=1)
+
+    assert pyraft(["verify", str(backups)]) == 0
+    assert pyraft(restore) == 0
+    assert read_host_data(folder, "", *GROUPS) == state_after(30, "bank reader 1")
+    min(backups.glob("*.backup")).unlink()
+    assert pyraft(["verify", str(backups)]) == 1, "the list says that a file is missing"
+
+
+def test_logged_sql_keeps_its_results(tmp_path):
+    def tables(version, mode, state):
+        return json.loads(run(version, PROGRAMS / "sql_requests.py", mode, tmp_path, state).splitlines()[-1])
+
+    written = tables(FOURTH, "write", "state")
+    assert written["uses"] == [["juice"]]
+    assert written["notes"] == [
+        ["counts", "0 1 0"],
+        ["with the pragma", 1],
+        ["after the pragma", 2],
+        ["with the table", 3],
+        ["refused", "INSERT"],
+        ["refused", "ATTACH"],
+    ]
+    assert tables(TODAY, "read", "state") == written
+    assert tables(TODAY, "read", "new-state") == written
 
 
 # -- raftexample
@@ -116,7 +176,7 @@ async def fill_store(nodes):
             return lambda other: method(other, 1, *arguments, **more), revision
 
         for part in (b"early", b"late"):
-            await write(Client.put, part + b"\xff\0\n", bytes(range(256)))
+            await write(Client.put, part + b"\xff\0\n", bytes(range(256)) * 3)  # large enough for level 6
             await write(Client.put, part + " größe".encode(), b"")
             _, revision = await write(Client.put, part, b"first")
             retries.append(await write(Client.put, part, b"second", revision=revision))
@@ -132,7 +192,7 @@ async def look(nodes, id):
     async with Client(nodes.urls) as client:
         page = await nodes.until("the keys", partial(client.page, id))
         history = [one async for one in client.watch(id, since=2, until=page.revision) if one.changes]
-        return page, history, (await client.describe(id))["format"]
+        return page, history, (await client.describe(id))["format"], (await client.status(id)).digest
 
 
 async def wait_for_leader(nodes):
@@ -146,8 +206,15 @@ async def retry(nodes, retries):
             assert await nodes.until("a retry", partial(again, client)) == revision
 
 
-@pytest.mark.parametrize("how", ["stop", "kill"])
-@pytest.mark.parametrize(("release", "level"), [(SECOND, 3), (SECOND, 4), (THIRD, 4), (THIRD, 5)])
+@pytest.mark.parametrize(
+    ("release", "level", "how"),
+    [
+        *product([SECOND], [3, 4], ["stop", "kill"]),
+        *product([THIRD], [4, 5], ["stop", "kill"]),
+        extended(FOURTH, 6, "stop"),
+        (FOURTH, 6, "kill"),
+    ],
+)
 def test_raftexample(tmp_path, release, level, how):
     """Node 1 has a snapshot and later entries; node 2 applies its whole log again."""
     with (NodesAtLevel3 if level == 3 else Nodes)(tmp_path, 2, ["--tick-ms", "50"]) as nodes:
@@ -171,7 +238,7 @@ async def read_pairs(nodes):
         return (await nodes.until("the keys", partial(client.read_all, 1)))[1]
 
 
-@each_release
+@pytest.mark.parametrize("release", [SECOND, THIRD, extended(FOURTH)])
 def test_a_file_of_ctl_backup(tmp_path, release):
     pairs = []
     for version, command in ((release, "backup"), (TODAY, "restore")):
@@ -187,6 +254,9 @@ def test_a_file_of_ctl_backup(tmp_path, release):
 
 
 # -- shardkv
+
+
+SHORT_LOG = ["--snapshot-entries", 40, "--catch-up-entries", 3]
 
 
 class ShardNodesWithSnapshots(ShardNodes):
@@ -207,16 +277,43 @@ def test_shardkv(tmp_path, how):
 
 @pytest.mark.parametrize("how", ["stop", "kill"])
 @pytest.mark.parametrize("state", ["memory", "sqlite", ROCKSDB])
+@pytest.mark.parametrize("release", [THIRD, FOURTH])
 @pytest.mark.extended
-def test_shardkv_with_each_kind_of_state(tmp_path, state, how):
+def test_shardkv_with_each_kind_of_state(tmp_path, release, state, how):
     with ShardNodes(tmp_path, 2) as nodes:
-        nodes.run(THIRD, 1, 2, more=["--state", state, "--snapshot-entries", 40, "--catch-up-entries", 3])
+        nodes.run(release, 1, 2, more=["--state", state, *SHORT_LOG])
         asyncio.run(restart_shardkv(nodes, how))
         assert state == "memory" or len(list(nodes.nodes[1].data.glob(f"shards/*.{state}"))) == 2
         assert nodes.errors() == []
 
 
-async def restart_shardkv(nodes, how):
+def test_shardkv_and_its_backup_file(tmp_path):
+    backup = tmp_path / "store.backup"
+
+    def back_up():
+        run(FOURTH, "-m", "examples.shardkv", "backup", backup, "--servers", nodes.servers[0])
+
+    with ShardNodes(tmp_path, 2) as nodes:
+        nodes.run(FOURTH, 1, 2, more=SHORT_LOG)
+        expected = asyncio.run(restart_shardkv(nodes, "kill", back_up))
+        assert nodes.errors() == []
+
+    async def pairs():
+        async with Routes(nodes.servers, SECONDS) as routes:
+            return {key: value async for key, value in ShardClient(routes, SECONDS).pairs()}
+
+    (tmp_path / "restored").mkdir()
+    with ShardNodes(tmp_path / "restored", 1) as nodes:
+        node = nodes.nodes[1]
+        place = ["--data-dir", node.data, "--cluster", f"1=127.0.0.1:{node.peer_port}", "--servers", *nodes.servers]
+        run(TODAY, "-m", "examples.shardkv", "restore", backup, "--id", 1, *place)
+        nodes.run(TODAY, 1)
+        assert asyncio.run(pairs()) == expected
+        assert nodes.errors() == []
+
+
+async def restart_shardkv(nodes, how, before_the_end=None):
+    """Fill the store, and read it with today's code. Return the pairs that the release had at its end."""
     async with Routes(nodes.servers, SECONDS) as routes:
         await asyncio.wait_for(found_groups(routes, 2, 2), SECONDS)
         client = ShardClient(routes, SECONDS)
@@ -237,6 +334,8 @@ async def restart_shardkv(nodes, how):
         await client.delete(b"key-1")
         expected |= {b"key-0": b"\xff0!", b"sum": b"60"}
         del expected[b"key-1"]
+        if before_the_end is not None:
+            await asyncio.to_thread(before_the_end)
         await nodes.end(how, 1, 2)
         assert [group.snapshot > 0 for group in describe(nodes.nodes[1].data).groups] == [True] * 3
 
@@ -249,3 +348,4 @@ async def restart_shardkv(nodes, how):
             assert (after.owners, after.groups) == (before.owners, before.groups)
             assert {key: value async for key, value in ShardClient(fresh, SECONDS).pairs()} == expected
         assert await client.add(b"sum", 1) == 61, "with the session that it had"
+        return expected

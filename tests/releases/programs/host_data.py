@@ -1,4 +1,4 @@
-"""Runs on 1069777 or bcd9ed3 to write a node's data, and on today's code to read it.
+"""Runs on a release from 1069777 on to write a node's data, and on today's code to read it.
 
     host_data.py write|read FOLDER LOG
 
@@ -14,7 +14,7 @@ from pathlib import Path
 
 from examples.durable_state import Accounts
 from examples.large_state import Words
-from pyraft.host import GroupError, GroupOptions, Host, HostOptions
+from pyraft.host import GroupError, GroupOptions, Host, HostOptions, backup
 
 OPTIONS = GroupOptions(snapshot_entries=1000, catch_up_entries=3)
 
@@ -63,6 +63,8 @@ async def main(mode, folder, log, *names):
         if mode == "write":
             await (await host.open_group("destroyed", Words())).propose(b"gone")
             await host.destroy_group("destroyed")
+            if hasattr(backup, "save_all"):
+                await backup.save_all(host, folder / "set")
         elif not names:
             try:
                 await host.open_group("destroyed", Words())

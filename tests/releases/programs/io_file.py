@@ -1,0 +1,31 @@
+"""Runs on ca95568: `io_file.py FILE close|kill` writes a log of `pyraft.io`, which test_io_of_a_release.py knows."""
+
+import os
+import sys
+from types import SimpleNamespace
+
+from pyraft.io import SqliteStorage
+from raftpb import ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata
+
+
+def save(entries=(), hard_state=None, snapshot=None):
+    log.save(SimpleNamespace(entries=entries, hard_state=hard_state, snapshot=snapshot, must_sync=True))
+
+
+def entries(term, first, last):
+    return [
+        Entry(EntryType(index % 3), term, index, bytes([term, index]) * (index - 9) ** 3)
+        for index in range(first, last + 1)
+    ]
+
+
+log = SqliteStorage(sys.argv[1])
+save([Entry(EntryType.EntryNormal, 1, 1, b"replaced by the leader's snapshot")], HardState(1, 1, 0))
+save(entries(2, 6, 12), HardState(2, 2, 10), Snapshot(b"received", SnapshotMetadata(ConfState((1, 2)), 5, 2)))
+log.keep_snapshot(9, ConfState((1, 2, 3), (4,), (1, 2, 5), (5,), True), bytes(range(256)) * 100, keep=2)
+save(entries(2, 13, 40))
+save(entries(3, 20, 30), HardState(3, 2, 25))
+save(hard_state=HardState(2**40, 2**63 - 1, 25))
+if sys.argv[2] == "close":
+    log.close()
+os._exit(0)

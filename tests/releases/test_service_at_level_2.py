@@ -1,0 +1,86 @@
+"""What a service of ca95568 has stored opens today, whole: tables, locks, jobs, skipped calls, and its secret."""
+
+import json
+import shutil
+import ssl
+from pathlib import Path
+
+import pytest
+from released_code import FOURTH, TODAY, run
+
+from pyraft.host import Secret
+from pyraft.host.__main__ import main as pyraft
+from pyraft.host.log.offline import describe
+from pyraft.processes import free_ports
+
+pytestmark = pytest.mark.long
+
+DEPOT = Path(__file__).parent / "programs" / "depot.py"
+
+
+def depot(version, mode, folder, form, addresses):
+    """Return what the nodes show."""
+    (line,) = [line for line in run(version, DEPOT, mode, folder, form, *addresses).splitlines() if line[:2] == "[{"]
+    return json.loads(line)
+
+
+def write(folder, form):
+    addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
+    (seen,) = depot(FOURTH, "write", folder, form, addresses)
+    assert (seen["level"], seen["notes"], len(seen["keys"])) == (2, [["early", "late"]] * 2, 30)
+    assert seen["expiring"] == ["table/text/early", "table/text/late"]
+    assert {name: len(lock[2]) for name, lock in seen["locks"].items()} == {"early": 1, "late": 0}
+    assert [job[2][5] for job in seen["jobs"].values()] == ["done", "done", "failed", "failed"]
+    return addresses, seen
+
+
+@pytest.fixture(scope="module")
+def written(tmp_path_factory):
+    """The folder, the nodes' addresses, and what the release saw. Only a copy of the folder may be opened."""
+    folder = tmp_path_factory.mktemp("depot")
+    return folder, *write(folder, "snapshots")
+
+
+def test_snapshots_later_entries_and_the_marks_of_a_call_that_waits_for_its_verdict(written, tmp_path):
+    folder, addresses, seen = written
+    (group,) = describe(folder / "data-1").groups
+    assert 0 < group.snapshot < group.last
+    shutil.copytree(folder, tmp_path, dirs_exist_ok=True)
+    assert depot(TODAY, "read", tmp_path, "snapshots", addresses) == [seen] * 3
+
+
+def test_a_whole_log_with_a_verdict_of_founders_without_ids(tmp_path):
+    addresses, seen = write(tmp_path, "log")
+    assert 0 in [describe(tmp_path / f"data-{number}").groups[0].snapshot for number in (1, 2, 3)]
+    assert depot(TODAY, "read", tmp_path, "log", addresses) == [seen] * 3
+
+
+def test_a_backup(written, tmp_path):
+    folder, addresses, seen = written
+    for name in ("secret", "credential"):
+        shutil.copy(folder / name, tmp_path)
+    place = [str(tmp_path / "data-1"), "--name", "pyraft", "--node", "1", f"1={addresses[0]}"]
+    assert pyraft(["restore", str(folder / "backup"), *place]) == 0
+    assert depot(TODAY, "read", tmp_path, "snapshots", addresses[:1]) == [seen]
+
+
+def test_the_authority_that_the_release_has_printed_vouches_for_a_node_of_today(written):
+    folder, _, _ = written
+    to_node, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    node = Secret.from_file(folder / "secret").for_node(3).context(is_server=True)
+    client = ssl.create_default_context(cafile=folder / "authority")
+    sides = client.wrap_bio(to_client, to_node, server_hostname="pyraft"), node.wrap_bio(to_node, to_client, True)
+    for side in sides:
+        with pytest.raises(ssl.SSLWantReadError):
+            side.do_handshake()
+    sides[0].do_handshake()
+    assert set(sides[0].getpeercert()["subjectAltName"]) == {("DNS", "node-3"), ("DNS", "pyraft")}
+
+
+def test_the_logged_programs_still_say_what_a_call_means(written, tmp_path):
+    folder, addresses, _ = written
+    shutil.copytree(folder, tmp_path, dirs_exist_ok=True)
+    changed = tmp_path / "changed.py"
+    changed.write_text(DEPOT.read_text().replace("times: int = 1", "times: int = 2"))
+    said = run(TODAY, changed, "read", tmp_path, "snapshots", *addresses, code=1)
+    assert "another default for times" in said
