@@ -1,13 +1,14 @@
-"""A cluster of 1069777 is upgraded node by node while clients write and read, and loses nothing acknowledged."""
+"""A cluster of a release is upgraded node by node while clients write and read, and loses nothing acknowledged."""
 
 import asyncio
 import random
 from collections import Counter
+from functools import partial
 from pathlib import Path
 
 import pytest
 from mixed_cluster import SECONDS, Nodes, ShardNodes
-from released_code import SECOND, TODAY, run
+from released_code import FOURTH, SECOND, TODAY, run
 
 from examples.raftexample.bookkeeping import Bookkeeping
 from examples.raftexample.client import Client
@@ -20,6 +21,19 @@ from examples.shardkv.slots import slot_of
 from examples.shardkv.survey import survey
 
 pytestmark = pytest.mark.long
+extended = partial(pytest.param, marks=pytest.mark.extended)
+
+
+class Paced(Client):
+    """Leaves the processors idle between requests: the steps count them, and need no more than they count."""
+
+    async def find(self, *arguments, **more):
+        await asyncio.sleep(0.03)
+        return await super().find(*arguments, **more)
+
+    async def put(self, *arguments, **more):
+        await asyncio.sleep(0.015)
+        return await super().put(*arguments, **more)
 
 
 class Steps:
@@ -67,20 +81,23 @@ class Steps:
         await self.serve()
 
 
-@pytest.mark.parametrize("lease", ["off", "read"])
-def test_raftexample(tmp_path, lease):
+@pytest.mark.parametrize(
+    ("release", "lease"), [(FOURTH, "read"), extended(FOURTH, "off"), extended(SECOND, "off"), extended(SECOND, "read")]
+)
+def test_raftexample(tmp_path, release, lease):
     with Nodes(tmp_path, 3, ["--tick-ms", "50", "--snapshot-count", "60", "--lease", lease]) as nodes:
-        asyncio.run(upgrade_raftexample(nodes))
+        asyncio.run(upgrade_raftexample(nodes, release))
         assert nodes.errors() == []
 
 
-async def upgrade_raftexample(nodes):
+async def upgrade_raftexample(nodes, release):
     rng = random.Random(1)
-    nodes.run(SECOND, 1, 2, 3)
+    nodes.run(release, 1, 2, 3)
     async with (
         Client(nodes.urls) as client,
-        Load(client, nodes.running, rng) as load,
-        Bookkeeping(client, nodes.running, rng) as books,
+        Paced(nodes.urls) as paced,
+        Load(paced, nodes.running, rng) as load,
+        Bookkeeping(paced, nodes.running, rng) as books,
     ):
         await nodes.wait_for_leader(client, SECONDS)
         load.begin(writers=3, readers=3)
@@ -95,13 +112,13 @@ async def upgrade_raftexample(nodes):
         await nodes.end("kill", 1)  # an election by timeout
         nodes.run(TODAY, 1)
         await steps.serve()
-        nodes.run(SECOND, 3)
+        nodes.run(release, 3)
         await steps.serve()
 
         await nodes.end("kill", 2)
         nodes.run(TODAY, 2)
         await steps.lead(2)
-        await steps.restart_behind(3, "kill", SECOND)  # a snapshot from new to old
+        await steps.restart_behind(3, "kill", release)  # a snapshot from new to old
         await steps.lead(3)
 
         await nodes.end("stop", 3)
@@ -121,13 +138,14 @@ async def upgrade_raftexample(nodes):
         assert {(await client.describe(id))["format"] for id in (1, 2, 3)} == {NEWEST_FORMAT}
 
 
-def test_shardkv(tmp_path):
+@pytest.mark.parametrize(("release", "level"), [(FOURTH, 2), extended(SECOND, 1)])
+def test_shardkv(tmp_path, release, level):
     with ShardNodes(tmp_path) as nodes:
-        asyncio.run(upgrade_shardkv(nodes))
+        asyncio.run(upgrade_shardkv(nodes, release, level))
         assert nodes.errors() == []
 
 
-async def upgrade_shardkv(nodes):
+async def upgrade_shardkv(nodes, release, level):
     sums, values = Counter(), {}
     counters = [b"counter-%d" % number for number in range(3)]
     is_ending = False
@@ -140,6 +158,7 @@ async def upgrade_shardkv(nodes):
             await client.put(name, name[::-1])
             values[name] = name[::-1]
             assert await client.get(key) == b"%d" % sums[key]
+            await asyncio.sleep(0.03)
 
     async def serve():
         goal = {key: sums[key] + 5 for key in counters}
@@ -158,7 +177,7 @@ async def upgrade_shardkv(nodes):
 
         await nodes.until(f"slot {slot} to move", arrived)
 
-    nodes.run(SECOND, 1, 2, 3)
+    nodes.run(release, 1, 2, 3)
     async with Routes(nodes.servers, SECONDS) as routes:
         await asyncio.wait_for(found_groups(routes, 3, 2), SECONDS)
         client = ShardClient(routes, SECONDS)
@@ -171,7 +190,7 @@ async def upgrade_shardkv(nodes):
                 await nodes.end(how, id)
                 await serve()
                 await move(key)
-                assert routes.map.level == 1
+                assert routes.map.level == level
                 nodes.run(TODAY, id)
 
             async def is_raised():

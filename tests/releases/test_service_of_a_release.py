@@ -1,4 +1,4 @@
-"""A service of bcd9ed3, as real processes: what it has stored opens today, and it is upgraded node by node."""
+"""Services as real processes: what one of bcd9ed3 has stored opens today, and each release is upgraded node by node."""
 
 import asyncio
 import json
@@ -9,10 +9,11 @@ from pathlib import Path
 
 import pytest
 from mixed_cluster import SECONDS, Nodes
-from released_code import THIRD, TODAY, run, start
+from released_code import FOURTH, THIRD, TODAY, run, start
 
 from pyraft import __version__
 from pyraft.admin import AdminClient, AdminError, UnavailableError
+from pyraft.host import Secret
 
 pytestmark = pytest.mark.long
 
@@ -21,6 +22,8 @@ ALARM = "differs|(?<!what the leader has in its )snapshot|failed|stopped"  # but
 
 
 class ShopNodes(Nodes):
+    secret = ""
+
     def __init__(self, directory, size, snapshot_entries=100_000):
         super().__init__(directory, size)
         self.admin = {id: f"127.0.0.1:{node.reserve_port()}" for id, node in self.nodes.items()}
@@ -31,7 +34,11 @@ class ShopNodes(Nodes):
     def arguments(self, id):
         node = self.nodes[id]
         ports = [f"FOUNDERS={self.peers}", f"CLIENT_LISTEN=127.0.0.1:{node.port}", f"ADMIN_LISTEN={self.admin[id]}"]
+        ports += [f"SECRET={self.secret}"] if self.secret else []
         return [SHOP, "node", f"NODE={id}", f"DATA_DIR={node.data}", f"SNAPSHOT={self.snapshot_entries}", *ports]
+
+    def admin_client(self, id):
+        return AdminClient(self.admin[id], tls=Secret(self.secret) if self.secret else None)
 
     def pyraft(self, version, id, *arguments, code=0):
         return run(version, "-m", "pyraft", *arguments, "--admin", self.admin[id], code=code)
@@ -51,15 +58,23 @@ class ShopNodes(Nodes):
             answer = [node.id for node in status.nodes if node.admin] == self.running()
             return answer and all(" is down" in one for one in status.problems) and status
 
-        async with AdminClient(self.admin[id]) as client:
+        async with self.admin_client(id) as client:
             return await self.until("a cluster without problems", settled)
+
+    async def lead(self, id):
+        async def leads():
+            async with self.admin_client(id) as client:
+                with suppress(AdminError):
+                    return await client.transfer(id) == id
+
+        await self.until(f"node {id} to lead", leads)
 
     def alarms(self):
         logs = "\n".join(node.log.read_text() for node in self.nodes.values())
         return self.errors() + re.findall(r".*(?:no snapshot was made|WARNING pyraft\.service).*", logs)
 
 
-@pytest.mark.parametrize("how", ["stop", "kill"])
+@pytest.mark.parametrize("how", [pytest.param("stop", marks=pytest.mark.extended), "kill"])
 def test_its_directories_and_its_backup_open(tmp_path, how):
     """Node 1 has a snapshot and later entries; node 2 applies its whole log again."""
     with ShopNodes(tmp_path, 2) as nodes:
@@ -99,13 +114,17 @@ def test_its_directories_and_its_backup_open(tmp_path, how):
 class Load:
     """A client of each version. Each checks its own writes, its watch, the lock's tokens, expiry and the job."""
 
-    def __init__(self, nodes, stack):
+    def __init__(self, nodes, stack, release=THIRD, *parts):
         self.nodes, self.clients = nodes, {}
-        for version in (THIRD, TODAY):
+        for version in (release, TODAY):
             path = nodes.directory / f"client-{version}.log"
             with path.open("wb") as log:
                 client = start(
-                    version, [SHOP, "load", nodes.addresses, version], stdin=subprocess.PIPE, stdout=log, stderr=log
+                    version,
+                    [SHOP, "load", nodes.addresses, version, *parts],
+                    stdin=subprocess.PIPE,
+                    stdout=log,
+                    stderr=log,
                 )
             self.clients[path] = stack.enter_context(client)
             stack.callback(client.kill)
@@ -129,6 +148,49 @@ class Load:
             assert client.wait(SECONDS) == 0, path.read_text()[-3000:]
 
 
+def test_level_2_with_tables_and_a_secret_is_upgraded_node_by_node_under_load(tmp_path, monkeypatch):
+    with ShopNodes(tmp_path, 3, snapshot_entries=60) as nodes, ExitStack() as stack:
+        made = "from pyraft.host import Secret; print(text := Secret.generate(), Secret(text).credential())"
+        nodes.secret, credential = run(FOURTH, "-c", made).split(" ", 1)
+        monkeypatch.setenv("PYRAFT_CREDENTIAL", credential)
+        nodes.run(FOURTH, 1, 2, 3)
+        asyncio.run(nodes.status())
+        asyncio.run(upgrade_from_level_2(nodes, Load(nodes, stack, FOURTH, "tables")))
+        assert nodes.alarms() == []
+
+
+async def upgrade_from_level_2(nodes, load):
+    async def restart(id, how):
+        """The others go on meanwhile, so that it needs the leader's snapshot."""
+        await nodes.end(how, id)
+        await load.goes_on()
+        nodes.run(TODAY, id)
+        await nodes.status(id)
+
+    async def compare_states(id):
+        """Members compare their states at each change of the members."""
+        async with nodes.admin_client(id) as client:
+            await client.change(priorities=dict.fromkeys((1, 2, 3), id))
+        await load.goes_on(2)
+
+    await load.goes_on(2)
+    assert (await nodes.status()).groups[0].level.current == 2
+    await restart(1, "stop")  # a snapshot from old to new
+    await compare_states(1)
+    await nodes.lead(1)
+    await nodes.end("kill", 2)  # now every write needs both versions
+    await load.goes_on()
+    nodes.run(FOURTH, 2)  # a snapshot from new to old
+    await nodes.status(2)
+    await compare_states(2)
+    await restart(3, "kill")
+    await restart(2, "stop")
+    await load.goes_on(2)
+    load.end()
+    await nodes.status()
+
+
+@pytest.mark.extended
 def test_it_is_upgraded_node_by_node_under_load(tmp_path):
     with ShopNodes(tmp_path, 3, snapshot_entries=60) as nodes, ExitStack() as stack:
         nodes.run(THIRD, 1, 2, 3)
@@ -146,12 +208,7 @@ async def upgrade(nodes, load):
         await load.goes_on()
 
     async def lead(id):
-        async def leads():
-            async with AdminClient(nodes.admin[id]) as client:
-                with suppress(AdminError):
-                    return await client.transfer(id) == id
-
-        await nodes.until(f"node {id} to lead", leads)
+        await nodes.lead(id)
         await load.goes_on()
 
     await load.goes_on()

@@ -8,7 +8,7 @@ import pytest
 from released_code import THIRD, TODAY, run
 from test_service_of_a_release import Load, ShopNodes
 
-from pyraft.admin import AdminClient, UnavailableError
+from pyraft.admin import UnavailableError
 from pyraft.host import Secret
 
 pytestmark = pytest.mark.long
@@ -18,7 +18,6 @@ class Converting(ShopNodes):
     def __init__(self, directory):
         super().__init__(directory, 3)
         self.converted = set()
-        self.secret = ""
 
     def address(self, id):
         return f"127.0.0.1:{self.nodes[id].peer_port}"
@@ -29,7 +28,7 @@ class Converting(ShopNodes):
             return given
         kept = [one for one in given if not str(one).startswith(("NODE=", "FOUNDERS="))]
         template = [f"FOUNDERS={','.join(map(self.address, self.nodes))}", f"ADVERTISE={self.address(id)}"]
-        return kept + template + ([f"SECRET={self.secret}"] if self.secret else [])
+        return kept + template
 
     async def voters(self):
         """Return the voters' ids in the order of their addresses here, once all three answer without a problem."""
@@ -44,7 +43,7 @@ class Converting(ShopNodes):
                 return None
             return [ids[self.address(id)] for id in self.nodes]
 
-        async with AdminClient(self.admin[1], tls=Secret(self.secret) if self.secret else None) as client:
+        async with self.admin_client(1) as client:
             return await self.until("three voters without problems", settled)
 
 

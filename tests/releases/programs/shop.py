@@ -1,7 +1,8 @@
-"""A service with records, keys, a lock and jobs, and its clients. Runs on bcd9ed3 and on today's code.
+"""A service with records, keys, a lock and jobs, and its clients. Runs from bcd9ed3 on.
 
 shop.py node VARIABLE=VALUE...    a node
 shop.py load ADDRESSES NAME       writes until its standard input ends, a line for each round; then checks it all
+shop.py load ADDRESSES NAME tables    also with transactions, which need level 2
 shop.py fill ADDRESSES NAME       writes a little of everything, and dies with a lock
 shop.py show ADDRESSES            prints all that a client can see, as JSON
 """
@@ -17,6 +18,7 @@ from uuid import UUID
 
 import msgspec
 
+import pyraft.service as service_package
 from pyraft.__main__ import main as pyraft
 from pyraft.host import GroupOptions
 from pyraft.service import AsyncClient, LockTimeoutError, Service, Settings, State, command, query
@@ -122,14 +124,29 @@ async def settle(client, name):
     await until(is_settled)
 
 
-async def load(client, name):
+async def sell(tx, name, number):
+    """Count in a table that all clients write, and read the last order, whoever wrote it."""
+    orders, counts = service_package.Table("orders/", Order), service_package.Table("counts/", int)
+    total = await tx.get(counts, "total", 0)
+    assert await tx.get(orders, str(total)) == (order(total) if total else None)
+    counted = await tx.items(counts, "of-")
+    assert (sum(counted.values()), counted.get(f"of-{name}", 0)) == (total, number - 1)
+    tx.set(counts, "total", total + 1)
+    tx.set(counts, f"of-{name}", number)
+    tx.set(orders, str(total + 1), order(total + 1))
+
+
+async def load(client, name, *parts):
     ended, count = asyncio.create_task(asyncio.to_thread(sys.stdin.read)), 0
     watch = client.kv.watch(f"kept/{name}/", after=(await client.kv.items("kept/")).revision)
     while not ended.done():
         count += 1
         await write(client, name, count)
         assert (await anext(watch)).value["number"] == count
+        if "tables" in parts:
+            await client.transact(sell, name, count)
         print("round", count, flush=True)
+        await asyncio.sleep(0.1)  # the tests count rounds, so more of them would only keep the processors busy
     numbers = list(range(1, count + 1))
     assert await client.call(Shop.orders_of, name) == list(map(order, numbers))
     assert [value["number"] for value in (await client.kv.items(f"kept/{name}/")).values()] == numbers
