@@ -203,7 +203,7 @@ def test_a_cluster_with_a_history(tmp_path, convert):
 
 async def replace_a_member(nodes, leaving, expected):
     node = nodes.add(6)
-    member = nodes.running()[0]
+    member = min(set(nodes.running()) - {leaving})  # the leaving one may not hear how the change ends
     arguments = ["--id", 6, "--join", nodes.nodes[member].peer_url, "--listen", node.peer_url, "--port", node.port]
     with node.log.open("ab") as log:
         command = ["-m", "examples.raftexample", *arguments, "--data-dir", node.data, *nodes.options]
