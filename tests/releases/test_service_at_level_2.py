@@ -55,6 +55,14 @@ def test_a_whole_log_with_a_verdict_of_founders_without_ids(tmp_path):
     assert depot(TODAY, "read", tmp_path, "log", addresses) == [seen] * 3
 
 
+def test_the_same_log_gives_the_same_digest(tmp_path):
+    """Otherwise a cluster of both versions reports that its states differ. The digest covers all replies, too."""
+    addresses = [f"127.0.0.1:{free_ports(1)[0]}"]
+    (written,) = depot(FOURTH, "write", tmp_path, "digest", addresses)
+    assert written["index"] == 1024
+    assert depot(TODAY, "read", tmp_path, "digest", addresses) == [written]
+
+
 def test_a_backup(written, tmp_path):
     folder, addresses, seen = written
     for name in ("secret", "credential"):

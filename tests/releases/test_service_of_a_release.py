@@ -167,22 +167,16 @@ async def upgrade_from_level_2(nodes, load):
         nodes.run(TODAY, id)
         await nodes.status(id)
 
-    async def compare_states(id):
-        """Members compare their states at each change of the members."""
-        async with nodes.admin_client(id) as client:
-            await client.change(priorities=dict.fromkeys((1, 2, 3), id))
-        await load.goes_on(2)
-
     await load.goes_on(2)
     assert (await nodes.status()).groups[0].level.current == 2
     await restart(1, "stop")  # a snapshot from old to new
-    await compare_states(1)
     await nodes.lead(1)
     await nodes.end("kill", 2)  # now every write needs both versions
     await load.goes_on()
     nodes.run(FOURTH, 2)  # a snapshot from new to old
     await nodes.status(2)
-    await compare_states(2)
+    await nodes.lead(2)
+    await load.goes_on(2)
     await restart(3, "kill")
     await restart(2, "stop")
     await load.goes_on(2)

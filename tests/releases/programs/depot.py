@@ -1,10 +1,11 @@
 """A service at level 2 with a secret, its nodes in one process. Runs on ca95568 to write, and on today's code to read.
 
-    depot.py write FOLDER snapshots|log ADDRESS...    writes, prints what it sees as JSON, and dies
-    depot.py read FOLDER snapshots|log ADDRESS...     prints what each node shows
+    depot.py write FOLDER FORM ADDRESS...    writes, prints what it sees as JSON, and dies
+    depot.py read FOLDER FORM ADDRESS...     prints what each node shows
 
-With `snapshots`, the founders have ids, and their directories a snapshot and later entries. With `log`, they have no
-ids and no snapshot, so all entries are applied again.
+With the form `snapshots`, the founders have ids, and their directories a snapshot and later entries. With `log`, they
+have no ids and no snapshot, so all entries are applied again. With `digest`, one node shows the first digest that it
+would send to other members.
 """
 
 import asyncio
@@ -122,7 +123,7 @@ def service(number):
         client_listen="127.0.0.1:0",
         admin_listen="127.0.0.1:0",
         tls=Secret.from_file(FOLDER / "secret"),
-        tick_seconds=0.05,
+        tick_seconds=1 if FORM == "digest" else 0.05,  # after 50 quiet ticks, a later digest replaces the first
         group=GroupOptions(request_seconds=60),
     )
     return Service(Depot, settings=settings)
@@ -218,6 +219,18 @@ async def write(apps):
     return seen, held, waiter, call
 
 
+async def first_digest(app):
+    held, group = AsyncExitStack(), app.node.group
+    await group.campaign()  # its ticks are slow
+    if MODE == "write":
+        await fill(app, "early", held)
+        while not group.status().digest_index:  # the containers become larger than the window that a digest covers
+            number = group.status().applied
+            await (app.kv.set(f"many/{number}", number) if number % 3 else app.call(Depot.note, str(number), 3))
+    await group.read()
+    return [{"index": group.status().digest_index, "digest": group.status().digest}], held
+
+
 async def main():
     if MODE == "write":
         text = f"{Secret.generate()},{Secret.generate()}"  # as during a rotation
@@ -228,7 +241,12 @@ async def main():
     apps = [service(number) for number in range(1, len(ADDRESSES) + 1)]
     async with asyncio.timeout(100):
         nodes.extend(await asyncio.gather(*(app.start() for app in apps)))
-        seen, *_in_use = await write(apps) if MODE == "write" else [[await look(app) for app in apps]]
+        if FORM == "digest":
+            seen, *_in_use = await first_digest(*apps)
+        elif MODE == "write":
+            seen, *_in_use = await write(apps)
+        else:
+            seen = [await look(app) for app in apps]
     print(msgspec.json.encode(seen).decode(), flush=True)
     os._exit(0)  # as a crash: the locks stay held
 
