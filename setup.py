@@ -60,7 +60,7 @@ CORE_MODULES = [
         )
     ),
 ]
-"""The core. Its public classes are compiled, with the differences that docs/install.md lists."""
+"""The core. Its public classes are compiled, with the differences that docs/differences.md lists."""
 
 HOST_MODULES = [
     f"pyraft/host/{name}.py"
@@ -104,10 +104,6 @@ _ATTRIBUTE = re.compile(
 _FINAL_CHECK = re.compile(
     r"(?P<load>(?P<register>cpy_r_r\d+) = CPyStatic_\w+;\n    if \()(?P<un>un)?likely\((?P=register) [!=]= NULL\)"
 )
-_FREE_LIST_TAKES = re.compile(
-    r"(?P<before>static void\s+\w+_dealloc\(\w+ \*self\)\s*\{\s*)"
-    r"if \((?P<list>\w+)_free_instance == NULL\) \{\s*(?P=list)_free_instance = self;"
-)
 _NONE_CHECK = re.compile(
     r'if \(unlikely\(cpy_r_r\d+ != Py_None\)\) \{\s*CPy_TypeError\("None", cpy_r_r\d+\); (?P<result>\w+) = 2;'
     r"\s*\} else\s*(?P=result) = 1;"
@@ -119,9 +115,6 @@ _ORDINARY_CLASS = re.compile(
     r'(?P<after>.*?CPy_AddTraceback\("(?P<file>[^"]+)", "<module>", (?P<line>\d+),)',
     re.DOTALL,
 )
-
-FREE_LIST_LENGTH = 256
-"""Freed objects that a class with a free list keeps: a leader has that many messages on their way at a time."""
 
 WHY_INTERPRETED: list[str] = []
 """Why this build has no compiled modules; empty if it has them."""
@@ -200,7 +193,6 @@ def translate(modules: list[str]) -> list[Extension]:
     found = [extension for extension in made if isinstance(extension, Extension)]
     for extension in found:
         take_out_trashcan(extension)
-        lengthen_free_lists(extension)
         ignore_results(extension)
         if sys.platform != "win32":
             take_out_checks(extension)
@@ -227,29 +219,6 @@ def take_out_trashcan(extension: Extension) -> None:
         source.write_text(text.replace("CPy_TRASHCAN_END(self)", "} while (0);"), encoding="utf-8")
 
 
-def lengthen_free_lists(extension: Extension) -> None:
-    """Let the values declared with `free_list_len` keep more than the one object that mypyc 2.4.1 has room for: 2 %
-    fewer instructions. What the garbage collector knows, such as generators, is left as it is.
-    """
-    for source in map(Path, extension.sources):
-        text = source.read_text(encoding="utf-8")
-        lists = {match["list"] for match in _FREE_LIST_TAKES.finditer(text)}
-        if "_free_instance == NULL" in text and not lists and "_free_count" not in text:
-            sys.exit(f"{source}: mypyc writes free lists otherwise than it did; see lengthen_free_lists in setup.py")
-        for name in lists:
-            text = text.replace(f"{name}_free_instance != NULL", f"{name}_free_count > 0")
-            text = text.replace(f"self = {name}_free_instance;", f"self = {name}_free[--{name}_free_count];")
-            text = text.replace(f"{name}_free_instance = NULL;", "")
-        text = _FREE_LIST_TAKES.sub(
-            rf"static CPyThreadLocal void *\g<list>_free[{FREE_LIST_LENGTH}];\n"
-            r"static CPyThreadLocal int \g<list>_free_count;\n"
-            rf"\g<before>if (\g<list>_free_count < {FREE_LIST_LENGTH}) {{\n"
-            r"\g<list>_free[\g<list>_free_count++] = self;",
-            text,
-        )
-        source.write_text(text, encoding="utf-8")
-
-
 def ignore_results(extension: Extension) -> None:
     """Let a function that is declared to return None return anything, as it may in Python. Such a function may be a
     user's: a callback, or a method of a log or a connection.
@@ -263,7 +232,7 @@ def ignore_results(extension: Extension) -> None:
 
 
 def take_out_checks(extension: Extension) -> None:
-    """Let the C compiler leave out two checks that cannot fail: 5 % fewer instructions.
+    """Let the C compiler leave out two checks that cannot fail, which saves 3.5 % of an entry's time.
 
     Mypyc looks at each use whether a `Final` name is set, which is so once its module is imported. And where it takes a
     reference and gives it back, it looks whether that was the last one: by `SURE_INCREF` GCC and Clang know that it was
