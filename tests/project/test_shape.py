@@ -83,6 +83,7 @@ HOST: Final = [name for name in MODULES if name.startswith("pyraft.host.")]
 DRIVER_PARTS: Final = {"node", "storage", "state"}
 
 
+@pytest.mark.slow
 def test_only_the_parts_of_a_group_use_its_core_and_change_its_state() -> None:
     """Looks at the modules that are given drivers, and at the names that they have for one."""
     found = []
@@ -97,6 +98,7 @@ def test_only_the_parts_of_a_group_use_its_core_and_change_its_state() -> None:
     assert found == []
 
 
+@pytest.mark.slow
 def test_one_place_in_the_host_moves_the_leadership() -> None:
     calls = [(name, node) for name in HOST for node in ast.walk(tree_of(name)) if isinstance(node, ast.Attribute)]
     assert [name for name, node in calls if node.attr == "transfer_leader"] == ["pyraft.host.replica.leading.transfers"]
@@ -107,6 +109,7 @@ RECORDS: Final = {
     "transaction": "what one commit is to write, filled in by whoever has begun it",
     "contents _contents log segment": "a log's summary, filled in by the code that reads or holds that log",
     "session client": "the replies of a session, which ReplicaState owns; a call for each would slow every request",
+    "port _port": "the clients and bytes of a port, which each client counts itself; a call would slow every request",
     "message item error": "values that are being made",
     "connection.text_factory context info sys": "objects of the standard library",
     "_driven.wants_snapshot": "the core's request, which whoever drives it takes back",
@@ -125,6 +128,7 @@ def assignments_to_others(tree: ast.Module) -> Iterator[ast.Attribute]:
             yield node
 
 
+@pytest.mark.slow
 def test_no_module_of_the_host_assigns_the_state_of_another() -> None:
     allowed = {name for names in RECORDS for name in names.split()}
     found = []
