@@ -90,6 +90,7 @@ def _collect_garbage():
     """
     yield
     gc.collect()
+    gc.freeze()  # what has survived is mostly caches, which each later file would pay for again
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

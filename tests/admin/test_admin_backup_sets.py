@@ -1,5 +1,6 @@
 """Backups of all groups through the admin port."""
 
+import pytest
 from admin_cluster import operated, patient  # noqa: F401
 from real_hosts import run
 
@@ -7,6 +8,7 @@ from pyraft.admin import AdminClient
 from pyraft.host.backup import verify_all
 
 
+@pytest.mark.slow
 def test_a_set_is_written_and_replaced(tmp_path):
     async def scenario():
         async with operated(tmp_path, "a", "b", size=1) as nodes:
@@ -23,6 +25,7 @@ def test_a_set_is_written_and_replaced(tmp_path):
     run(scenario())
 
 
+@pytest.mark.slow
 def test_some_groups_of_a_set_are_renewed_and_it_stays_whole(tmp_path):
     async def scenario():
         async with operated(tmp_path, "a", "b", "c", size=1) as nodes:

@@ -87,6 +87,7 @@ def test_a_node_is_replaced_once_however_often_it_is_asked(tmp_path):
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_delayed_change_does_not_undo_a_later_one(tmp_path):
     async def scenario():
         async with operated(tmp_path, "main", size=2) as nodes:
@@ -102,6 +103,7 @@ def test_a_delayed_change_does_not_undo_a_later_one(tmp_path):
     run(scenario())
 
 
+@pytest.mark.slow
 def test_any_node_serves_though_it_knows_no_other_admin_port(tmp_path):
     async def scenario():
         async with operated(tmp_path, "main", serve=False) as nodes:
@@ -194,6 +196,7 @@ class Versioned(Notebook):
         return max([1, *filter(None, map(self.versions.requested, self.lines))])
 
 
+@pytest.mark.slow
 def test_an_upgrade_waits_for_the_node_that_is_asked_too(tmp_path):
     async def scenario():
         async with operated(tmp_path, size=2) as nodes:
@@ -214,6 +217,7 @@ def test_an_upgrade_waits_for_the_node_that_is_asked_too(tmp_path):
     run(scenario())
 
 
+@pytest.mark.slow
 def test_an_application_may_keep_the_members_to_itself(tmp_path):
     async def scenario():
         async with operated(tmp_path, "main", size=1, serve=False) as nodes:
@@ -224,6 +228,7 @@ def test_an_application_may_keep_the_members_to_itself(tmp_path):
     run(scenario())
 
 
+@pytest.mark.slow
 def test_wrong_ports_and_clusters_are_named(tmp_path, monkeypatch):
     async def scenario():
         async with operated(tmp_path / "a", "main", size=1) as one, operated(tmp_path / "b", size=1) as other:
@@ -290,6 +295,7 @@ def test_without_the_extra_help_lists_all_commands_and_a_command_names_the_extra
     }
 
 
+@pytest.mark.slow
 def test_a_problem_of_the_application_is_one_of_the_node(tmp_path):
     async def scenario():
         problems = ["its index is missing"]

@@ -111,6 +111,7 @@ def test_answers_and_labels_are_bounded():
     assert not any(sample.labels for metric in PartsMetrics(lambda: state).collect() for sample in metric.samples)
 
 
+@pytest.mark.slow
 def test_an_operator_sees_keys_locks_and_jobs(tmp_path):
     def fail_in_a_thread(address):
         with connect(None, address) as client, suppress(OSError), client.turn("blocking"):
@@ -152,6 +153,7 @@ def test_an_operator_sees_keys_locks_and_jobs(tmp_path):
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_reader_sees_names_and_neither_values_nor_errors(tmp_path):
     (tokens := tmp_path / "tokens").write_text(f"rita read {READER}\nada admin {ADMINISTRATOR}\n")
     tokens.chmod(0o600)
@@ -174,6 +176,7 @@ def test_a_reader_sees_names_and_neither_values_nor_errors(tmp_path):
     run(scenario())
 
 
+@pytest.mark.slow
 def test_without_a_quorum_the_answer_is_one_view(tmp_path):
     async def scenario():
         async with services(tmp_path, 2) as (one, other), AdminClient(one.admin_address) as admin:
@@ -186,6 +189,7 @@ def test_without_a_quorum_the_answer_is_one_view(tmp_path):
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_host_that_is_no_service_and_an_older_node_say_so(tmp_path, monkeypatch):
     async def scenario():
         async with operated(tmp_path, "main", size=1) as nodes:
@@ -199,6 +203,7 @@ def test_a_host_that_is_no_service_and_an_older_node_say_so(tmp_path, monkeypatc
     run(scenario())
 
 
+@pytest.mark.slow
 def test_status_says_once_what_a_node_that_is_not_fit_waits_for(tmp_path):
     async def scenario():
         async with operated(tmp_path, "main", size=1) as nodes:

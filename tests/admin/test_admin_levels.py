@@ -12,6 +12,7 @@ from pyraft.admin import AdminClient, RefusedError, Upgraded
 from pyraft.host import Versions
 
 
+@pytest.mark.slow
 def test_status_has_the_release_of_a_node_that_cannot_be_asked(tmp_path):
     async def releases(nodes):
         return [(one["state"], one["release"]) for one in (await nodes.at(1, "status", "--json")).json["nodes"]]
@@ -56,6 +57,7 @@ async def deploy(nodes, version, levels):
         await group.read()
 
 
+@pytest.mark.slow
 def test_the_level_is_raised_once_all_members_have_it(tmp_path):
     async def scenario():
         async with operated(tmp_path, size=2) as nodes:

@@ -43,6 +43,7 @@ def test_beyond_loopback_it_needs_credentials(tmp_path):
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_blocking_host_is_operated_too():
     (port,) = free_ports(1)
     with BlockingHost(HostOptions(cluster="test", node=1, founders={1: f"127.0.0.1:{port}"})) as blocking:
@@ -58,6 +59,7 @@ def test_a_blocking_host_is_operated_too():
         blocking.call(server.close()).result()
 
 
+@pytest.mark.slow
 def test_a_page_of_another_origin_changes_nothing(tmp_path):
     async def scenario():
         async with operated(tmp_path, "main", size=1) as nodes:
@@ -74,6 +76,7 @@ def test_a_page_of_another_origin_changes_nothing(tmp_path):
     run(scenario())
 
 
+@pytest.mark.slow
 def test_tokens_have_roles_and_are_read_again(tmp_path, monkeypatch, caplog):
     async def scenario():
         write_secret(tmp_path / "tokens", f"grafana read {TOKEN}\n".encode())
@@ -150,6 +153,7 @@ def test_a_token_is_not_sent_to_a_port_with_a_clients_certificate(tmp_path):
     run(scenario())
 
 
+@pytest.mark.slow
 def test_bad_requests_get_an_error_and_idle_connections_make_way(tmp_path, caplog):
     async def scenario():
         async with operated(tmp_path, "main", size=1) as nodes:
@@ -182,6 +186,7 @@ def test_bad_requests_get_an_error_and_idle_connections_make_way(tmp_path, caplo
     assert [one.getMessage() for one in caplog.records if one.exc_info] == []
 
 
+@pytest.mark.slow
 def test_a_backup_that_breaks_off_replaces_no_file(tmp_path, monkeypatch):
     async def scenario():
         async with operated(tmp_path / "nodes", "main", size=1) as nodes:
@@ -203,6 +208,7 @@ async def scrape(server):
     return {one.name: one for one in text_string_to_metric_families((await http("GET", f"{server.url}/metrics"))[1])}
 
 
+@pytest.mark.slow
 def test_metrics_are_by_group_until_there_are_too_many(tmp_path, monkeypatch):
     async def scenario():
         async with operated(tmp_path, "a", 'b "c"', size=1) as nodes:
@@ -223,6 +229,7 @@ def test_metrics_are_by_group_until_there_are_too_many(tmp_path, monkeypatch):
     run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("most_reads", [0, pytest.param(16, marks=pytest.mark.long)], ids=["many groups", "few"])
 def test_a_node_without_a_quorum_is_alive_and_not_ready(tmp_path, monkeypatch, most_reads):
     async def scenario():
@@ -243,6 +250,7 @@ def test_a_node_without_a_quorum_is_alive_and_not_ready(tmp_path, monkeypatch, m
     run(scenario())
 
 
+@pytest.mark.slow
 def test_deleting_the_last_token_revokes_it(tmp_path):
     async def scenario():
         (file := tmp_path / "tokens").write_text(f"ann admin {TOKEN}")

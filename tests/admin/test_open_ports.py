@@ -116,6 +116,7 @@ def test_a_node_that_does_not_say_is_not_listed_as_secure(capsys):
     assert "unknown: node 1 has not said" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_seen", [True, False], ids=["down", "still connected"])
 def test_a_change_without_a_quorum_names_recover(tmp_path, is_seen):
     async def scenario():

@@ -197,6 +197,7 @@ def test_a_demoted_voter_stops_campaigning() -> None:
 # Any sequence
 
 
+@pytest.mark.slow
 @given(
     script=st.lists(
         st.tuples(

@@ -32,6 +32,7 @@ def test_the_commands_of_the_guide(servers: Servers) -> None:
     assert [int(output) - before for output in outputs] == [5, 6, 6]
 
 
+@pytest.mark.slow
 def test_only_the_leader_serves_and_the_others_name_it(servers: Servers) -> None:
     async def scenario() -> None:
         leader = await servers.leader()

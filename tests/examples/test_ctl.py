@@ -67,6 +67,7 @@ def ctl(endpoints: str, capsys: pytest.CaptureFixture[str]) -> Shell:
     return Shell(endpoints, capsys)
 
 
+@pytest.mark.slow
 def test_keys(ctl: Shell) -> None:
     assert ctl("put", "colour", "green")[0] == 0
     assert ctl("get", "colour") == (0, "green\n")
@@ -123,6 +124,7 @@ def test_tables_and_json(ctl: Shell) -> None:
     )
 
 
+@pytest.mark.slow
 def test_a_backup_can_be_restored(ctl: Shell, tmp_path: Path) -> None:
     def stored() -> dict[str, str]:
         lines = map(json.loads, ctl("--json", "scan")[1].splitlines())

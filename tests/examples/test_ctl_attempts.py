@@ -66,6 +66,7 @@ def test_no_more_is_said_than_is_known(effect: Effect, answers: list[Exception],
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_a_write_whose_answer_cannot_be_printed_is_not_called_refused(tmp_path, monkeypatch, capsys):
     def fail(*_):
         raise OSError(28, "No space left on device")

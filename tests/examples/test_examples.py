@@ -123,6 +123,7 @@ def test_a_storage_on_disk_keeps_what_readies_say(tmp_path: Path) -> None:
     kept.close()
 
 
+@pytest.mark.slow
 def test_messages_travel_over_tcp(capsys: pytest.CaptureFixture[str]) -> None:
     tcp_transport.main()
     assert capsys.readouterr().out == "".join(f"node {id} applied: hello, over TCP\n" for id in (1, 2, 3))

@@ -30,6 +30,7 @@ def exit_code(arguments):
     return asyncio.run(asyncio.wait_for(node.run(parse(arguments)), 60))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_starting", [True, False], ids=["at the start", "later"])
 @pytest.mark.parametrize(("cause", "code"), CAUSES.values(), ids=CAUSES)
 def test_a_cause_has_one_code_whenever_it_comes(tmp_path, monkeypatch, capsys, cause, code, is_starting):

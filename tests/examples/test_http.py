@@ -23,6 +23,7 @@ from pyraft.admin import http_port
 from pyraft.host import LogError
 
 
+@pytest.mark.slow
 def test_keys_come_and_go(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
@@ -137,6 +138,7 @@ def test_a_member_that_is_none_is_refused(tmp_path: Path, body: bytes) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_members_and_status_tell_what_there_is(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
@@ -164,6 +166,7 @@ def test_members_and_status_tell_what_there_is(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_bare_numbers_are_members_if_so_asked(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path, "--go-compat") as ask:
@@ -214,6 +217,7 @@ async def chunks(size: int, piece: int = 1 << 16) -> AsyncIterator[bytes]:
         yield b"x" * piece
 
 
+@pytest.mark.slow
 def test_bodies_have_a_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     unzipped: list[object] = []
     monkeypatch.setattr(DeflateBuffer, "feed_data", lambda *data: unzipped.append(data))
@@ -237,6 +241,7 @@ def test_bodies_have_a_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_full_store_says_so(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path, store=Store(4 * MAX_VALUE_BYTES)) as ask:
@@ -282,6 +287,7 @@ def test_bodies_that_dawdle_do_not_keep_others_out(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_while_closing_requests_are_turned_away(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
@@ -335,6 +341,7 @@ async def exchange(port: int, request: bytes) -> bytes:
     return answer
 
 
+@pytest.mark.slow
 def test_the_target_of_a_request_may_be_a_whole_url(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
@@ -358,6 +365,7 @@ NO_REQUESTS = {
 }
 
 
+@pytest.mark.slow
 def test_what_is_no_request_costs_a_line_now_and_then(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     server_log = logging.getLogger("aiohttp.server")
     one_line = OneLine()
@@ -380,6 +388,7 @@ def test_what_is_no_request_costs_a_line_now_and_then(tmp_path: Path, caplog: py
     assert all("expected an HTTP request" in line.getMessage() and line.exc_info is None for line in lines)
 
 
+@pytest.mark.slow
 def test_silent_clients_make_way_for_others(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         async with serving(tmp_path, "--max-clients", "4") as ask:
@@ -395,6 +404,7 @@ def test_silent_clients_make_way_for_others(tmp_path: Path, caplog: pytest.LogCa
     assert len([line for line in caplog.messages if "the most there can be" in line]) == 1
 
 
+@pytest.mark.slow
 def test_the_client_that_was_silent_for_longest_makes_way(tmp_path: Path) -> None:
     """Not the one that came first."""
 
@@ -410,6 +420,7 @@ def test_the_client_that_was_silent_for_longest_makes_way(tmp_path: Path) -> Non
     run(scenario())
 
 
+@pytest.mark.slow
 def test_an_absent_key_has_revision_0(tmp_path: Path) -> None:
     """As the answer to a condition that does not hold says; it was refused for ever."""
 
@@ -421,6 +432,7 @@ def test_an_absent_key_has_revision_0(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_body_that_still_arrives_is_answered_when_the_node_stops(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
@@ -435,6 +447,7 @@ def test_a_body_that_still_arrives_is_answered_when_the_node_stops(tmp_path: Pat
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_client_that_is_being_served_does_not_make_way(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path, "--max-clients", "2") as ask:

@@ -55,6 +55,7 @@ FOR_AIOHTTP: Final = {
 }
 
 
+@pytest.mark.slow
 def test_both_ways_answer_the_same(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     taken: list[bool] = []
     begin = HttpApi.begin
@@ -107,6 +108,7 @@ async def answer_to(wire: Wire, *pieces: bytes) -> bytes:
     return b"\r\n".join(sorted(line for line in bytes(wire.sent).split(b"\r\n") if not line.startswith(b"Date")))
 
 
+@pytest.mark.slow
 def test_a_body_in_several_reads_goes_the_short_way(tmp_path: Path, steps: list[str]) -> None:
     value = "".join(f"{number:8}" for number in range(MAX_VALUE_BYTES // 8))
     whole = request("PUT /a", value)
@@ -129,6 +131,7 @@ def test_a_body_in_several_reads_goes_the_short_way(tmp_path: Path, steps: list[
     run(scenario())
 
 
+@pytest.mark.slow
 def test_both_ways_answer_the_same_to_split_bodies(tmp_path: Path) -> None:
     puts = [one for one in (USUAL | FOR_AIOHTTP).values() if one.endswith(b"value")]
     puts += [request("PUT /new", "value", one) for one in ("Content-Range: x\r\n", 'If-Match: "1", "2"\r\n')]
@@ -184,6 +187,7 @@ def test_both_ways_end_an_upload_the_same(
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_late_upload_gets_no_more_time_from_aiohttp(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
@@ -197,6 +201,7 @@ def test_a_late_upload_gets_no_more_time_from_aiohttp(tmp_path: Path, monkeypatc
     run(scenario())
 
 
+@pytest.mark.slow
 def test_an_abandoned_upload_leaves_nothing(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
@@ -211,6 +216,7 @@ def test_an_abandoned_upload_leaves_nothing(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_headers_are_parsed_again_only_if_more_than_the_length_differs(tmp_path: Path, steps: list[str]) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
@@ -234,6 +240,7 @@ def test_headers_are_parsed_again_only_if_more_than_the_length_differs(tmp_path:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_both_ways_answer_the_same_after_known_headers(tmp_path: Path) -> None:
     write, read = request("PUT /a", "value"), request("GET /a")
     lengths = (b"05", b"0000005", b"00000005", b"5 ", b" 5", b"+5", b"-5", b"5,5", b"0x5", b"", b"4", b"6", b"0")
@@ -252,6 +259,7 @@ def test_both_ways_answer_the_same_after_known_headers(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_token_is_checked_for_each_request(tmp_path: Path, steps: list[str]) -> None:
     token = "t" * 20
     whole = request("PUT /a", "value", f"Authorization: Bearer {token}\r\n")
@@ -340,6 +348,7 @@ def test_random_streams_are_answered_the_same(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_client_that_does_not_read_gets_no_more_answers_in_the_short_way(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -356,6 +365,7 @@ def test_a_client_that_does_not_read_gets_no_more_answers_in_the_short_way(
     run(scenario())
 
 
+@pytest.mark.slow
 def test_an_answer_under_way_is_the_last_one_when_clients_have_to_leave(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
@@ -372,6 +382,7 @@ def test_an_answer_under_way_is_the_last_one_when_clients_have_to_leave(tmp_path
     run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("owner", "name"), [(connections, "as_bytes"), (HttpApi, "begin")], ids=["answer", "next"])
 def test_an_error_in_an_answer_or_behind_it_ends_the_connection_alone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, owner: object, name: str
@@ -393,6 +404,7 @@ def test_an_error_in_an_answer_or_behind_it_ends_the_connection_alone(
     run(scenario())
 
 
+@pytest.mark.slow
 def test_an_answer_that_nobody_waits_for_any_more_does_no_harm(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:

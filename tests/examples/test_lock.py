@@ -153,6 +153,7 @@ def test_owners_never_overlap_whatever_happens_to_leaders(seed: int) -> None:
     simulate(scenario())
 
 
+@pytest.mark.slow
 def test_while_nothing_is_locked_no_time_is_written_down() -> None:
     async def scenario() -> None:
         cluster = await LockCluster.open()

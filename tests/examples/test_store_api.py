@@ -39,6 +39,7 @@ def client_of(ask: Client) -> StoreClient:
     return StoreClient({1: ask.base})
 
 
+@pytest.mark.slow
 def test_conditions_of_http(tmp_path: Path) -> None:
     """Each row: the request, its condition, the status, the revision of the key or of the store after it."""
     steps: list[tuple[str, str, int, str]] = [
@@ -92,6 +93,7 @@ NO_TRANSACTIONS: dict[str, object] = {
 }
 
 
+@pytest.mark.slow
 def test_transactions(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask, client_of(ask) as client:
@@ -138,6 +140,7 @@ def test_any_body_is_a_transaction_or_refused(conditions: object, writes: object
             assert Store().apply([Request(1, 1, transaction_in(said))])
 
 
+@pytest.mark.slow
 def test_pages(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask, client_of(ask) as client:
@@ -159,6 +162,7 @@ def test_pages(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_write_that_is_sent_again_counts_once(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask, client_of(ask) as client:
@@ -181,6 +185,7 @@ def test_a_write_that_is_sent_again_counts_once(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_watches(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watches, "_QUIET_SECONDS", 0.05)
     monkeypatch.setattr(history, "MAX_EVENTS", 8)
@@ -217,6 +222,7 @@ def test_watches(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_there_are_only_so_many_watches(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(node, "MAX_WATCHES", 1)
 
@@ -233,6 +239,7 @@ def test_there_are_only_so_many_watches(tmp_path: Path, monkeypatch: pytest.Monk
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_watch_whose_client_does_not_read_is_ended(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watches, "_WRITE_SECONDS", 0.1)
 
@@ -249,6 +256,7 @@ def test_a_watch_whose_client_does_not_read_is_ended(tmp_path: Path, monkeypatch
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_node_that_cannot_be_reached_has_done_nothing() -> None:
     """Neither one whose machine is switched off, where no packet is answered, nor one whose URL is none."""
 
@@ -283,6 +291,7 @@ def test_a_page_may_have_the_longest_keys(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_reads_by_lease(tmp_path: Path) -> None:
     """The leader need not ask; what it answers is as new."""
 
@@ -329,6 +338,7 @@ def test_writes_compare_tags_as_http_does(tmp_path, path):
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_write_with_several_tags_counts_once(tmp_path):
     async def scenario():
         async with serving(tmp_path) as ask, client_of(ask) as client:
@@ -368,6 +378,7 @@ def test_only_its_own_keys_can_overrun_a_watch(tmp_path, monkeypatch, own, is_en
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_watch_tells_proxies_not_to_buffer_it(tmp_path):
     async def scenario():
         async with serving(tmp_path) as ask:

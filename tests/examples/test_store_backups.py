@@ -41,6 +41,7 @@ def ask(cluster, method, path, headers=None):
             return error.code
 
 
+@pytest.mark.slow
 def test_a_damaged_file_is_refused_or_says_the_same(file):
     whole, rng = file.read_bytes(), random.Random(1)
     lines = whole.splitlines(keepends=True)
@@ -86,6 +87,7 @@ def test_a_failed_backup_leaves_the_one_before(file, monkeypatch):
     assert backup_file.read(file).revision == 18
 
 
+@pytest.mark.slow
 def test_a_file_that_is_refused_changes_nothing(tmp_path, file, ctl):
     good = b'{"key": "a", "value": "1"}\n' * 200
     files = {
@@ -140,6 +142,7 @@ def test_a_store_that_cannot_skip_revisions_says_so_and_names_the_way_out(tmp_pa
         assert ctl(cluster, "restore", file, "--reuse-revisions") == (0, "4 keys\n")
 
 
+@pytest.mark.slow
 def test_revisions_can_be_skipped_after_a_recovery(tmp_path, ctl):
     with StoreCluster(tmp_path, 1) as cluster:
         assert ctl(cluster, "put", "a", "1") == (0, "revision 2\n")

@@ -81,6 +81,7 @@ def test_the_documents_list_what_is_served(cluster: StoreCluster) -> None:
     assert {name for name in served if name.startswith("raftexample_")} == documented()
 
 
+@pytest.mark.slow
 def test_figures_are_those_of_the_node(cluster: StoreCluster) -> None:
     leader = cluster.leader()
     follower = next(id for id in cluster.nodes if id != leader)

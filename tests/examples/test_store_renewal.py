@@ -7,12 +7,14 @@ import shutil
 import time
 from urllib.request import HTTPSHandler, ProxyHandler, build_opener
 
+import pytest
 from store_cluster import StoreCluster
 
 from examples.raftexample.security.authority import make
 from pyraft.pem_files import client_context
 
 
+@pytest.mark.slow
 def test_renewed_certificates_are_shown_and_measured_without_a_restart(tmp_path):
     def days_left():
         opener = build_opener(ProxyHandler({}), HTTPSHandler(context=client_context(certs / "ca.pem")))

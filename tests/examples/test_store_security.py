@@ -248,6 +248,7 @@ def test_a_token_that_came_encrypted_goes_on_encrypted_or_not_at_all(
     assert heard == []
 
 
+@pytest.mark.slow
 def test_whoever_begins_no_handshake_holds_up_nobody(secured: StoreCluster, folder: Path) -> None:
     port = secured.nodes[1].client_port
     silent = [socket.create_connection(("127.0.0.1", port)) for _ in range(200)]
@@ -256,6 +257,7 @@ def test_whoever_begins_no_handshake_holds_up_nobody(secured: StoreCluster, fold
         one.close()
 
 
+@pytest.mark.slow
 def test_what_waits_for_a_client_is_counted_with_tls(folder: Path) -> None:
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.load_cert_chain(folder / "certs" / "node-1.pem", folder / "certs" / "node-1.key")
@@ -427,6 +429,7 @@ def test_hostile_clients_get_nothing(plain: StoreCluster, name: str) -> None:
     plain.run(write(plain))
 
 
+@pytest.mark.slow
 def test_an_error_of_the_http_server_ends_no_node(plain: StoreCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     def explode(*_: object) -> None:
         raise ZeroDivisionError

@@ -175,6 +175,7 @@ def test_a_snapshot_of_several_slices_has_everything(count: int, size: int) -> N
     assert copy.changes(2, count) == store.changes(2, count)
 
 
+@pytest.mark.slow
 def test_a_new_store_gets_the_newest_format(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path) as ask:
@@ -184,6 +185,7 @@ def test_a_new_store_gets_the_newest_format(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("format", [3, 4])
 def test_an_existing_store_does_not_even_if_it_is_empty(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, format: int
@@ -267,6 +269,7 @@ def test_the_founders_decide_the_format(tmp_path: Path, monkeypatch: pytest.Monk
         run(scenario())
 
 
+@pytest.mark.slow
 def test_a_format_is_raised_only_when_all_members_have_announced_it(tmp_path, monkeypatch):
     monkeypatch.setattr(node, "is_first_leader", lambda _: False)
 

@@ -31,6 +31,7 @@ def raising(kind):
     return method
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "text"),
     [
@@ -58,6 +59,7 @@ def test_a_mistake_in_a_state_machine_is_named(tmp_path, changes, text):
     run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [StopIteration, asyncio.CancelledError])
 def test_an_install_that_raises_what_no_future_carries_fails_the_opening(tmp_path, kind):
     async def scenario():
@@ -72,6 +74,7 @@ def test_an_install_that_raises_what_no_future_carries_fails_the_opening(tmp_pat
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_cancelled_error_in_a_listener_is_logged_and_ignored(tmp_path, caplog):
     class Careless(Listener):
         leader_started = closed = raising(asyncio.CancelledError)
@@ -100,6 +103,7 @@ def test_a_directory_is_opened_right_after_an_opening_was_cancelled(tmp_path):
     run(scenario())
 
 
+@pytest.mark.slow
 def test_closing_does_not_wait_for_the_rate_of_a_snapshot(tmp_path):
     async def scenario():
         began, loop = asyncio.Event(), asyncio.get_running_loop()

@@ -106,6 +106,7 @@ async def cancel_after(count, work):
     assert task.cancelled() or task.exception() is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_cancelled", [False, True])
 def test_a_client_is_closed_at_every_step_of_connecting(run, tls, is_cancelled):
     async def scenario():
@@ -122,6 +123,7 @@ def test_a_client_is_closed_at_every_step_of_connecting(run, tls, is_cancelled):
     run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_cancelled", [False, True])
 def test_a_server_is_closed_at_every_step_of_accepting(run, tls, is_cancelled):
     async def scenario():
@@ -168,6 +170,7 @@ def test_a_port_that_is_closed_while_it_is_opened_stays_closed(run):
     run(scenario())
 
 
+@pytest.mark.slow
 def test_every_connection_sends_without_delay(run, tls):
     async def scenario():
         before = inodes()
@@ -258,6 +261,7 @@ def in_listener(call):
     return outcome, host, group
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("call", "expected"),
     [
@@ -273,6 +277,7 @@ def test_a_listener_may_call_what_need_not_wait(call, expected):
         assert outcome.result() == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "call",
     [

@@ -53,6 +53,7 @@ def lines(nodes: Cluster, id: int) -> Callable[[bytes], bytes]:
     return lambda query: query + b"%d" % len(nodes.notebooks[id, "main"].lines)
 
 
+@pytest.mark.slow
 def test_many_requests_at_a_time_each_have_their_own_answer(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with served(tmp_path) as addresses, Client(addresses, group="main") as client:
@@ -64,6 +65,7 @@ def test_many_requests_at_a_time_each_have_their_own_answer(tmp_path: Path) -> N
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_client_that_asks_a_follower_finds_the_leader(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with served(tmp_path, size=3) as addresses:
@@ -75,6 +77,7 @@ def test_a_client_that_asks_a_follower_finds_the_leader(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("data", "text"),
     [
@@ -93,6 +96,7 @@ def test_the_length_of_a_request(tmp_path: Path, data: bytes, text: str) -> None
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_forgotten_session_is_replaced_and_nothing_is_applied_twice(tmp_path: Path) -> None:
     """The group remembers one client, and two take turns."""
 
@@ -224,6 +228,7 @@ def test_a_request_whose_answer_was_lost_is_sent_again_with_its_number() -> None
     run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("code", "may_still_happen"),
     [
@@ -372,6 +377,7 @@ def test_a_leader_that_has_moved_is_found_again() -> None:
     run(scenario(), seconds=10)
 
 
+@pytest.mark.slow
 def test_an_answer_that_takes_long_arrives() -> None:
     """A piece of it comes every second, for longer than the client would wait for a node that says nothing."""
     answer = encode_answers([Numbered(1, Code.DONE, bytes(2**20))])
@@ -393,6 +399,7 @@ def test_an_answer_that_takes_long_arrives() -> None:
     run_in_virtual_time(scenario(), real_seconds=0.01)
 
 
+@pytest.mark.slow
 def test_certificates_are_shown_by_both(tmp_path: Path) -> None:
     async def scenario() -> None:
         authority = trustme.CA()
@@ -424,6 +431,7 @@ async def refusal(client: Client) -> str:
     return client.problem
 
 
+@pytest.mark.slow
 def test_a_client_for_another_group_is_refused(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with served(tmp_path) as addresses, Client(addresses, group="other") as client:
@@ -437,6 +445,7 @@ def test_limits_are_at_least_one() -> None:
         ClientLimits(requests=0)
 
 
+@pytest.mark.slow
 def test_a_server_says_where_it_listens(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, "main", size=1) as nodes:
@@ -450,6 +459,7 @@ def test_a_server_says_where_it_listens(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_one_port_serves_several_groups(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, "main", "other", size=1) as nodes:

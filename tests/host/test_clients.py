@@ -326,6 +326,7 @@ def test_strangers_who_come_all_at_once_make_way(uses_tls: bool, tmp_path: Path)
     run(scenario())
 
 
+@pytest.mark.slow
 def test_who_reads_no_answers_makes_nobody_keep_them_and_is_given_up() -> None:
     asked = 0
 
@@ -435,6 +436,7 @@ def test_a_browser_is_named_in_the_log(caplog: pytest.LogCaptureFixture) -> None
     assert "expected a client, got HTTP" in caplog.text
 
 
+@pytest.mark.slow
 def test_who_says_nothing_is_given_up_and_who_pings_is_not() -> None:
     async def scenario() -> None:
         limits = ClientLimits(network=Limits(handshake_seconds=0.1, ping_seconds=0.1))
@@ -484,6 +486,7 @@ def test_clients_of_a_group_that_is_removed_are_disconnected() -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_client_that_is_not_read_is_not_taken_for_silent() -> None:
     """It has more under way than its window, and a quorum is long in coming."""
 

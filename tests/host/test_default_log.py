@@ -39,6 +39,7 @@ def nodes(tmp_path: Path) -> Cluster:
     return Cluster(tmp_path, size=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("exists", [False, True])
 def test_a_new_directory_gets_segments(nodes: Cluster, tmp_path: Path, exists: bool) -> None:
     if exists:
@@ -48,6 +49,7 @@ def test_a_new_directory_gets_segments(nodes: Cluster, tmp_path: Path, exists: b
     assert not (tmp_path / "1" / "raft.db").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["sqlite", "segments", ROCKSDB])
 def test_a_directory_keeps_its_kind(nodes: Cluster, tmp_path: Path, kind: str) -> None:
     add_line(nodes, log=kind)
@@ -55,12 +57,14 @@ def test_a_directory_keeps_its_kind(nodes: Cluster, tmp_path: Path, kind: str) -
     assert kind_of(tmp_path / "1") == kind
 
 
+@pytest.mark.slow
 def test_a_kind_that_is_asked_for_must_be_that_of_the_directory(nodes: Cluster) -> None:
     add_line(nodes)
     with pytest.raises(DataDirectoryError, match="holds a log of the kind segments, and sqlite was asked for"):
         add_line(nodes, log="sqlite")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["segments", ROCKSDB])
 def test_the_data_shows_the_kind_if_its_note_is_lost(nodes: Cluster, tmp_path: Path, kind: str) -> None:
     add_line(nodes, log=kind)
@@ -69,6 +73,7 @@ def test_the_data_shows_the_kind_if_its_note_is_lost(nodes: Cluster, tmp_path: P
     assert kind_of(tmp_path / "1") == kind
 
 
+@pytest.mark.slow
 def test_a_directory_that_has_lost_its_database_is_not_new(nodes: Cluster, tmp_path: Path) -> None:
     add_line(nodes, log="sqlite")
     (tmp_path / "1" / "raft.db").unlink()
@@ -77,6 +82,7 @@ def test_a_directory_that_has_lost_its_database_is_not_new(nodes: Cluster, tmp_p
     assert not (tmp_path / "1" / "raft.kind").exists()
 
 
+@pytest.mark.slow
 def test_a_directory_that_has_lost_its_segments_is_not_new(nodes: Cluster, tmp_path: Path) -> None:
     add_line(nodes)
     shutil.rmtree(tmp_path / "1" / "raft.segments")
@@ -90,6 +96,7 @@ def test_a_file_in_place_of_the_directory_is_refused(nodes: Cluster, tmp_path: P
         add_line(nodes)
 
 
+@pytest.mark.slow
 def test_a_restore_makes_segments_unless_it_is_told_otherwise(nodes: Cluster, tmp_path: Path) -> None:
     add_line(nodes, log="sqlite")
     archive = tmp_path / "backup.tar"

@@ -111,6 +111,7 @@ def test_refusing_another_node_changes_no_file(tmp_path: Path, log: str) -> None
     assert files(node) == before
 
 
+@pytest.mark.slow
 def test_refusing_a_state_changes_none_of_its_files(tmp_path: Path, kind: Kind) -> None:
     """Its write-ahead log is damaged in the middle, and its node has lost its log."""
     with closing(kind(tmp_path / "live")) as sums:
@@ -217,6 +218,7 @@ class Count:
         pass
 
 
+@pytest.mark.slow
 def test_a_group_that_cannot_be_opened_keeps_its_snapshots(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with await Host.open(options(tmp_path)) as host:
@@ -336,6 +338,7 @@ def test_nothing_is_applied_to_a_state_that_a_start_would_not_find(
                 call()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", ["data", "state"])
 def test_a_host_acknowledges_nothing_after_a_directory_was_deleted(tmp_path: Path, kind: Kind, lost: str) -> None:
     async def scenario() -> None:

@@ -28,6 +28,7 @@ def tmp_path() -> Iterator[Path]:
 # -- whose directory it is
 
 
+@pytest.mark.slow
 def test_a_second_process_is_refused_until_the_first_is_gone(tmp_path: Path) -> None:
     source = (
         "import sys\nfrom pathlib import Path\nfrom pyraft.host.log.sqlite import open_sqlite\n"
@@ -299,6 +300,7 @@ def test_a_write_ahead_log_cut_short_is_refused(tmp_path: Path, crashed: Path) -
         assert outcome(directory) is None, kept
 
 
+@pytest.mark.slow
 def test_old_pages_behind_the_last_transaction_are_not_read(tmp_path: Path, overwritten: Path) -> None:
     whole = outcome(killed(overwritten, tmp_path / "whole"))
     assert reopened(tmp_path / "whole")[1][:2] == (1, 52)

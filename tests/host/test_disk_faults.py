@@ -127,6 +127,7 @@ def test_no_single_failed_call_loses_anything(library: Path, tmp_path: Path, kin
     assert int(found[2]) <= 2, "only names of files, which are synced again afterwards, and the mark at the end"
 
 
+@pytest.mark.slow
 def test_every_write_to_segments_is_synced_in_one_call(faults: FaultyDisk, servers: list[Server]) -> None:
     server = start(servers, faults, "segments")
     assert {"raft.new", "raft.mark", "raft.kind.new", "00000001.log", "raft.segments", "node"} <= set(faults.synced())
@@ -137,6 +138,7 @@ def test_every_write_to_segments_is_synced_in_one_call(faults: FaultyDisk, serve
     assert faults.synced() == []
 
 
+@pytest.mark.slow
 def test_every_write_to_rocksdb_is_synced(faults: FaultyDisk, servers: list[Server]) -> None:
     """And not by rocksdict, which would keep the GIL meanwhile."""
     pytest.importorskip("rocksdict", reason="the extra rocksdb is not installed")
@@ -164,6 +166,7 @@ def test_a_database_that_gets_no_write_ahead_log_is_not_used(tmp_path: Path, mon
         assert directory.open_mark() == 0, "what was written so may be undone by a power failure"
 
 
+@pytest.mark.slow
 def test_every_acknowledged_write_was_synced(faults: FaultyDisk, servers: list[Server]) -> None:
     server = start(servers, faults)
     assert {"raft.new", "raft.mark", "raft.db", "raft.db-wal", "node", "disk"} <= set(faults.synced())
@@ -182,6 +185,7 @@ def test_a_start_syncs_the_name_of_a_directory_that_a_killed_one_may_have_made(
     assert "disk" in faults.synced()
 
 
+@pytest.mark.slow
 def test_a_write_that_need_not_be_synced_is_not(faults: FaultyDisk, servers: list[Server]) -> None:
     server = start(servers, faults)
     server.write(1)

@@ -157,6 +157,7 @@ def test_a_durable_state_goes_on_where_it_was(tmp_path: Path, kind: Kind) -> Non
     run(scenario())
 
 
+@pytest.mark.slow
 def test_what_was_not_saved_is_applied_again_and_once(tmp_path: Path, kind: Kind) -> None:
     async def scenario() -> None:
         addresses = dict(enumerate(free_addresses(1), 1))
@@ -251,6 +252,7 @@ def test_a_state_that_was_lost_comes_from_another_member(tmp_path: Path, kind: K
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_state_that_is_lost_for_good_is_no_empty_one(tmp_path: Path) -> None:
     async def scenario() -> None:
         addresses = dict(enumerate(free_addresses(1), 1))
@@ -270,6 +272,7 @@ def test_a_state_that_is_lost_for_good_is_no_empty_one(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_state_that_is_ahead_of_the_log_is_refused(tmp_path: Path) -> None:
     async def scenario() -> None:
         sums = Sums(tmp_path / "sums")
@@ -286,6 +289,7 @@ def test_a_state_that_is_ahead_of_the_log_is_refused(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_backup_counts_although_the_state_of_the_old_cluster_is_still_there(tmp_path: Path, kind: Kind) -> None:
     """It is as old as the backup if nothing was written since, and has the members of the old cluster."""
 

@@ -201,6 +201,7 @@ def test_deleting_needs_little_space(sql, tmp_path):
     assert size_of(tmp_path) < full + (1 << 20) < 10 << 20
 
 
+@pytest.mark.slow
 def test_an_idle_node_gives_the_space_of_deleted_rows_back(tmp_path):
     async def scenario():
         async with opened(tmp_path, Sql(tmp_path / "state")) as group:
@@ -212,6 +213,7 @@ def test_an_idle_node_gives_the_space_of_deleted_rows_back(tmp_path):
     run(scenario(), 20)
 
 
+@pytest.mark.slow
 def test_the_log_of_earlier_starts_counts_towards_a_snapshot(tmp_path):
     async def scenario():
         for life in range(2):
@@ -223,6 +225,7 @@ def test_the_log_of_earlier_starts_counts_towards_a_snapshot(tmp_path):
     run(scenario(), 20)
 
 
+@pytest.mark.slow
 def test_snapshot_seconds_count_for_requests_of_an_earlier_start(tmp_path):
     async def scenario():
         async with opened(tmp_path, Sql(tmp_path / "state")) as group:
@@ -233,6 +236,7 @@ def test_snapshot_seconds_count_for_requests_of_an_earlier_start(tmp_path):
     run(scenario(), 20)
 
 
+@pytest.mark.slow
 def test_copies_of_the_whole_state_are_removed(tmp_path, monkeypatch):
     monkeypatch.setattr(state_files, "KEPT_SECONDS", 0.05)
     monkeypatch.setattr(making, "KEPT_SECONDS", 0.05)

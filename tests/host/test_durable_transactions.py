@@ -183,6 +183,7 @@ def test_a_commit_past_the_connection_is_noticed_and_nothing_is_applied_twice(tm
         Rows(tmp_path / "rows")
 
 
+@pytest.mark.slow
 def test_after_a_rollback_the_host_stops_and_a_restart_has_each_request_once(tmp_path: Path) -> None:
     founders = dict(enumerate(free_addresses(1), 1))
     options = HostOptions(cluster="c", node=1, founders=founders, data_dir=tmp_path / "data", tick_seconds=TICK)

@@ -45,6 +45,7 @@ def test_unknown_codes() -> None:
         RequestRefusedError("full", "why")  # type: ignore[arg-type]
 
 
+@pytest.mark.slow
 def test_errors_within_a_process(tmp_path: Path) -> None:
     async def scenario() -> None:
         nodes = Cluster(tmp_path, size=1)

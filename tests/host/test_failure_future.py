@@ -13,6 +13,7 @@ def options(directory):
     return HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:1"}, listen="127.0.0.1:0", data_dir=directory)
 
 
+@pytest.mark.slow
 def test_a_server_that_is_cancelled_closes_in_good_order(tmp_path):
     async def serve():
         async with await Host.open(options(tmp_path)) as host:

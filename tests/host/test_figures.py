@@ -5,11 +5,13 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
+import pytest
 from real_hosts import TICK, cluster, run, until
 
 from pyraft.host.base.figures import Figures
 
 
+@pytest.mark.slow
 def test_every_node_counts_what_a_write_costs_it(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, "main") as nodes:

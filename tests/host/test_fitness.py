@@ -69,6 +69,7 @@ def test_a_node_with_a_snapshot_is_not_fit_while_it_lacks_what_was_committed_mea
     play(scenario)
 
 
+@pytest.mark.slow
 def test_a_transfer_waits_for_its_target_and_the_group_goes_on():
     async def scenario(hosts: Hosts) -> None:
         await return_far_behind(hosts, "main")

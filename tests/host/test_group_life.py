@@ -50,6 +50,7 @@ class SlowNotebook(Notebook):
         return encode_slowly
 
 
+@pytest.mark.slow
 def test_a_group_that_is_opened_again_is_another_asker(tmp_path: Path) -> None:
     """H14: requests were numbered from 1 again in the session of before, and taken for copies of the old ones."""
 
@@ -69,6 +70,7 @@ def test_a_group_that_is_opened_again_is_another_asker(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_founder_that_is_named_twice_is_one_member() -> None:
     """Its change of membership did not follow the one before: the group had a leader, and no members."""
 
@@ -81,6 +83,7 @@ def test_a_founder_that_is_named_twice_is_one_member() -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_group_is_closed_while_its_snapshot_is_made() -> None:
     async def scenario() -> None:
         async with await Host.open(ALONE) as host:
@@ -132,6 +135,7 @@ def test_who_comes_at_the_same_time_is_refused_or_served(first: str, second: str
     run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["closed", "cancelled"])
 def test_a_group_that_is_closed_while_it_is_opened_can_be_opened_again(end: str) -> None:
     many = GroupOptions(batch_bytes=1)  # as many Readys as entries, and so several turns
@@ -159,6 +163,7 @@ def test_a_group_that_is_closed_while_it_is_opened_can_be_opened_again(end: str)
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_group_stays_busy_while_a_thread_still_loads_its_state() -> None:
     """Whoever opened it had too little time. The next one would have loaded it into the same files."""
     has_begun, go_on = threading.Event(), threading.Event()
@@ -233,6 +238,7 @@ def test_who_closes_a_host_that_is_closing_waits_until_it_is_closed() -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_group_that_fails_while_it_is_opened_says_why() -> None:
     class Explosive(Notebook):
         def apply(self, requests: Sequence[Request]) -> list[bytes]:
@@ -250,6 +256,7 @@ def test_a_group_that_fails_while_it_is_opened_says_why() -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_after_a_failure_calls_end() -> None:
     """Also for those who were waiting already: in a thread of their own, nobody else could close the host."""
 
@@ -279,6 +286,7 @@ def test_after_a_failure_calls_end() -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_disk_that_fails_at_the_end_is_reported_after_everybody_was_told() -> None:
     class Log(MemoryLog):
         is_broken = False
@@ -307,6 +315,7 @@ def test_a_disk_that_fails_at_the_end_is_reported_after_everybody_was_told() -> 
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_joiner_destroys_a_group_of_which_it_hears_just_then(tmp_path: Path) -> None:
     class SlowLog(MemoryLog):
         """Takes its time to write down which group it is."""
@@ -338,6 +347,7 @@ def test_a_joiner_destroys_a_group_of_which_it_hears_just_then(tmp_path: Path) -
     run(scenario())
 
 
+@pytest.mark.slow
 def test_snapshots_of_a_destroyed_group_that_could_not_be_removed_go_later(tmp_path: Path) -> None:
     async def scenario() -> None:
         alone = replace(ALONE, data_dir=tmp_path)

@@ -59,6 +59,7 @@ def test_groups_share_a_host_and_nothing_else(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_node_removed_from_one_group_stays_in_the_others(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, "red", "blue") as nodes:
@@ -92,6 +93,7 @@ def test_a_node_removed_from_one_group_lets_others_into_the_next(
     run(scenario())
 
 
+@pytest.mark.slow
 def test_who_was_away_when_it_was_removed_learns_of_it(tmp_path: Path) -> None:
     """Nobody sends it the log any more, so a member that it asks for its vote says so."""
 
@@ -123,6 +125,7 @@ def test_snapshots_go_through_log_and_network(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_group_begins_with_a_node_that_is_in_no_other(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, spare=1, limits=Limits(refused_retry_seconds=TICK)) as nodes:
@@ -144,6 +147,7 @@ def test_a_group_begins_with_a_node_that_is_in_no_other(tmp_path: Path) -> None:
 
 
 class TestGroupsComeAndGo:
+    @pytest.mark.slow
     def test_a_group_is_opened_on_a_running_cluster(self, tmp_path: Path) -> None:
         """H10: a group that was added after the start was driven by nobody."""
 
@@ -159,6 +163,7 @@ class TestGroupsComeAndGo:
 
         run(scenario())
 
+    @pytest.mark.slow
     def test_closed_and_opened_again_it_goes_on(self, tmp_path: Path) -> None:
         async def scenario() -> None:
             async with cluster(tmp_path, "main") as nodes:
@@ -174,6 +179,7 @@ class TestGroupsComeAndGo:
 
         run(scenario())
 
+    @pytest.mark.slow
     def test_destroyed_it_is_gone_for_ever(self, tmp_path: Path) -> None:
         async def scenario() -> None:
             async with cluster(tmp_path, "main") as nodes:
@@ -222,6 +228,7 @@ class TestGroupsComeAndGo:
         run(scenario())
 
 
+@pytest.mark.slow
 def test_an_exception_nobody_expected_is_the_end_of_all_groups(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, "red", "blue") as nodes:
@@ -288,6 +295,7 @@ def test_what_cannot_start_leaves_nothing_behind(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_host_in_memory_goes_on_from_the_same_log() -> None:
     async def scenario() -> None:
         options = HostOptions(cluster="c", node=1, listen="127.0.0.1:0", founders={1: "127.0.0.1:1"}, tick_seconds=TICK)
@@ -320,6 +328,7 @@ def test_a_log_of_ones_own_needs_a_place_for_snapshots() -> None:
     assert store.is_closed
 
 
+@pytest.mark.slow
 def test_a_founder_that_ended_before_its_first_entry_founds_the_group_again() -> None:
     """It had written down that it takes part, and waited for ever to be let in."""
 
@@ -348,6 +357,7 @@ def test_a_founder_that_ended_before_its_first_entry_founds_the_group_again() ->
     run(scenario())
 
 
+@pytest.mark.slow
 def test_threads_share_a_host(tmp_path: Path) -> None:
     options = HostOptions(
         cluster="c", node=1, data_dir=tmp_path, founders={1: "127.0.0.1:1"}, listen="127.0.0.1:0", tick_seconds=TICK
@@ -365,6 +375,7 @@ def test_threads_share_a_host(tmp_path: Path) -> None:
     host.close()  # once more is no error
 
 
+@pytest.mark.slow
 def test_a_closed_group_gives_no_backup() -> None:
     async def scenario() -> None:
         options = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:1"}, listen="127.0.0.1:0", tick_seconds=TICK)
@@ -378,6 +389,7 @@ def test_a_closed_group_gives_no_backup() -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")  # the SystemExit itself
 def test_a_blocking_host_can_be_closed_after_a_callback_has_ended_its_loop() -> None:
     options = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:1"}, listen="127.0.0.1:0", tick_seconds=TICK)
@@ -391,6 +403,7 @@ def test_a_blocking_host_can_be_closed_after_a_callback_has_ended_its_loop() -> 
     assert not closing.is_alive()
 
 
+@pytest.mark.slow
 def test_calls_from_other_threads_end_while_the_host_is_closed() -> None:
     options = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:1"}, listen="127.0.0.1:0", tick_seconds=TICK)
     for _ in range(5):

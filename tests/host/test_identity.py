@@ -141,6 +141,7 @@ def test_a_founder_with_another_list(
     run(scenario())
 
 
+@pytest.mark.slow
 def test_spelling_makes_no_difference(tmp_path: Path) -> None:
     async def scenario() -> None:
         nodes = Cluster(tmp_path)
@@ -177,6 +178,7 @@ def test_a_joiner_that_was_started_as_a_founder(tmp_path: Path, caplog: pytest.L
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_joiner_that_nobody_has_added_waits_and_says_so(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, "main", spare=1) as nodes:
@@ -188,6 +190,7 @@ def test_a_joiner_that_nobody_has_added_waits_and_says_so(tmp_path: Path, caplog
     run(scenario())
 
 
+@pytest.mark.slow
 def test_an_emptied_directory_under_a_used_id(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, "main") as nodes:
@@ -202,6 +205,7 @@ def test_an_emptied_directory_under_a_used_id(tmp_path: Path, caplog: pytest.Log
     run(scenario())
 
 
+@pytest.mark.slow
 def test_founders_that_are_restarted_with_join_found_nothing_when_they_are_emptied(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, "main") as nodes:
@@ -227,6 +231,7 @@ def test_founders_that_are_restarted_with_join_found_nothing_when_they_are_empti
     run(scenario())
 
 
+@pytest.mark.slow
 def test_an_old_copy_of_a_directory(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, "main") as nodes:
@@ -247,6 +252,7 @@ def test_an_old_copy_of_a_directory(tmp_path: Path, caplog: pytest.LogCaptureFix
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_cluster_founded_again_beside_a_directory_of_the_first(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -270,6 +276,7 @@ def test_a_cluster_founded_again_beside_a_directory_of_the_first(
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_directory_keeps_its_cluster_whatever_the_options_say(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -156,6 +156,7 @@ def test_a_listener_may_stop_the_host():
     run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("isolate", [False, True])
 def test_an_error_of_apply_leads_to_its_cause(isolate, caplog):
     async def scenario():
@@ -205,6 +206,7 @@ def test_the_other_members_go_on_without_a_group_that_has_failed_alone():
     play(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["close", "close after a failure", "close_group", "destroy_group"])
 def test_closing_waits_for_a_thread_and_says_so_if_that_hangs(end, tmp_path):
     async def scenario():

@@ -154,6 +154,7 @@ def spoil(nodes: Cluster, id: int) -> None:
         path.write_bytes(b"?" + data[1:])
 
 
+@pytest.mark.slow
 def test_a_node_whose_snapshot_is_damaged_asks_another_for_its_own(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -180,6 +181,7 @@ def test_a_node_whose_snapshot_is_damaged_asks_another_for_its_own(
     assert "came to nothing" not in caplog.text, "the member that has sent it has no reason to complain"
 
 
+@pytest.mark.slow
 def test_a_host_is_closed_while_a_group_waits_for_its_state(tmp_path: Path) -> None:
     """It waited until all of the state had come, or the other node was given up."""
 
@@ -230,6 +232,7 @@ def test_a_leader_whose_snapshot_is_damaged_sends_another(tmp_path: Path) -> Non
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_single_node_whose_snapshot_is_damaged_has_lost_its_state(tmp_path: Path) -> None:
     async def scenario() -> None:
         options = HostOptions(
@@ -248,6 +251,7 @@ def test_a_single_node_whose_snapshot_is_damaged_has_lost_its_state(tmp_path: Pa
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_snapshot_that_the_disk_does_not_take_ends_nothing(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, "main", size=1) as nodes:
@@ -263,6 +267,7 @@ def test_a_snapshot_that_the_disk_does_not_take_ends_nothing(tmp_path: Path, cap
     run(scenario())
 
 
+@pytest.mark.slow
 def test_an_unused_snapshot_can_be_asked_for_while_the_group_closes(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, "main", size=1) as nodes:

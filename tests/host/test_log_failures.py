@@ -27,6 +27,7 @@ class Failing(MemoryLog):
         super().commit(records)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [GroupRecord, Admission], ids=["when a group is opened", "when it is let in"])
 def test_a_host_ends_with_its_log(kind: type[Record]) -> None:
     async def scenario() -> None:
@@ -57,6 +58,7 @@ def test_a_host_ends_with_its_log(kind: type[Record]) -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_a_host_ends_with_an_error_after_a_write(caplog: pytest.LogCaptureFixture) -> None:
     """The write is durable, but its node has not heard of it: the group would wait for ever."""
 

@@ -24,6 +24,7 @@ def header(name, type, size=0):
     return info.tobuf(tarfile.GNU_FORMAT)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "inserted",
     [

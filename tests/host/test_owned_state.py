@@ -65,6 +65,7 @@ def node(request: pytest.FixtureRequest) -> Iterator[Node]:
         yield Node(home, KINDS[request.param])
 
 
+@pytest.mark.slow
 def test_a_state_of_another_log_is_refused(node: Node) -> None:
     node.add("real", "state", 1, 2, 3, 4)
     node.add("unmounted", "other", 100)
@@ -75,6 +76,7 @@ def test_a_state_of_another_log_is_refused(node: Node) -> None:
     assert node.add("real", "other") == 10
 
 
+@pytest.mark.slow
 def test_a_state_of_another_group_is_refused(node: Node) -> None:
     node.add("real", "state", 1, 2, 3, 4)
     node.add("real", "other", 100, group="other")
@@ -82,6 +84,7 @@ def test_a_state_of_another_group_is_refused(node: Node) -> None:
         node.add("real", "other")
 
 
+@pytest.mark.slow
 def test_a_state_without_an_owner_opens_and_gets_one(node: Node) -> None:
     node.add("real", "state", 1, 2)
     node.remove_owner("state")
@@ -90,6 +93,7 @@ def test_a_state_without_an_owner_opens_and_gets_one(node: Node) -> None:
         assert owner_of(sums.saved())
 
 
+@pytest.mark.slow
 def test_a_state_stays_with_its_log_through_migration_and_recovery(node: Node) -> None:
     node.add("real", "state", 1, 2, log="sqlite")
     migrate(node.home / "real", "sqlite", "segments")
@@ -108,6 +112,7 @@ def test_a_restored_backup_does_not_take_up_a_later_state_of_the_old_cluster(nod
     assert node.add("restored", "new") == 11
 
 
+@pytest.mark.slow
 def test_a_restored_backup_replaces_a_state_that_is_no_newer(node: Node) -> None:
     node.add("backed up", "state", 1)
     node.restore()

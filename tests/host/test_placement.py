@@ -303,6 +303,7 @@ def test_the_only_voter_campaigns_right_after_its_founding():
     play(scenario, size=1)
 
 
+@pytest.mark.slow
 def test_snapshots_by_time_are_made_at_rest_and_only_after_a_change():
     async def scenario(hosts: Hosts):
         def indexes():

@@ -42,6 +42,7 @@ def append(directory: Path, type: EntryType, data: bytes) -> None:
             transaction.add(Write(group, [entry]))
 
 
+@pytest.mark.slow
 def test_one_node_moves_by_itself(tmp_path: Path) -> None:
     async def scenario() -> None:
         nodes = await stopped(tmp_path)
@@ -59,6 +60,7 @@ def test_one_node_moves_by_itself(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_all_nodes_moved_at_once(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """H5: no leader, and no way out."""
 
@@ -103,6 +105,7 @@ def test_a_lost_quorum(tmp_path: Path, capsys: pytest.CaptureFixture[str], caplo
     run(scenario())
 
 
+@pytest.mark.slow
 def test_recovering_in_the_middle_of_a_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A goal that needs a member which is gone is given up with it. The log is read in parts."""
     monkeypatch.setattr(recovery, "_PAGE_BYTES", 1)
@@ -124,6 +127,7 @@ def test_recovering_in_the_middle_of_a_change(tmp_path: Path, monkeypatch: pytes
     run(scenario())
 
 
+@pytest.mark.slow
 def test_who_was_about_to_leave_cannot_decide_alone(tmp_path: Path) -> None:
     """It left, and nobody was there who could let it in again: the last copy of the log was of no use any more."""
 
@@ -142,6 +146,7 @@ def test_who_was_about_to_leave_cannot_decide_alone(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_who_stays_while_another_is_replaced_can_decide_alone(tmp_path: Path) -> None:
     """The one that is replaced leaves with the joint configuration, and is not removed a second time."""
 
@@ -165,6 +170,7 @@ def test_who_stays_while_another_is_replaced_can_decide_alone(tmp_path: Path) ->
     run(scenario())
 
 
+@pytest.mark.slow
 def test_who_is_alone_already_needs_no_recovery(tmp_path: Path) -> None:
     async def scenario() -> None:
         await stopped(tmp_path, size=1)
@@ -174,6 +180,7 @@ def test_who_is_alone_already_needs_no_recovery(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_show_says_what_is_there(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     async def scenario() -> None:
         await stopped(tmp_path)

@@ -24,6 +24,7 @@ async def shown(address, tls):
     return number
 
 
+@pytest.mark.slow
 def test_nodes_and_clients_move_to_another_authority_without_a_restart(tmp_path):
     """Whoever starts afterwards trusts only the new one, so both sides of each connection must have changed."""
 

@@ -55,6 +55,7 @@ def test_a_group_at_rest_sends_nothing() -> None:
     play(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3])
 def test_it_serves_at_once_and_comes_to_rest_again(tmp_path: Path, size: int) -> None:
     async def scenario() -> None:
@@ -71,6 +72,7 @@ def test_it_serves_at_once_and_comes_to_rest_again(tmp_path: Path, size: int) ->
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_leader_that_has_got_a_request_meanwhile_does_not_rest(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as nodes:
@@ -94,6 +96,7 @@ def test_a_leader_that_has_got_a_request_meanwhile_does_not_rest(tmp_path: Path)
     run(scenario())
 
 
+@pytest.mark.slow
 def test_members_notice_that_the_leader_has_gone(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with at_rest(tmp_path, "main") as nodes:
@@ -104,6 +107,7 @@ def test_members_notice_that_the_leader_has_gone(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_members_notice_that_a_host_hangs(tmp_path: Path) -> None:
     """Its connections stay, and it sends no beats."""
 
@@ -126,6 +130,7 @@ async def one_leads_both(nodes: Cluster) -> int:
     return leader
 
 
+@pytest.mark.slow
 def test_members_notice_that_their_leader_has_closed_the_group(tmp_path: Path) -> None:
     """Its host still has another group at rest with theirs, and goes on with its beats."""
 
@@ -139,6 +144,7 @@ def test_members_notice_that_their_leader_has_closed_the_group(tmp_path: Path) -
     run(scenario())
 
 
+@pytest.mark.slow
 def test_members_that_were_just_asked_to_rest_notice_that_their_leader_has_closed_the_group(tmp_path: Path) -> None:
     """They rest already, and it has not heard so yet."""
 

@@ -57,6 +57,7 @@ async def open_alone(directory: Path, sums: Sums) -> tuple[Host, Group]:
     return host, await host.open_group("sums", sums, options=GroupOptions(catch_up_entries=0))
 
 
+@pytest.mark.slow
 def test_nothing_is_applied_while_the_state_is_committed(tmp_path: Path) -> None:
     """The log takes requests all the time, and they are answered afterwards."""
 
@@ -82,6 +83,7 @@ def test_nothing_is_applied_while_the_state_is_committed(tmp_path: Path) -> None
     run(scenario())
 
 
+@pytest.mark.slow
 def test_the_log_is_shortened_after_the_commit(tmp_path: Path) -> None:
     async def scenario() -> None:
         sums = SlowSums(tmp_path / "sums")
@@ -101,6 +103,7 @@ def test_the_log_is_shortened_after_the_commit(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_commit_that_fails_ends_the_host(tmp_path: Path) -> None:
     """Nobody knows what the disk has, so nobody is answered from what follows."""
 
@@ -133,6 +136,7 @@ def test_a_commit_that_fails_ends_the_host(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_commit_that_fails_for_a_backup_ends_the_host_too(tmp_path: Path) -> None:
     """SQLite has undone what was applied. The next commit would succeed, with an index that the state has not."""
 
@@ -269,6 +273,7 @@ def test_a_capture_has_what_was_committed_and_nothing_later(tmp_path: Path) -> N
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_read_that_accepts_an_old_state_waits_for_the_commit(tmp_path: Path) -> None:
     async def scenario() -> None:
         sums = SlowSums(tmp_path / "sums")

@@ -380,6 +380,7 @@ def test_an_unknown_client_is_told_on_every_node() -> None:
     simulate(scenario())
 
 
+@pytest.mark.slow
 def test_a_process_that_was_forgotten_registers_again_and_nothing_is_applied_twice() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open()

@@ -102,12 +102,14 @@ def test_the_log_grows_to_four_times_the_last_snapshot(tmp_path: Path, options: 
     assert counts(tmp_path, options, log=log) == [40, 40]
 
 
+@pytest.mark.slow
 def test_a_small_state_waits_for_the_minimum(tmp_path: Path) -> None:
     machine = Large()
     machine.size = 10
     assert counts(tmp_path, BY_ENTRIES, machine) == [5, 5]
 
 
+@pytest.mark.slow
 def test_only_the_last_snapshot_counts(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with opened(tmp_path, BY_ENTRIES, machine := Large()) as group:
@@ -131,10 +133,12 @@ def test_a_limit_that_is_set_is_exact(tmp_path: Path, options: GroupOptions, cou
     assert counts(tmp_path, options) == [count] * 2
 
 
+@pytest.mark.slow
 def test_a_log_that_is_in_memory_does_not_grow(tmp_path: Path) -> None:
     assert counts(tmp_path, BY_ENTRIES, log="sqlite") == counts(None, BY_ENTRIES) == [5, 5]
 
 
+@pytest.mark.slow
 def test_the_log_of_a_durable_state_machine_does_not_grow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(making, "LOG_PER_SNAPSHOT", 1 << 30)
 
@@ -149,6 +153,7 @@ def test_the_log_of_a_durable_state_machine_does_not_grow(tmp_path: Path, monkey
         machine.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "value"), [("_READ_SECONDS_PER_ENTRY", 0.51), ("_READ_BYTES_PER_SECOND", 20_000)])
 def test_a_log_that_takes_long_to_read_ends_earlier(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, value: float
@@ -157,6 +162,7 @@ def test_a_log_that_takes_long_to_read_ends_earlier(
     assert counts(tmp_path, BY_ENTRIES) == [10, 10]
 
 
+@pytest.mark.slow
 def test_a_log_that_takes_long_to_apply_ends_earlier(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(making, "REPLAY_SECONDS", 0.4)
     machine = Large()
@@ -164,6 +170,7 @@ def test_a_log_that_takes_long_to_apply_ends_earlier(tmp_path: Path, monkeypatch
     assert all(count is not None and 5 < count <= 20 for count in counts(tmp_path, BY_ENTRIES, machine))
 
 
+@pytest.mark.slow
 def test_a_snapshot_by_time_does_not_wait(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with opened(tmp_path, replace(BY_ENTRIES, snapshot_seconds=0.05)) as group:
@@ -174,6 +181,7 @@ def test_a_snapshot_by_time_does_not_wait(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_restart_forgets_neither_the_size_nor_the_log(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with opened(tmp_path, BY_ENTRIES) as group:

@@ -456,6 +456,7 @@ def test_a_follower_behind_a_slow_link_catches_up_with_one_snapshot() -> None:
     simulate(scenario())
 
 
+@pytest.mark.slow
 def test_a_follower_goes_on_with_the_snapshot_that_it_has_in_part() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(options=GroupOptions(snapshot_entries=20, catch_up_entries=5))

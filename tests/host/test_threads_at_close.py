@@ -37,6 +37,7 @@ class Gate:
         assert not done
 
 
+@pytest.mark.slow
 def test_backups_whose_pieces_are_being_read_or_wait_for_a_thread(tmp_path, monkeypatch):
     async def scenario():
         host = await Host.open(HostOptions(**ALONE, data_dir=tmp_path))
@@ -61,6 +62,7 @@ def test_backups_whose_pieces_are_being_read_or_wait_for_a_thread(tmp_path, monk
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_snapshot_that_is_arriving(tmp_path, monkeypatch):
     async def scenario():
         first, second = free_addresses(2)

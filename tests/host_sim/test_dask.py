@@ -50,6 +50,7 @@ def test_the_seeds_of_a_worker_that_is_killed_are_run_again(
     assert results[5]["trace_hash"] == simulate(SeededRun(5, until=10)).trace_hash
 
 
+@pytest.mark.slow
 def test_nobody_is_there(capsys: pytest.CaptureFixture[str]) -> None:
     with dask.config.set({"distributed.comm.timeouts.connect": "0.5s"}):
         assert main(["sim", "--runs", "1", "--dask", "tcp://127.0.0.1:1"]) == 2

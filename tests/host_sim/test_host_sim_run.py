@@ -39,11 +39,13 @@ def test_nothing_is_violated(results: list[HostResult]) -> None:
     assert [str(result.violation) for result in results if result.violation is not None] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reached", ["crashes", "elections", "requests acknowledged", "reads checked"])
 def test_every_seed_is_worth_its_time(results: list[HostResult], reached: str) -> None:
     assert sum(result.counts.get(reached, 0) for result in results) >= 2 * len(results)
 
 
+@pytest.mark.slow
 def test_processes_die_while_they_make_snapshots(results: list[HostResult]) -> None:
     assert sum(result.counts.get("crashes while a snapshot was made", 0) for result in results) > 0
 

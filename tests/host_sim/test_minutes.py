@@ -78,6 +78,7 @@ def test_a_seed_that_runs_is_cut_off_and_not_counted_and_no_other_begins(play, t
     assert len(results.read_text().splitlines()) == 2
 
 
+@pytest.mark.slow
 def test_a_failure_that_waits_behind_a_slow_seed_is_not_lost(play):
     code, said, begun = play(["passes", "hangs", "fails", "uses up the time"], "--jobs", "2")
     assert (code, begun) == (1, {1, 2, 3, 4})
@@ -87,12 +88,14 @@ def test_a_failure_that_waits_behind_a_slow_seed_is_not_lost(play):
     assert said.splitlines()[-1].startswith("2 seeds, ")
 
 
+@pytest.mark.slow
 def test_shrinking_is_cut_off(play):
     code, said, begun = play(["fails"])
     assert (code, begun) == (1, {0, 1})
     assert "  again: sim --seed 1\n  not shrunk" in said
 
 
+@pytest.mark.slow
 def test_the_corpus_is_cut_off_and_the_first_seed_still_runs(play):
     code, said, begun = play([], "--jobs", "2", corpus=["hangs", "fails", "uses up the time", "passes"])
     assert (code, begun) == (1, {101, 102, 103, 1})

@@ -67,6 +67,7 @@ def test_the_law_notices_an_election_that_never_ends(monkeypatch) -> None:
     assert run_plan(Plan(sync_seconds=dict.fromkeys(ALL, 2.5), is_slow_from_start=True)).violation.law == "H22"
 
 
+@pytest.mark.slow
 def test_a_slow_seed_gives_the_same_run_each_time() -> None:
     one = SeededRun(20, is_slow=True)
     assert one.arguments() == "--seed 20 --slow"

@@ -61,6 +61,7 @@ def open_without_sync(directory):
     return NeverSyncs(directory / "raft.db")
 
 
+@pytest.mark.slow
 def test_the_core_reads_what_was_written():
     with ExitStack() as stack:
         options = settings(max_examples=10, deadline=None, database=None, derandomize=True)
@@ -82,6 +83,7 @@ def test_it_syncs_only_when_asked(tmp_path):
             assert log._file._db.execute("PRAGMA synchronous").fetchone() == (level,)
 
 
+@pytest.mark.slow
 def test_the_write_ahead_log_does_not_grow_for_ever(tmp_path):
     with SqliteStorage(tmp_path / "log") as log:
         for index in range(1, 21):
@@ -138,6 +140,7 @@ def test_damage_in_the_write_ahead_log_is_found(tmp_path):
         SqliteStorage(tmp_path / "b" / "log")
 
 
+@pytest.mark.slow
 def test_a_file_has_one_owner(tmp_path):
     with SqliteStorage(tmp_path / "log"):
         with pytest.raises(StorageLockedError):

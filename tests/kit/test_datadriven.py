@@ -243,6 +243,7 @@ def test_files_must_be_utf8(tmp_path: Path) -> None:
         read_trace(path)
 
 
+@pytest.mark.slow
 def test_huge_files_are_not_read_whole(tmp_path: Path) -> None:
     path = tmp_path / "huge.txt"
     with path.open("wb") as file:
@@ -277,6 +278,7 @@ def test_what_counts(output: str, lines: list[str]) -> None:
 line_text = st.text(st.characters(exclude_characters="\n", exclude_categories=["Cs"]))
 
 
+@pytest.mark.slow
 @given(st.lists(line_text, min_size=1), st.data())
 def test_a_changed_character_is_always_seen(lines: list[str], data: st.DataObject) -> None:
     """Changed to one that is neither a space nor part of a log level."""
@@ -325,6 +327,7 @@ outputs = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(outputs)
 def test_what_was_rewritten_reads_as_it_was_written(texts: list[str]) -> None:
     trace = trace_of(texts)

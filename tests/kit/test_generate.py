@@ -50,6 +50,7 @@ def test_a_script_is_about_as_long_as_asked(count: int) -> None:
         assert count <= len(commands(seed, count)) <= count + longest_move_and_end
 
 
+@pytest.mark.slow
 @given(st.integers())
 @settings(max_examples=50)
 def test_expected_outputs_are_left_to_the_reference(seed: int) -> None:
@@ -70,6 +71,7 @@ def named_nodes(command: Command) -> Iterator[int]:
         yield from (int(word) for word in command.words())
 
 
+@pytest.mark.slow
 @given(st.integers())
 @settings(max_examples=50)
 def test_nodes_are_created_before_they_are_named(seed: int) -> None:

@@ -178,6 +178,7 @@ def test_what_a_terminal_would_obey_is_escaped(here: Path, shell: Shell) -> None
     assert "-\\x1b]0;title\\x07" in out
 
 
+@pytest.mark.slow
 def test_whoever_stops_reading_ends_the_command(here: Path) -> None:
     write(here / "bad.txt", "vote\n----\nVoteLost\n\n" * 5000)
     environment = {**os.environ, "PYTHONPATH": str(Path(rafttest.__file__).parents[1])}

@@ -101,6 +101,7 @@ def test_a_simulated_cluster_replays(tmp_path: Path, monkeypatch: pytest.MonkeyP
     assert sum(player.inputs for player in played) > 1000
 
 
+@pytest.mark.slow
 def test_what_this_build_recorded_replays_in_the_interpreted_one(files: list[Path], tmp_path: Path) -> None:
     done = subprocess.run(
         [*INTERPRETED_PYTHON, "rafttest", "replay", str(files[0].parent)],

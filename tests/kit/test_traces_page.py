@@ -19,6 +19,7 @@ def first_block(language):
     return re.search(rf"^```{language}\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL)[1]
 
 
+@pytest.mark.slow
 def test_the_example_is_filled_in_and_passes_its_test(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     whole, path, names = first_block("text"), Path("election.txt"), {}

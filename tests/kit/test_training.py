@@ -17,6 +17,7 @@ def test_every_member_of_a_steady_group_applies_everything(size: int, batch: int
     assert members[0].answered == 320 // batch // 16 + (batch > 16)
 
 
+@pytest.mark.slow
 def test_a_host_serves_a_client() -> None:
     assert asyncio.run(served_client(600)) == 600 * 128
 

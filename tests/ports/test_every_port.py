@@ -113,6 +113,7 @@ def test_whoever_does_not_finish_a_handshake_is_hung_up_on(tmp_path):
     run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", HTTP)
 def test_whoever_does_not_finish_a_request_is_hung_up_on(tmp_path, name, monkeypatch):
     add = HttpPort.add
@@ -157,6 +158,7 @@ def test_a_forked_child_has_none_of_the_sockets(tmp_path, name):
     run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", HTTP)
 def test_without_tokens_the_names_of_other_sites_are_refused(tmp_path, name):
     async def scenario():

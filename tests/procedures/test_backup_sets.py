@@ -129,6 +129,7 @@ def test_a_backup_replaces_the_one_before_only_when_it_is_complete(sets, tmp_pat
     assert sorted(path.name for path in here.iterdir()) == ["a.backup", "b.backup", "c.backup.old", "contents.json"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("log", [LOGS[0], *(pytest.param(log, marks=pytest.mark.long) for log in LOGS[1:])])
 def test_no_node_starts_on_a_part_of_a_restore(log, sets, tmp_path):
     directory, images = tmp_path / "new", {}

@@ -48,6 +48,7 @@ def test_a_member_that_lags_catches_up_first(log, machine, tmp_path):
     simulate(scenario, tmp_path, log=log, machine=machine)
 
 
+@pytest.mark.slow
 def test_a_stale_backup_is_made_only_when_asked_for(tmp_path):
     async def scenario(cluster):
         await cluster.found({"g": [1, 2, 3]})
@@ -65,6 +66,7 @@ def test_a_stale_backup_is_made_only_when_asked_for(tmp_path):
     simulate(scenario, tmp_path)
 
 
+@pytest.mark.slow
 def test_nodes_that_are_no_members(tmp_path):
     async def scenario(cluster):
         await cluster.found({"g": [1, 2, 3]})
@@ -81,6 +83,7 @@ def test_nodes_that_are_no_members(tmp_path):
     simulate(scenario, tmp_path)
 
 
+@pytest.mark.slow
 def test_a_blocking_group(tmp_path):
     founders = {id: f"127.0.0.1:{port}" for id, port in enumerate(free_ports(2), 1)}
     options = [HostOptions(cluster="c", node=id, founders=founders, tick_seconds=0.02) for id in founders]

@@ -86,6 +86,7 @@ def test_the_term_of_the_last_entry_decides(log, tmp_path):
     simulate(scenario, tmp_path, log=log)
 
 
+@pytest.mark.slow
 def test_a_log_that_lacks_a_committed_entry_is_not_chosen(tmp_path):
     """Node 2 led a later term alone; the older entry of node 1 was committed after that."""
 

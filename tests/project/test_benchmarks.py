@@ -199,6 +199,7 @@ class TestAMeasurement:
         turns: list[str] = []
         return measure(row, engines, Effort(0.001, 2), turns.append), turns
 
+    @pytest.mark.slow
     def test_alternates_and_keeps_the_samples(self) -> None:
         environment = {"PYTHONPATH": str(ROOT)}
         ours = Engine("P", "ours", (sys.executable, "-P", "-m", "benchmarks.worker"), environment)

@@ -75,6 +75,7 @@ def test_the_chart_is_drawn_from_the_file_alone(results):
     assert picture.count("<!-- 8.00 -->") == 2  # the two times
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", [None, "", "[]", '{"when": "", "where": "", "sides": {}, "results": []}'])
 def test_without_results_nothing_is_drawn(results, capsys, text):
     if text is not None:

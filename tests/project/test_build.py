@@ -64,6 +64,7 @@ def test_every_module_is_compiled_or_named() -> None:
     assert {Path(name).stem for name in left_out} == NOT_COMPILED.keys()
 
 
+@pytest.mark.slow
 @pytest.mark.checkout
 def test_constants_of_compiled_modules_are_final() -> None:
     """Any other is looked up in the module's dict at each use, which takes over 100 instructions."""
@@ -78,6 +79,7 @@ def test_constants_of_compiled_modules_are_final() -> None:
     assert not found
 
 
+@pytest.mark.slow
 @pytest.mark.checkout
 def test_compiled_coroutines_name_each_kind_of_exception_differently() -> None:
     """In a coroutine or a generator, mypyc 2.4.1 gives a name the type of its first `except`, and another one raises
@@ -124,6 +126,7 @@ def documented(thing: object, tree: ast.AST, name: str) -> Iterator[tuple[str, o
                 yield from documented(getattr(thing, node.name), node, f"{name}.{node.name}")
 
 
+@pytest.mark.slow
 def test_help_shows_the_docstrings_of_the_source() -> None:
     """In the compiled build, too, where setup.py puts them in: mypyc leaves out all of them."""
     wrong = []
@@ -178,6 +181,7 @@ def callables(thing: object, tree: ast.Module | ast.ClassDef) -> Iterator[tuple[
                     yield found, node.args
 
 
+@pytest.mark.slow
 def test_help_tells_how_to_call() -> None:
     """The names of the parameters in their order, and which have a default."""
     trees = {name: ast.parse(path.read_text(encoding="utf-8")) for name, path in sources()}
@@ -205,6 +209,7 @@ def test_help_tells_of_attributes() -> None:
     assert inspect.getdoc(applied) == "Highest index that the application has acknowledged as applied."
 
 
+@pytest.mark.slow
 @pytest.mark.checkout
 def test_compiled_modules_set_the_causes_of_their_errors_themselves():
     """Without its cause, a full disk passes for a damaged directory."""

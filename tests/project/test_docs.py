@@ -132,6 +132,7 @@ def _defined_in(page: Path) -> dict[str, Any]:
     return given
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("source", "name"),
     [

@@ -147,6 +147,7 @@ def packages_imported_by(module):
     return {imported.split(".")[0] for imported in imports(HOUSE[module])}
 
 
+@pytest.mark.slow
 def test_nothing_that_could_tell_two_runs_apart_is_imported() -> None:
     assert found_in(ROOMS, lambda module: packages_imported_by(module) - {"pyraft"} - DETERMINISTIC) == EXCEPTIONS
 
@@ -187,6 +188,7 @@ def public_names(package: str) -> frozenset[str]:
     return frozenset(importlib.import_module(package).__all__) | {"__version__"}
 
 
+@pytest.mark.slow
 def test_what_stands_above_the_core_sees_of_it_what_users_see() -> None:
     """Besides its own modules: public names of `pyraft` and of the packages before it, `raftpb`, and what comes with
     Python; `mypy_extensions` and `librt`, which the core has as well.

@@ -53,6 +53,7 @@ def is_defined(test):
     return (TESTS / file).is_file() and re.search(pattern, text_of(TESTS / file), re.MULTILINE)
 
 
+@pytest.mark.slow
 def test_what_is_to_kill_each_row_is_there() -> None:
     def has_killer(row):
         return row.tests or row.traces or ((row.seeds or row.host_seeds) and not row.directed)
@@ -80,6 +81,7 @@ def test_what_is_no_python_any_more_is_refused(tmp_path: Path) -> None:
         plant(original, tmp_path / "copy", Row(id="1", bug="", edits=(Edit("file.py", "= 1", "= = 1"),)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("code", "failed", "timed_out"),
     [
@@ -94,6 +96,7 @@ def test_what_came_of_a_killer(tmp_path: Path, code: str, failed: str, timed_out
     assert (shot.failed, shot.timed_out, shot.code == 0) == (failed, timed_out, not failed)
 
 
+@pytest.mark.slow
 def test_the_command_lists_what_it_would_plant() -> None:
     command = [sys.executable, "-m", "tests.mutants", "--list", "--only", "84,12"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True)

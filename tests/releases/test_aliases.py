@@ -86,6 +86,7 @@ def test_flat_fields_are_assigned_and_replaced():
         CoreState(applied=1, comitted=1)
 
 
+@pytest.mark.slow
 @quietly
 def test_a_state_is_built_from_the_fields_that_the_release_had():
     code = "import dataclasses, pyraft; print(*(field.name for field in dataclasses.fields(pyraft.CoreState)))"
@@ -182,6 +183,7 @@ def test_the_loop_of_its_readme_runs():
     assert [decode_change(entry).node_id for entry in applied if entry.type is not EntryType.EntryNormal] == [1, 2, 3]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "end"),
     [

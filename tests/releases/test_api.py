@@ -54,6 +54,7 @@ def is_public(path, name):
     return not name.startswith("_") and (defined_in == path or not defined_in.startswith(LIBRARY))
 
 
+@pytest.mark.slow
 def test_the_examples_import_public_names_alone():
     private = []
     for file in sorted((ROOT / "examples").rglob("*.py")):

@@ -194,6 +194,7 @@ def alone(tmp_path, **more):
     return Settings(data_dir=tmp_path / "data", listen=node, client_listen=clients, tick_seconds=0.01, **more)
 
 
+@pytest.mark.slow
 def test_a_capture_that_needs_the_thread_of_the_loop_runs_there(tmp_path, caplog):
     database = sqlite3.connect(":memory:")  # sqlite3 refuses it to other threads
 
@@ -228,6 +229,7 @@ def test_a_capture_that_needs_the_thread_of_the_loop_runs_there(tmp_path, caplog
     database.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("epoch", "is_told"), [(0, False), (5, True), (2**39, False)])
 def test_an_epoch_that_does_not_count_is_named(epoch, is_told, tmp_path, caplog):
     async def life():

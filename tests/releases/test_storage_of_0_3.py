@@ -89,6 +89,7 @@ MAKERS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("make", MAKERS.values(), ids=MAKERS)
 def test_a_new_directory_takes_the_kind_of_its_first_start(make, backup, tmp_path):
     make(backup, tmp_path)
@@ -107,6 +108,7 @@ def test_a_kind_that_was_chosen_or_used_stays(backup, tmp_path):
             count(tmp_path / name, "sqlite")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["segments", "rocksdb"])
 def test_a_restored_directory_is_migrated_from_sqlite(kind, backup, tmp_path):
     if kind == "rocksdb":
@@ -157,6 +159,7 @@ def start_without_groups(directory, **more):
     asyncio.run(life())
 
 
+@pytest.mark.slow
 def test_a_restore_replaces_only_a_log_of_its_own_node_without_groups(backup, tmp_path, caplog):
     start_without_groups(tmp_path / "empty")
     by_command(backup, tmp_path / "empty")
@@ -270,6 +273,7 @@ def example_of(release, name):
     return module
 
 
+@pytest.mark.slow
 def test_the_storage_says_that_it_converts_a_file(tmp_path, caplog):
     assert sqlite_storage.run(tmp_path / "new.db", b"a") == ["a"]
     assert example_of(THIRD, "sqlite_storage").run(tmp_path / "old.db", b"a") == ["a"]
@@ -277,6 +281,7 @@ def test_the_storage_says_that_it_converts_a_file(tmp_path, caplog):
     assert caplog.messages == [f"{tmp_path / 'old.db'} is converted to format 1, which release 0.3 cannot write"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", [THIRD, "ca95568"])
 def test_the_transport_talks_to_that_of_a_release(release):
     async def exchange(classes):

@@ -53,6 +53,7 @@ def client(node):
         yield client
 
 
+@pytest.mark.slow
 def test_a_watch_that_is_polled_without_waiting_gets_its_changes(client):
     watch = client.kv.watch("p/", after=client.kv.items().revision, timeout=0)
     for value in range(2):
@@ -65,6 +66,7 @@ def test_a_watch_that_is_polled_without_waiting_gets_its_changes(client):
             pytest.fail("the change has not come")
 
 
+@pytest.mark.slow
 def test_keys_and_a_watch(client):
     revision = client.kv.set("k/a", {"n": 1}, if_revision=0)
     with pytest.raises(ConflictError) as caught:
@@ -167,6 +169,7 @@ def test_a_forked_child_neither_holds_nor_releases_the_lock_of_its_parent(node):
     assert (done.returncode, done.stdout) == (0, "still held\n"), done.stderr
 
 
+@pytest.mark.slow
 def test_closing_frees_no_lock_while_its_thread_is_in_the_block(node, client):
     other = connect(addresses=node.address)
     closing = threading.Thread(target=other.close)

@@ -31,6 +31,7 @@ def test_threads_run_their_own_functions_and_lose_no_update(client):
     assert (client.table(numbers).get("sum"), bool(client._queues)) == (80, False)
 
 
+@pytest.mark.slow
 def test_single_calls_and_watches(client):
     table = client.table(Table("single/", set[str]))
     revision = table.set("a", {"x"})

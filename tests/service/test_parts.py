@@ -348,6 +348,7 @@ def test_a_step_that_is_sent_twice_counts_once():
 # -- jobs
 
 
+@pytest.mark.slow
 def test_a_job_keeps_its_period_across_errors_and_leaders(caplog):
     app, turns = Service(), []
 
@@ -370,6 +371,7 @@ def test_a_job_keeps_its_period_across_errors_and_leaders(caplog):
     assert "turn 2 of the job report has failed" in caplog.text
 
 
+@pytest.mark.slow
 def test_a_job_without_end_is_cancelled_before_it_starts_elsewhere():
     app, events = Service(), []
 
@@ -392,6 +394,7 @@ def test_a_job_without_end_is_cancelled_before_it_starts_elsewhere():
     on_cluster(test, app)
 
 
+@pytest.mark.slow
 def test_of_several_workers_one_gets_each_turn_and_a_shorter_period_takes_effect():
     async def test(nodes):
         turns = []

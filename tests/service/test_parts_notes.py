@@ -102,6 +102,7 @@ def test_any_error_has_a_text_that_can_be_logged(error, text):
     assert outcome.error == text
 
 
+@pytest.mark.slow
 def test_notes_cost_no_further_call_and_depend_on_the_seed_alone(calls):
     async def scenario():
         cluster = await start_cluster(Service())

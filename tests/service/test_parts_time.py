@@ -283,6 +283,7 @@ def test_a_holder_counts_a_suspend(suspend):
     assert not held.is_held
 
 
+@pytest.mark.slow
 def test_a_suspend_brings_the_renewal_forward_and_a_long_one_ends_it(suspend):
     async def main():
         held, answers = Held("a", 1, now() + 3000), asyncio.Queue()

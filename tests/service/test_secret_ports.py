@@ -69,6 +69,7 @@ def test_a_worker_can_call_and_can_neither_administer_nor_join(tmp_path, worker_
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_worker_cannot_pose_as_a_node_at_any_port(tmp_path, worker_files, caplog):
     async def scenario():
         async with cluster(tmp_path, "main", size=1, spare=1, tls=worker_files) as nodes, AsyncExitStack() as stack:
@@ -123,6 +124,7 @@ def test_without_the_secret_there_is_only_health_and_readiness(tmp_path, caplog)
     run(scenario())
 
 
+@pytest.mark.slow
 def test_the_overview_asks_the_other_nodes_of_a_plain_host(tmp_path):
     async def scenario():
         async with cluster(tmp_path, "main", size=2, tls=SECRET) as nodes, AsyncExitStack() as stack:

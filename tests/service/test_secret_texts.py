@@ -140,6 +140,7 @@ def test_a_secret_file_as_people_save_it(tmp_path, data):
     assert names(secret) == ["client"], "the first signs"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line_end", ["\n", "\r\n", "\\n", " ", "\n    "])
 def test_a_credential_as_people_save_it(tmp_path, line_end, both_ways):
     text = Secret(ONE).credential().replace("\n", line_end)

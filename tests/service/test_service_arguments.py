@@ -160,6 +160,7 @@ class Bank(State):
         return bytes(17 << 20)
 
 
+@pytest.mark.slow
 async def test_a_default_is_copied_for_each_call(raft_cluster):
     node = (await raft_cluster(Service(Bank)))[1]
     await node.call(Bank.open, "a")

@@ -36,6 +36,7 @@ async def callers(raft_cluster, service=app):
     return nodes, [await nodes.leader(), (await nodes.followers())[0], nodes.client()]
 
 
+@pytest.mark.slow
 async def test_calls_keep_their_types_and_are_seen_everywhere_at_once(raft_cluster):
     _, everyone = await callers(raft_cluster)
     for number, caller in enumerate(everyone, 1):

@@ -417,6 +417,7 @@ class Bank(State):
         return self.seen
 
 
+@pytest.mark.slow
 async def test_a_command_sees_neither_the_context_of_its_caller_nor_that_of_an_earlier_command(raft_cluster):
     node = (await raft_cluster(Service(Bank), size=1))[1]
 

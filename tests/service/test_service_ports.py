@@ -8,6 +8,7 @@ from pyraft.processes import free_ports
 from pyraft.service import AsyncClient, NotServedError, Service, Settings
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("port", "text"), [("listen", "port is for nodes"), ("admin_listen", "answers in HTTP")])
 def test_a_wrong_port_is_named(tmp_path, port, text):
     peers, admin = (f"127.0.0.1:{number}" for number in free_ports(2))

@@ -50,6 +50,7 @@ async def settled(service):
                 return await service.version()
 
 
+@pytest.mark.slow
 def test_a_service_keeps_its_state_and_belongs_to_one_process(tmp_path):
     service = Service(Shop, settings=local(tmp_path))
 
@@ -114,6 +115,7 @@ def test_a_single_node_grows_by_joiners_and_not_by_founders(tmp_path):
     asyncio.run(survive())
 
 
+@pytest.mark.slow
 def test_a_backup_is_restored_by_the_command_and_begins_a_higher_epoch(tmp_path):
     settings = local(tmp_path)
 
@@ -184,6 +186,7 @@ def test_all_ports_have_tls_and_the_admin_port_upgrades(tmp_path):
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_a_blocking_client_serves_threads_and_ends_with_its_thread(tmp_path):
     settings = local(tmp_path)
     shared = AsyncClient(Shop, settings.client_listen)

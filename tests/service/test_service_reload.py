@@ -43,6 +43,7 @@ def waits(caplog):
     return [record for record in caplog.records if "waiting up to" in record.getMessage()]
 
 
+@pytest.mark.slow
 def test_lifespan_waits_for_the_old_process(settings, caplog):
     async def main():
         old, new = Service(Before, settings=settings), Service(Before, settings=settings)

@@ -210,6 +210,7 @@ async def test_new_cluster_no_forbids_founding_but_not_replacing():
     await check_whole(cluster)
 
 
+@pytest.mark.slow
 @virtual
 async def test_a_new_cluster_beside_a_surviving_learner_leaves_its_volume_alone():
     cluster = await founded()
@@ -253,6 +254,7 @@ async def test_two_that_advertise_the_first_address_do_not_both_found(listed):
     await check_waits(twin, "another one answers there" if listed == 1 else "its log")
 
 
+@pytest.mark.slow
 @virtual
 async def test_a_joiner_does_not_replace_a_member_that_is_connected(caplog):
     cluster = await founded()
@@ -283,6 +285,7 @@ async def test_each_is_emptied_as_soon_as_all_are_ready_and_one_twice_running():
     await check_whole(cluster)
 
 
+@pytest.mark.slow
 @virtual
 async def test_a_restart_keeps_the_id_and_a_stop_does_not_leave():
     cluster = await founded()
@@ -335,6 +338,7 @@ async def test_a_replaced_volume_returns(cure):
     await check_whole(cluster)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("snapshot_entries", [10_000, 4], ids=["by the log", "by a snapshot"])
 @virtual
 async def test_a_replaced_volume_returns_after_all_that_it_knew_were_replaced_too(snapshot_entries):
@@ -365,6 +369,7 @@ async def kill_once_it_is_being_added(cluster, replica):
     assert replica.id in cluster.members().learners
 
 
+@pytest.mark.slow
 @virtual
 async def test_the_old_volume_returns_before_its_successor_has_taken_over():
     cluster = await founded()
@@ -403,6 +408,7 @@ async def test_recovery_is_not_advised_during_an_election():
         assert not any(one.node.why_not_ready for one in cluster if one.is_up)
 
 
+@pytest.mark.slow
 @virtual
 async def test_a_successor_that_is_added_after_the_old_volume_is_ready_again_is_taken_out():
     cluster = await founded()
@@ -411,6 +417,7 @@ async def test_a_successor_that_is_added_after_the_old_volume_is_ready_again_is_
     await check_whole(cluster)
 
 
+@pytest.mark.slow
 @virtual
 async def test_a_successor_is_emptied_twice_before_it_votes():
     cluster = await founded()
@@ -485,6 +492,7 @@ async def test_a_replacement_logs_no_advice_that_does_not_fit(caplog):
     assert not re.search(r"node (\d+) looked for node \d+ at \S+ where node \1 listens", caplog.text)
 
 
+@pytest.mark.slow
 @virtual
 async def test_three_clusters_of_one_say_so_and_serve_nothing():
     cluster = Replicas(APP, 3, QUICK)
@@ -511,6 +519,7 @@ async def test_three_clusters_of_one_say_so_and_serve_nothing():
     await check_whole(cluster)
 
 
+@pytest.mark.slow
 @virtual
 async def test_a_cluster_of_one_that_serves_stops_when_a_second_one_answers():
     cluster = Replicas(APP, 3, QUICK)

@@ -433,6 +433,7 @@ def test_contention_ends_at_the_time_limit_and_leaves_nothing():
     on_cluster(test)
 
 
+@pytest.mark.slow
 def test_the_loss_of_a_hot_lock_interrupts_nothing():
     async def test(nodes):
         ended = []

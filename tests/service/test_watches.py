@@ -86,6 +86,7 @@ def test_idle_watches_do_no_work_for_other_keys_and_do_not_poll(pick, monkeypatc
     on_cluster(test)
 
 
+@pytest.mark.slow
 def test_more_watches_than_the_window_delay_no_call_of_their_client():
     async def test(nodes):
         kv = nodes.client().kv
@@ -182,6 +183,7 @@ def test_a_deposed_leader_lets_its_waiting_clients_go(monkeypatch):
     on_cluster(test)
 
 
+@pytest.mark.slow
 def test_a_watch_on_a_node_goes_on_after_a_snapshot(monkeypatch):
     installs = count_calls(monkeypatch, Machine, "install")
 

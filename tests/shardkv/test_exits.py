@@ -43,6 +43,7 @@ def test_only_a_bug_gets_a_traceback(error: Exception, status: int, caplog: pyte
     assert [bool(record.exc_info) for record in caplog.records] == [status == 70]
 
 
+@pytest.mark.slow
 def test_an_error_while_closing_does_not_hide_the_cause(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
         async with store(tmp_path, 1):

@@ -58,6 +58,7 @@ async def served(directory: Path) -> AsyncIterator[tuple[Stub, Routes]]:
         await server.stop(None)
 
 
+@pytest.mark.slow
 def test_a_group_on_a_node_that_is_down_is_refused(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with served(tmp_path) as (stub, routes):
@@ -210,6 +211,7 @@ def test_a_key_that_was_forgotten_is_no_reason_to_serve_without_tls(tmp_path: Pa
         read_credentials(tmp_path / "cert.pem", None)
 
 
+@pytest.mark.slow
 def test_it_is_served_over_tls(tmp_path: Path) -> None:
     async def scenario() -> None:
         authority = trustme.CA()
@@ -254,6 +256,7 @@ def test_a_renewed_certificate_is_shown_once_its_key_is_there(tmp_path: Path) ->
     run(scenario())
 
 
+@pytest.mark.slow
 def test_it_takes_only_clients_with_a_certificate_if_that_is_asked_for(tmp_path: Path) -> None:
     async def scenario() -> None:
         authority = trustme.CA()
@@ -278,6 +281,7 @@ def test_it_takes_only_clients_with_a_certificate_if_that_is_asked_for(tmp_path:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_an_intermediate_authority_in_files_of_windows(tmp_path: Path) -> None:
     root = trustme.CA()
     authority = root.create_child_ca()

@@ -124,6 +124,7 @@ async def limited(kind, seconds):
         await server.stop(None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["streams", "service"])
 @pytest.mark.parametrize("said", [b"", PREFACE], ids=["silent", "idle"])
 def test_a_connection_that_makes_no_call_ends(monkeypatch, kind, said):

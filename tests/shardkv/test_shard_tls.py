@@ -16,6 +16,7 @@ from pyraft.host import HostOptions, NotServedError
 from pyraft.processes import free_ports
 
 
+@pytest.mark.slow
 def test_who_has_no_certificate_is_not_served(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     authority = trustme.CA()
     peer, server = (f"127.0.0.1:{port}" for port in free_ports(2))

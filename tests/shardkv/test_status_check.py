@@ -45,6 +45,7 @@ def test_the_report_of_an_earlier_release_is_read() -> None:
     assert problems(Report.decode(json.dumps(said).encode()).groups[1]) == []
 
 
+@pytest.mark.slow
 def test_the_check_fails_with_the_reason(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -284,6 +284,7 @@ def test_an_address_where_no_client_reaches_it_is_refused() -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_node_is_waited_for_until_it_serves_its_groups(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with store(tmp_path, 1) as (nodes, routes):
@@ -297,6 +298,7 @@ def test_a_node_is_waited_for_until_it_serves_its_groups(tmp_path: Path) -> None
     run(scenario())
 
 
+@pytest.mark.slow
 def test_a_store_without_a_group_says_how_to_add_one(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with store(tmp_path, 1) as (_, routes):

@@ -80,6 +80,7 @@ def test_no_flip_of_a_few_bits_passes_the_checksum() -> None:
             decode_frame(flip(frame, Random(seed)))
 
 
+@pytest.mark.slow
 def test_damaged_messages_are_caught_and_change_nothing() -> None:
     result = run(1, options=quiet(ticks=60, has_wire=True, corrupt=0.3, intervals={"propose": 2}))
     assert result.violation is None
@@ -367,6 +368,7 @@ def test_what_is_thought_of_a_run_with_amnesia(has_lost: bool, has_suspicion: bo
     assert amnesiac(has_lost, has_suspicion).judge(Violation(law, "") if law else None) == end
 
 
+@pytest.mark.slow
 def test_a_follower_that_lost_its_disk_is_noticed() -> None:
     sim = cluster(quiet(disk_loss=WIPED, ticks=400, intervals={"propose": 1}))
     Workload(sim).begin()

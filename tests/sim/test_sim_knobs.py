@@ -59,6 +59,7 @@ def test_every_knob_is_drawn_both_ways_or_named() -> None:
     assert (NOT_DRAWN.keys() - {"id", "storage", "random", "logger"}) <= one_value, "these are drawn by now"
 
 
+@pytest.mark.slow
 def test_every_call_is_made_or_named() -> None:
     public = {name for name, _ in inspect.getmembers(RawNode, callable) if not name.startswith("_")}
     called = {

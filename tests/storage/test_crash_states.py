@@ -182,6 +182,7 @@ def test_shared_memory_has_to_be_synced() -> None:
         check_crashes(MappedNotSynced, states=200)
 
 
+@pytest.mark.slow
 @needs_recorder
 def test_a_store_that_writes_unseen_is_not_judged() -> None:
     with pytest.raises(RecordingError, match=r"node\.log is changed in a way that the recorder does not see"):

@@ -251,6 +251,7 @@ class TestJoining:
 
         run(test())
 
+    @pytest.mark.slow
     def test_a_joiner_that_knows_an_address_waits_until_it_is_added(self, caplog: pytest.LogCaptureFixture) -> None:
         async def test() -> None:
             joiner = Host(identity(4, cluster_id=""))
@@ -418,6 +419,7 @@ class TestLoad:
 
         run(test())
 
+    @pytest.mark.slow
     def test_a_process_without_descriptors_says_so_once_and_recovers(
         self, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
     ) -> None:

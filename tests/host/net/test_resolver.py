@@ -40,6 +40,7 @@ def look_ups(monkeypatch: pytest.MonkeyPatch) -> Iterator[LookUps]:
     stand_in.ended.set()
 
 
+@pytest.mark.slow
 def test_a_look_up_that_hangs_holds_up_neither_others_nor_the_end(look_ups: LookUps) -> None:
     async def test() -> None:
         async with hosts(1, 2) as (one, two):

@@ -99,6 +99,7 @@ def test_a_transfer_that_was_cut_off_goes_on_where_it_was() -> None:
     run(test())
 
 
+@pytest.mark.slow
 def test_little_is_sent_in_vain() -> None:
     async def test() -> None:
         sent: list[list[int]] = []
@@ -228,6 +229,7 @@ def test_what_makes_no_sense_is_refused_and_does_no_harm(sent: list[bytes]) -> N
     run(test())
 
 
+@pytest.mark.slow
 def test_a_snapshot_may_become_unwanted_on_its_way() -> None:
     async def test() -> None:
         async with hosts(1, 2) as (one, two):
@@ -351,6 +353,7 @@ def test_a_peer_that_takes_nothing_more_is_given_up(taken: int | None, pings: bo
     run(test())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sent", [b"", pieces(0, state_block(0))[0]], ids=["nothing", "half a block"])
 def test_a_peer_that_sends_nothing_more_and_pings_is_given_up(sent: bytes) -> None:
     async def test() -> None:
@@ -411,6 +414,7 @@ def test_a_large_manifest_has_the_time_of_a_block() -> None:
     run(test())
 
 
+@pytest.mark.slow
 def test_a_node_that_has_lost_its_state_waits_while_another_makes_files_of_it() -> None:
     """If it gave up and asked again, the files would be too old by then, and be made anew for ever."""
 

@@ -80,6 +80,7 @@ def tls(folder):
     return {id: certificates.files(folder, f"node-{id}", authority) for id in (1, 2, 3)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("check", [pytest.param(name, marks=[pytest.mark.long] * (name == "hosts")) for name in CHECKS])
 @pytest.mark.parametrize("kind", ["tcp", "tls", "unix"])
 def test_the_suite(kind, check, tls, folder):
@@ -205,6 +206,7 @@ class Nothing:
         pass
 
 
+@pytest.mark.slow
 def test_a_blocking_host_takes_streams(folder):
     options = HostOptions(cluster="c", node=1, founders={1: "alone:1"})
     with BlockingHost(options, streams=UnixStreams(folder)) as host:

@@ -42,6 +42,7 @@ def test_messages_and_snapshots_travel_encrypted(tmp_path: Path, authority: trus
     run(test())
 
 
+@pytest.mark.slow
 def test_a_certificate_of_another_authority_is_refused(
     tmp_path: Path, authority: trustme.CA, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -156,6 +157,7 @@ def test_whoever_shows_no_certificate_is_refused(tmp_path: Path, authority: trus
     run(test())
 
 
+@pytest.mark.slow
 def test_one_who_begins_no_handshake_is_put_out(tmp_path: Path, authority: trustme.CA) -> None:
     async def test() -> None:
         one = Host(1, tls=files(tmp_path, "node-1", authority))

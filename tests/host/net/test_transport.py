@@ -97,6 +97,7 @@ class TestFrames:
 
 
 class TestHello:
+    @pytest.mark.slow
     @given(st.text(max_size=30), st.integers(1, 2**63 - 1), st.integers(0, 2**63 - 1), st.sampled_from(Lane))
     def test_parsing_gives_back_what_was_said(self, cluster: str, node: int, to: int, lane: Lane) -> None:
         hello = changed(said_by(1, to), cluster=cluster, id=node)
@@ -255,6 +256,7 @@ class TestDelivery:
 
 
 class TestLoss:
+    @pytest.mark.slow
     def test_a_dead_peer_is_reported_and_holds_nobody_up(self) -> None:
         async def test() -> None:
             async with hosts(1, 2) as (one, two):
@@ -290,6 +292,7 @@ class TestLoss:
 
         run(test())
 
+    @pytest.mark.slow
     @pytest.mark.parametrize(("size", "fits"), [pytest.param(10, 50, id="count"), pytest.param(60_000, 17, id="bytes")])
     def test_a_slow_peer_fills_its_own_queue_only(self, size: int, fits: int) -> None:
         async def test() -> None:

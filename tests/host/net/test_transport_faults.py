@@ -133,6 +133,7 @@ class TestReconnecting:
 
         run(test())
 
+    @pytest.mark.slow
     def test_a_peer_that_answers_no_ping_is_given_up(self) -> None:
         async def test() -> None:
             async def serve(_wire: Wire, _lane: Lane) -> None:
@@ -311,6 +312,7 @@ class TestRefusing:
 
         run(test())
 
+    @pytest.mark.slow
     def test_one_who_connects_and_says_nothing_is_put_out(self) -> None:
         async def test() -> None:
             async with alone() as one, stranger(one.address) as silent, stranger(one.address) as slow:
@@ -320,6 +322,7 @@ class TestRefusing:
 
         run(test())
 
+    @pytest.mark.slow
     def test_one_who_shakes_hands_and_says_nothing_is_put_out(self) -> None:
         async def test() -> None:
             async with alone(Limits(ping_seconds=0.1)) as one, intruder(one) as wire:
