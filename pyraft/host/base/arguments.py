@@ -29,9 +29,10 @@ def check_is_number(name: str, value: object) -> None:
 
 def as_int(name: str, value: Any) -> int:
     """Return a whole number of any type, such as 2.0, as an int: compiled code takes no other. Raises TypeError."""
-    if not isinstance(value, Real) or value % 1 != 0:
+    check_type(name, value, Real, "a whole number")
+    if value % 1 != 0:
         raise TypeError(f"{name} is {value!r:.60}; expected a whole number")
-    return math.floor(value)
+    return int(value)
 
 
 def check_id(name: str, value: object) -> None:
