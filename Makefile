@@ -5,9 +5,8 @@ VENV := .venv
 PY := $(VENV)/bin/python
 CODE := raftpb pyraft rafttest examples benchmarks tests setup.py
 # What runs on Windows, too; mypy follows its imports.
-PORTABLE := raftpb $(filter-out pyraft/processes.py,$(wildcard pyraft/*.py)) pyraft/aio rafttest/__main__.py rafttest/cli/replay.py
-# What has I/O. Tests in other processes reach more of it, and are not counted.
-ABOVE_CORE := pyraft/host/*,pyraft/io/*,pyraft/blocks/*,pyraft/admin/*,pyraft/service/*,pyraft/__main__.py,pyraft/*command.py,pyraft/processes.py
+PORTABLE := raftpb pyraft/core pyraft/aio pyraft/util pyraft/__main__.py pyraft/pem_files.py rafttest/__main__.py rafttest/cli/replay.py
+CORE := raftpb/*,pyraft/core/*
 TRACES ?= tests/traces
 MINUTES ?= 10
 SIM_MINUTES ?= 5
@@ -65,8 +64,9 @@ check: $(VENV)/.ready  ## lint, format and types, in seconds
 
 coverage: $(VENV)/.ready  ## the branches that the quick tests in one process do not reach
 	@$(PY) -m pytest $(PARALLEL) --cov --cov-report= --hypothesis-profile=brief -m 'not long'
-	@$(PY) -m coverage report --omit 'raftpb/raft_pb2.py,$(ABOVE_CORE)' --fail-under=98
-	@$(PY) -m coverage report --include '$(ABOVE_CORE)' --fail-under=94
+	@$(PY) -m coverage report --include '$(CORE)' --fail-under=98
+	@# Tests in other processes reach more of what has I/O, and are not counted.
+	@$(PY) -m coverage report --omit '$(CORE)' --fail-under=94
 
 replay: $(VENV)/.runs  ## traces against the core: make replay TRACES=path
 	@$(PY) -m rafttest replay $(TRACES)

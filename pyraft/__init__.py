@@ -1,29 +1,26 @@
 """A Raft state machine with no I/O: messages and ticks in, `Ready` out, `advance()` when it is done.
 
-Read in this order: `rawnode` (what an application holds), `ready` (what it has to do), `ready_loop` and `duties` (the
-loop that sees to the order), `config`, `storage`; then `core.step` and the modules that it leads to: `core.roles`,
-`election`, `replication`, `acks`, `reads`, `membership`.
-
-These modules are not the core, and `import pyraft` loads none of them:
+This module has the public names of the core, which is in `pyraft.core`. `import pyraft` loads none of the layers above:
 
     aio         the core on asyncio
+    io          a disk and a network for a loop of your own
     host        network, disk, snapshots and membership around a state machine
     blocks      pieces for state machines
     admin       a port and commands for operators
     service     a typed, replicated class
     examples    raftexample and shardkv
-    __main__, serve_command, command, user_input, pem_files, processes, signatures      commands, and checks of input
+    __main__, command, user_input, pem_files, processes, util      commands, and checks of input
 """
 
-from pyraft import deprecated as _deprecated
-from pyraft import rawnode as _rawnode
-from pyraft.anomalies import Anomalies
-from pyraft.bootstrap import Peer
-from pyraft.config import Config, RandomSource
-from pyraft.core_state import CoreState
-from pyraft.driven_node import DrivenNode
-from pyraft.duties import Duties
-from pyraft.errors import (
+from pyraft.core import deprecated as _deprecated
+from pyraft.core import rawnode as _rawnode
+from pyraft.core.anomalies import Anomalies
+from pyraft.core.bootstrap import Peer
+from pyraft.core.config import Config, RandomSource
+from pyraft.core.core_state import CoreState
+from pyraft.core.driven_node import DrivenNode
+from pyraft.core.duties import Duties
+from pyraft.core.errors import (
     CompactedError,
     ConfChangeError,
     ConfigError,
@@ -48,19 +45,19 @@ from pyraft.errors import (
     StorageError,
     UnavailableError,
 )
-from pyraft.log_write import LogWrite
-from pyraft.logger import Logger, NullLogger
-from pyraft.memory_storage import MemoryStorage
-from pyraft.node_like import NodeLike, NodeProxy
-from pyraft.rawnode import RawNode
-from pyraft.ready import AbortedRead, ReadState, Ready, RefusedConfChange, SoftState
-from pyraft.ready_loop import ReadyLoop
-from pyraft.status import BasicStatus, Status
-from pyraft.storage import Storage, WritableStorage
-from pyraft.trace_logger import TracedConfChange, TracedMessage, TraceEvent, TraceLogger
-from pyraft.tracker.configuration import Configuration
-from pyraft.tracker.progress import Progress, ProgressState
-from pyraft.types import (
+from pyraft.core.log_write import LogWrite
+from pyraft.core.logger import Logger, NullLogger
+from pyraft.core.memory_storage import MemoryStorage
+from pyraft.core.node_like import NodeLike, NodeProxy
+from pyraft.core.rawnode import RawNode
+from pyraft.core.ready import AbortedRead, ReadState, Ready, RefusedConfChange, SoftState
+from pyraft.core.ready_loop import ReadyLoop
+from pyraft.core.status import BasicStatus, Status
+from pyraft.core.storage import Storage, WritableStorage
+from pyraft.core.trace_logger import TracedConfChange, TracedMessage, TraceEvent, TraceLogger
+from pyraft.core.tracker.configuration import Configuration
+from pyraft.core.tracker.progress import Progress, ProgressState
+from pyraft.core.types import (
     NO_LIMIT,
     CampaignRefusal,
     ReadOnlyOption,
@@ -68,8 +65,10 @@ from pyraft.types import (
     SnapshotStatus,
     TransferRefusal,
 )
+from pyraft.moved import keep_old_paths as _keep_old_paths
 
 _deprecated.install()
+_keep_old_paths()
 
 __version__ = "0.4.0"
 

@@ -2,22 +2,29 @@
 
 import importlib
 import sys
+from argparse import Namespace
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import pyraft
 from pyraft.command import run_command
+from pyraft.user_input import argument, typed_choice, typed_text
 
-COMMANDS: Final[tuple[str, ...]] = ("pyraft.admin.commands", "pyraft.admin.secret_commands", "pyraft.serve_command")
+__all__ = ["COMMANDS", "cli", "main"]
+
+COMMANDS: Final[tuple[str, ...]] = ("pyraft.admin.commands", "pyraft.admin.secret_commands")
 """Modules with a function `add_commands(subparsers)`. They must load without any extra."""
+
+_LOG_LEVELS: Final = ("debug", "info", "warning", "error")
 
 
 def main(arguments: Sequence[str] = ()) -> int:
     """Run a subcommand, or print the version, the build and the place; return the exit code."""
     if arguments and list(arguments) != ["--version"]:
         offline = importlib.import_module("pyraft.host.__main__")  # needs POSIX
-        code: int = offline.main(list(arguments), [importlib.import_module(name).add_commands for name in COMMANDS])
+        others = [importlib.import_module(name).add_commands for name in COMMANDS]
+        code: int = offline.main(list(arguments), [*others, add_commands])
         return code
     build = "compiled" if pyraft.COMPILED else "pure Python"
     version = sys.version_info
@@ -27,6 +34,35 @@ def main(arguments: Sequence[str] = ()) -> int:
     if not pyraft.COMPILED:
         print(f"The core is interpreted: {_why_interpreted(folder)}")
     return 0
+
+
+def add_commands(commands: Any) -> None:
+    """Add `pyraft serve`. It is not in `pyraft.service`, so that `pyraft --help` needs no extra."""
+    serve = commands.add_parser(
+        "serve",
+        help="run a node of a pyraft.service application",
+        description="Run a node of a pyraft.service.Service until SIGTERM or Ctrl-C. The PYRAFT_* variables have its "
+        "settings; without them it is a cluster of its own on this machine.",
+    )
+    serve.add_argument(
+        "service",
+        nargs="?",
+        type=typed_text,
+        metavar="MODULE:NAME",
+        help="the Service, such as shop:app (default: one with the ready-made parts alone)",
+    )
+    serve.add_argument(
+        "--log-level",
+        type=argument(typed_choice, _LOG_LEVELS),
+        default="info",
+        help=f"{', '.join(_LOG_LEVELS)} (default: info)",
+    )
+    serve.set_defaults(run=_serve)
+
+
+def _serve(options: Namespace) -> int:
+    code: int = importlib.import_module("pyraft.service.serving").serve(options.service, options.log_level)
+    return code
 
 
 def _why_interpreted(folder: Path) -> str:

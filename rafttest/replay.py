@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from pyraft.errors import RaftError
+from pyraft.core.errors import RaftError
 from rafttest.arithmetic import confchange_env, quorum_env
 from rafttest.arithmetic.confchange_env import ConfigurationEnv
 from rafttest.arithmetic.quorum_env import QuorumEnv

@@ -1,9 +1,9 @@
 """A cluster in memory: RawNodes over MemoryStorage, and messages between them that can be looked at, lost and kept.
 
-A `Host` does for one RawNode what an application does with a Ready, in the order that `pyraft.ready` asks for: persist,
-send, apply, advance; with asynchronous writes it is the append and the apply thread instead. `peer_of` and the message
-makers below it play the others towards a lone host. A `Cluster` connects hosts by a wire, over which messages travel
-encoded.
+A `Host` does for one RawNode what an application does with a Ready, in the order that `pyraft.core.ready` asks for:
+persist, send, apply, advance; with asynchronous writes it is the append and the apply thread instead. `peer_of` and the
+message makers below it play the others towards a lone host. A `Cluster` connects hosts by a wire, over which messages
+travel encoded.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ from pyraft import (
     Role,
     Storage,
 )
-from pyraft.errors import ConfChangeError, StepError
-from pyraft.tracker.progress import Progress
+from pyraft.core.errors import ConfChangeError, StepError
+from pyraft.core.tracker.progress import Progress
 from raftpb.codec import decode_change, decode_message, encode_message
 from raftpb.confchange import AnyConfChange, ConfChangeV2, parse_changes
 from raftpb.enums import (

@@ -11,11 +11,11 @@ from zlib import crc32
 from sortedcontainers import SortedDict
 
 from benchmarks.workloads.bench import MAX_INFLIGHT, Bench, Shape, WrongResultError
-from pyraft.quorum import committed_index
-from pyraft.tracker.configuration import Configuration
-from pyraft.tracker.inflights import Inflights
-from pyraft.tracker.progress import Progress
-from pyraft.tracker.tracker import ProgressTracker
+from pyraft.core.quorum import committed_index
+from pyraft.core.tracker.configuration import Configuration
+from pyraft.core.tracker.inflights import Inflights
+from pyraft.core.tracker.progress import Progress
+from pyraft.core.tracker.tracker import ProgressTracker
 
 _STRIDE = 7
 """Prime to the numbers of voters that are measured."""

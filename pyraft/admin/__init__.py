@@ -36,11 +36,11 @@ if TYPE_CHECKING:
     from pyraft.admin.http_port import HttpConnection, HttpPort
     from pyraft.admin.metrics import Metrics, metric_families
     from pyraft.admin.overview import Overview, describe_members
-    from pyraft.admin.secret_files import check_secret, read_secret, write_secret
     from pyraft.admin.server import AdminServer, serve_admin
     from pyraft.admin.state import Changed, Upgraded
     from pyraft.admin.status import ClusterStatus, GroupSummary, NodeSummary, Replica
     from pyraft.admin.tokens import Caller, Role, TokenFile, Tokens
+    from pyraft.util.secret_files import check_secret, read_secret, write_secret
 
 __all__ = [
     "Access",

@@ -20,10 +20,10 @@ from pyraft.admin.errors import AdminError, RefusedError, UnavailableError, Unkn
 from pyraft.admin.named_nodes import resolve_addresses
 from pyraft.admin.report import GroupProgress, Result, complain, print_json, print_results, print_status
 from pyraft.admin.secret_commands import find_secret
-from pyraft.admin.secret_files import read_secret
 from pyraft.admin.status import ClusterStatus, GroupSummary, name_groups
 from pyraft.host.backup import ArchiveError, SetWriter
 from pyraft.user_input import typed_list, typed_path, typed_text
+from pyraft.util.secret_files import read_secret
 
 _EXIT_CODES: Final = {"unknown": 4, "unavailable": 3, "refused": 1}
 """By outcome. Of several groups, the first of these that one has decides."""

@@ -18,8 +18,8 @@ from enum import IntEnum
 from pathlib import Path
 from typing import Final
 
-from pyraft.secret_files import read_secret
 from pyraft.user_input import printable, typed_text
+from pyraft.util.secret_files import read_secret
 
 logger = logging.getLogger("pyraft.admin")
 

@@ -250,8 +250,9 @@ class Node:
     # -- the Ready loop
 
     async def ready(self) -> Ready:
-        """Wait until there is something to do, and hand it out; `pyraft.ready` says what to do with it. The next one
-        comes only after `advance` (at once if writes are asynchronous), and holds all that has come together by then.
+        """Wait until there is something to do, and hand it out; `pyraft.core.ready` says what to do with it. The next
+        one comes only after `advance` (at once if writes are asynchronous), and holds all that has come together by
+        then.
 
         A call that is cancelled has taken nothing. Raises MisuseError if another task waits here.
         """
@@ -311,7 +312,8 @@ class Node:
         """Advance the clock by `count` ticks. They act at once, and none is ever dropped.
 
         With lease-based reads, a leader that was held up must take all ticks that it has missed before it takes reads,
-        and a follower only one: the promise that it has just given to a leader must not end early (`pyraft.lease`).
+        and a follower only one: the promise that it has just given to a leader must not end early
+        (`pyraft.core.lease`).
         """
         self._call(self._node.tick, _without_bool(count))
         if self._is_taking and self._awaits_advance:

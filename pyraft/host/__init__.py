@@ -68,7 +68,6 @@ from pyraft.host.machine import (
     StateMachine,
 )
 from pyraft.host.membership import Members
-from pyraft.host.moved import keep_old_paths
 from pyraft.host.net.limits import Limits
 from pyraft.host.net.secret import Credential, Secret
 from pyraft.host.net.streams import Streams, StreamServer, run_stream
@@ -80,6 +79,7 @@ from pyraft.host.snapshots.files import DiskFiles, MemoryFiles
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotReader, SnapshotStore, SnapshotWriter
 from pyraft.host.threads import BlockingGroup, BlockingHost
 from pyraft.host.versions import HasVersions, Versions, VersionStatus
+from pyraft.moved import keep_old_paths
 from pyraft.user_input import escape_logs
 
 keep_old_paths()

@@ -11,7 +11,7 @@ from typing import Final
 
 from pyraft.host.machine import DurableStateMachine, FileStateMachine, HasDigest, Listener, StateMachine
 from pyraft.host.versions import Versions
-from pyraft.signatures import signature_of
+from pyraft.util.signatures import signature_of
 
 _ARGUMENTS: Final = {
     "apply": ("requests",),

@@ -245,8 +245,8 @@ class GroupOptions:
 
     lease_reads: bool = False
     """Answer linearizable reads by the leader's lease, without asking a quorum. This is faster, but only correct if the
-    clocks of all members run at nearly the same rate (`pyraft.lease`). Reads ask a quorum as long as some voter has
-    neither this nor `promise_lease`, or a shorter election timeout than the leader."""
+    clocks of all members run at nearly the same rate (`pyraft.core.lease`). Reads ask a quorum as long as some voter
+    has neither this nor `promise_lease`, or a shorter election timeout than the leader."""
 
     promise_lease: bool = False
     """Do not vote while another node may have a lease. After a start, the node does not vote for one election

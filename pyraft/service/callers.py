@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 from pyraft.host import Group, Host
 from pyraft.service.state import State
-from pyraft.signatures import signature_of
+from pyraft.util.signatures import signature_of
 
 if TYPE_CHECKING:
     from pyraft.service.parts.waiters import Waiters

@@ -38,8 +38,8 @@ from pyraft.service.value_types import (
     has_floats,
     has_varying_defaults,
 )
-from pyraft.signatures import signature_of
 from pyraft.user_input import quoted
+from pyraft.util.signatures import signature_of
 
 logger = logging.getLogger(__name__)
 

@@ -13,7 +13,7 @@ from pyraft.host import NewerVersionError, Versions
 from pyraft.service.method import FORMAT, Method
 from pyraft.service.state import State, mark_of
 from pyraft.service.value_types import NOT_ENCODED, check_type
-from pyraft.signatures import signature_of
+from pyraft.util.signatures import signature_of
 
 GROUP: Final = "service"
 """The name of a service's group."""

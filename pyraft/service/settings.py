@@ -9,7 +9,6 @@ from itertools import pairwise
 from typing import Any, Final
 
 from pyraft.host import GroupOptions, HostOptions, Secret, TlsFiles, normalize_address
-from pyraft.secret_files import read_secret
 from pyraft.service.credentials import VARIABLES, secret_from_env, tls_from_env
 from pyraft.service.errors import SettingsError
 from pyraft.service.stray_settings import check_strays
@@ -22,6 +21,7 @@ from pyraft.user_input import (
     typed_path,
     typed_text,
 )
+from pyraft.util.secret_files import read_secret
 
 LOCAL_NODE: Final = "127.0.0.1:9021"
 LOCAL_CLIENTS: Final = "127.0.0.1:8021"

@@ -11,10 +11,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from pyraft.confchange.changer import Changer
-from pyraft.errors import ConfChangeError
-from pyraft.tracker.tracker import ProgressTracker
-from pyraft.types import NO_LIMIT
+from pyraft.core.confchange.changer import Changer
+from pyraft.core.errors import ConfChangeError
+from pyraft.core.tracker.tracker import ProgressTracker
+from pyraft.core.types import NO_LIMIT
 from rafttest.trace.command import Command, CommandRefusedError, Shape, Spec, declare, to_steps
 from rafttest.trace.environment import Environment
 

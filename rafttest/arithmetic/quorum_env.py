@@ -14,16 +14,16 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from pyraft import quorum
-from pyraft.quorum import VoteResult
-from pyraft.types import NO_LIMIT
+from pyraft.core import quorum
+from pyraft.core.quorum import VoteResult
+from pyraft.core.types import NO_LIMIT
 from rafttest.arithmetic.bar_chart import bar_chart
 from rafttest.trace.command import Command, CommandError, Shape, Spec, declare, to_number
 from rafttest.trace.environment import Environment
 
 
 class Arithmetic(Protocol):
-    """The functions under test; the module `pyraft.quorum` has them."""
+    """The functions under test; the module `pyraft.core.quorum` has them."""
 
     def committed_index(self, voters: tuple[int, ...], acked: dict[int, int]) -> int:
         """The highest index that a majority has acknowledged."""

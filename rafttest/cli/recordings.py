@@ -16,7 +16,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from pyraft.describe import describe_entry, quote
+from pyraft.core.describe import describe_entry, quote
 from rafttest.cli.progress_bar import ProgressBar
 from rafttest.record.format import (
     FIRST_VERSION,

@@ -212,7 +212,7 @@ def settings_of(options: Options, node: int, life: int, must_work: bool) -> Sett
         choose = Choices.of(Random(f"{options.seed} settings {node} {life}"))
         settings = draw_settings(choose, settings, must_work=must_work)
     if "clocks" in options.faults and (settings.group.lease_reads or settings.group.promise_lease):
-        # The more ticks a lease has, the less the rates of clocks may differ (`pyraft.lease`).
+        # The more ticks a lease has, the less the rates of clocks may differ (`pyraft.core.lease`).
         settings = replace(
             settings, group=replace(settings.group, election_ticks=min(5, settings.group.election_ticks))
         )

@@ -11,10 +11,10 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import Final
 
-from pyraft.config import Config
-from pyraft.errors import PeerNotFoundError
-from pyraft.ready import Ready
-from pyraft.trace_logger import TraceLogger
+from pyraft.core.config import Config
+from pyraft.core.errors import PeerNotFoundError
+from pyraft.core.ready import Ready
+from pyraft.core.trace_logger import TraceLogger
 from raftpb.enums import MSG_APP_RESP, MSG_PRE_VOTE_RESP, MSG_VOTE_RESP, MessageType
 from raftpb.message import LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, Message
 from rafttest.interaction.node import EnvironmentStorage, InteractionNode

@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from pyraft.errors import MisuseError, ReadDroppedError
+from pyraft.core.errors import MisuseError, ReadDroppedError
 from raftpb.confchange import AnyConfChange, ConfChange, ConfChangeSingle, ConfChangeV2
 from raftpb.enums import (
     TRANSITION_AUTO,

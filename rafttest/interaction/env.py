@@ -19,8 +19,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Final
 
-from pyraft.config import Config
-from pyraft.trace_logger import TraceLogger
+from pyraft.core.config import Config
+from pyraft.core.trace_logger import TraceLogger
 from raftpb.message import Message
 from rafttest.interaction.cluster import InteractionCluster
 from rafttest.interaction.drive import (

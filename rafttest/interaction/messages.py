@@ -7,8 +7,8 @@ Source: etcd rafttest/interaction_env_handler_deliver_msgs.go, ..._send_snapshot
 
 from __future__ import annotations
 
-from pyraft.describe import describe_message
-from pyraft.errors import RaftError
+from pyraft.core.describe import describe_message
+from pyraft.core.errors import RaftError
 from raftpb.enums import MSG_SNAP, MessageType
 from raftpb.message import Message
 from rafttest.interaction.cluster import InteractionCluster

@@ -12,10 +12,10 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 
-from pyraft.config import Config
-from pyraft.memory_storage import MemoryStorage
-from pyraft.rawnode import RawNode
-from pyraft.ready import Ready
+from pyraft.core.config import Config
+from pyraft.core.memory_storage import MemoryStorage
+from pyraft.core.rawnode import RawNode
+from pyraft.core.ready import Ready
 from raftpb.codec import decode_change
 from raftpb.enums import ENTRY_NORMAL
 from raftpb.message import ConfState, Entry, HardState, Message, Snapshot, SnapshotMetadata

@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from pyraft.describe import describe_message, describe_ready
-from pyraft.errors import RaftError
+from pyraft.core.describe import describe_message, describe_ready
+from pyraft.core.errors import RaftError
 from raftpb.message import HardState, Message
 from rafttest.interaction.cluster import InteractionCluster
 from rafttest.interaction.messages import deliver_to

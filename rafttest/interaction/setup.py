@@ -8,10 +8,10 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from pyraft.config import Config
-from pyraft.errors import ConfigError
-from pyraft.rawnode import RawNode
-from pyraft.types import LEASE_BASED, SAFE, ReadOnlyOption
+from pyraft.core.config import Config
+from pyraft.core.errors import ConfigError
+from pyraft.core.rawnode import RawNode
+from pyraft.core.types import LEASE_BASED, SAFE, ReadOnlyOption
 from raftpb.integers import MAX_INTEGER
 from raftpb.message import ConfState, Snapshot, SnapshotMetadata
 from rafttest.interaction.cluster import InteractionCluster

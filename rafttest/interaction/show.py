@@ -5,8 +5,8 @@ Source: etcd rafttest/interaction_env_handler_raft_log.go, ..._raftstate.go, ...
 
 from __future__ import annotations
 
-from pyraft.describe import describe_entries
-from pyraft.types import NO_LIMIT
+from pyraft.core.describe import describe_entries
+from pyraft.core.types import NO_LIMIT
 from rafttest.interaction.cluster import InteractionCluster
 from rafttest.interaction.node import InteractionNode
 from rafttest.trace.command import Command

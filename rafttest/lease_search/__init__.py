@@ -7,5 +7,5 @@
     search      breadth first, state by state; the law is judged at each
     command     `python -m rafttest lease-search`
 
-The law: nobody leads a later term while a leader may answer a read by lease (`pyraft.lease`, P3).
+The law: nobody leads a later term while a leader may answer a read by lease (`pyraft.core.lease`, P3).
 """

@@ -1,6 +1,6 @@
 """Clock: which node may tick next, by the assumption that leases rest on.
 
-`pyraft.lease` assumes that n - 2 ticks of a leader take no longer than n - 1 ticks of any other node, where n is
+`pyraft.core.lease` assumes that n - 2 ticks of a leader take no longer than n - 1 ticks of any other node, where n is
 `election_tick`. As a rule for an order of ticks: from right after a tick of A to its (n - 2)th tick after that, no
 other node makes more than n - 1 ticks. Anything else may happen: ticks of two nodes may come in any order otherwise.
 """

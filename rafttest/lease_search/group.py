@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from pyraft import Config, CoreState, MemoryStorage, MisuseError, NullLogger, RawNode, Role, StepError
-from pyraft.types import NO_LIMIT
+from pyraft.core.types import NO_LIMIT
 from raftpb import decode_message, encode_message
 from raftpb.enums import MSG_APP
 from raftpb.message import ConfState, Entry, HardState, Message, Snapshot

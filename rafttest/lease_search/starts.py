@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from pyraft import Role
-from pyraft.types import LEASE_BASED
+from pyraft.core.types import LEASE_BASED
 from raftpb.message import ConfState, Snapshot, SnapshotMetadata
 from rafttest.lease_search import clock
 from rafttest.lease_search.group import IDS, Budget, GroupState, Move, Setting, act, decoded, first_part

@@ -20,7 +20,7 @@ from pyraft import (
     SnapshotStatus,
     StepError,
 )
-from pyraft.types import NO_LIMIT
+from pyraft.core.types import NO_LIMIT
 from raftpb.codec import decode_change, decode_conf_change, decode_conf_change_v2, decode_message, encode_message
 from raftpb.enums import ENTRY_NORMAL, MSG_STORAGE_APPEND
 from raftpb.message import LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, ConfState, Entry, HardState, Message, Snapshot

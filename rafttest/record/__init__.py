@@ -10,7 +10,7 @@ recorded and replayed); `output`, `state`, `codecs` and `values` (the bytes); `f
 """
 
 import pyraft
-from pyraft.deprecated import moved_names
+from pyraft.core.deprecated import moved_names
 from rafttest.record.format import BadValueError, DamagedRecordingError, End, RecordingError, Segment, read_segment
 from rafttest.record.node import SEGMENT_BYTES, TOTAL_BYTES, RecordingNode
 from rafttest.record.player import Difference, Input, Player

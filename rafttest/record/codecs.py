@@ -11,7 +11,7 @@ from enum import Enum
 from typing import Any, Final, Generic, TypeVar
 
 from pyraft import Peer, Progress, SnapshotStatus
-from pyraft.describe import describe_message, quote
+from pyraft.core.describe import describe_message, quote
 from raftpb.confchange import AnyConfChange
 from raftpb.integers import MAX_INTEGER
 from raftpb.message import Entry, Message, Snapshot

@@ -24,7 +24,7 @@ from pyraft import (
     SnapshotStatus,
     UnavailableError,
 )
-from pyraft.deprecated import RENAMED_OPTIONS, state_from_flat
+from pyraft.core.deprecated import RENAMED_OPTIONS, state_from_flat
 from raftpb.enums import MSG_STORAGE_APPLY_RESP
 from raftpb.message import Entry
 from rafttest.record import calls, codecs

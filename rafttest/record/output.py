@@ -11,7 +11,7 @@ from enum import Enum, IntEnum
 from typing import Final
 
 from pyraft import CampaignRefusal, NodeFailedError, RaftError, ReadDropReason, Ready, Role, SoftState, TransferRefusal
-from pyraft.describe import describe_conf_state, describe_hard_state, describe_message, describe_soft_state, quote
+from pyraft.core.describe import describe_conf_state, describe_hard_state, describe_message, describe_soft_state, quote
 from raftpb.codec import encode_conf_state, encode_message
 from raftpb.message import ConfState, Entry, HardState, Message
 from rafttest.record.format import BadValueError, varint

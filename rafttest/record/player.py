@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from pyraft import Config, CoreState, RawNode, Ready
-from pyraft.deprecated import warn
+from pyraft.core.deprecated import warn
 from raftpb.message import Entry, Message
 from rafttest.record import calls, first_format, output, shortcuts
 from rafttest.record.answers import RecordedAnswers, ReplayedLogger, ReplayedRandom, ReplayedStorage

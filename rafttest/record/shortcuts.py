@@ -6,7 +6,7 @@ Today's core takes neither in those cases. The player takes them for it, so that
 from __future__ import annotations
 
 from pyraft import RawNode, Role
-from pyraft.read_queue import CONTEXT_BYTES, position_of
+from pyraft.core.read_queue import CONTEXT_BYTES, position_of
 from raftpb.enums import MSG_APP_RESP, MSG_HEARTBEAT_RESP
 from raftpb.message import Message
 

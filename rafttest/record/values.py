@@ -14,7 +14,7 @@ import zlib
 from typing import Final
 
 from pyraft import InvariantError, Progress, ProgressState
-from pyraft.tracker.inflights import Inflights
+from pyraft.core.tracker.inflights import Inflights
 from raftpb import codec
 from raftpb.confchange import AnyConfChange, ConfChange
 from raftpb.enums import MSG_APP, EntryType, MessageType

@@ -18,7 +18,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import IO, Final
 
-from pyraft.trace_logger import TraceEvent
+from pyraft.core.trace_logger import TraceEvent
 from rafttest.cli.progress_bar import ProgressBar
 from rafttest.cli.replay import UsageError, trace_files
 from rafttest.interaction.env import InteractionEnv

@@ -1,6 +1,6 @@
 """Deprecated: `ScriptError` is `rafttest.sim.directed.mailbox.ScheduleError`."""
 
-from pyraft.deprecated import moved_names
+from pyraft.core.deprecated import moved_names
 from rafttest.sim.directed.mailbox import ScheduleError
 
 __getattr__ = moved_names(__name__, {"ScriptError": ("rafttest.sim.directed.mailbox.ScheduleError", ScheduleError)})

@@ -11,7 +11,7 @@ from random import Random
 from typing import Any, Final
 
 from pyraft import Config, NullLogger, Storage
-from pyraft.types import LEASE_BASED, SAFE
+from pyraft.core.types import LEASE_BASED, SAFE
 from rafttest.sim.cluster.crash_recovery import ORDERED
 
 MAX_PROPOSAL_BYTES: Final = 80

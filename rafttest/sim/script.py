@@ -1,6 +1,6 @@
 """Deprecated: the directed schedules are in `rafttest.sim.directed.schedule`."""
 
-from pyraft.deprecated import moved_names, renamed_attribute
+from pyraft.core.deprecated import moved_names, renamed_attribute
 from rafttest.sim.checker import violation
 from rafttest.sim.directed import mailbox, schedule
 

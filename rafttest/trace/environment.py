@@ -14,7 +14,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from typing import Final
 
-from pyraft.errors import (
+from pyraft.core.errors import (
     CompactedError,
     InvariantError,
     LocalMessageError,

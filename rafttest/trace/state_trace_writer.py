@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from typing import Final, TextIO
 
-from pyraft.trace_logger import TraceEvent
+from pyraft.core.trace_logger import TraceEvent
 
 _FIRST: Final = 10**12
 """The first number of a line, so that all have one width."""

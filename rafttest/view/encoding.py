@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, TypeAlias
 
-from pyraft.describe import describe_entry, describe_snapshot, quote
+from pyraft.core.describe import describe_entry, describe_snapshot, quote
 from raftpb.enums import ENTRY_NORMAL
 from raftpb.message import Entry, Message
 from rafttest.view.timeline import Event, NodeState, Timeline

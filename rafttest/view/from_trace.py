@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from pyraft import Config, RaftError
-from pyraft.describe import describe_entry
+from pyraft.core.describe import describe_entry
 from raftpb.enums import MessageType
 from raftpb.message import Entry, HardState, Message, Snapshot
 from rafttest.interaction.cluster import InteractionCluster

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from pyraft import NO_LIMIT, NodeFailedError, RawNode, Role, Storage
-from pyraft.core_state import CoreState
-from pyraft.unstable import Unstable
+from pyraft.core.core_state import CoreState
+from pyraft.core.unstable import Unstable
 from raftpb.message import Entry
 from rafttest.view.log import SharedLog
 from rafttest.view.timeline import Follower, NodeState

@@ -20,8 +20,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyraft import ReadState, SnapshotStatus
-from pyraft.core import acks
-from pyraft.log import RaftLog
+from pyraft.core.log import RaftLog
+from pyraft.core.rules import acks
 from raftpb.enums import MSG_APP, MSG_HEARTBEAT, MSG_SNAP
 from raftpb.message import ConfState, Message
 

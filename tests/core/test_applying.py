@@ -32,7 +32,7 @@ from pyraft import (
     MisuseError,
     Role,
 )
-from pyraft.types import encoded_size
+from pyraft.core.types import encoded_size
 from raftpb.enums import (
     MSG_STORAGE_APPEND,
     MSG_STORAGE_APPEND_RESP,

@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyraft import ConfigError, ProgressState, TraceEvent
-from pyraft.config import Config
-from pyraft.memory_storage import MemoryStorage
+from pyraft.core.config import Config
+from pyraft.core.memory_storage import MemoryStorage
 from raftpb.codec import encode_message
 from raftpb.enums import MSG_APP
 from raftpb.message import Message

@@ -10,14 +10,14 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from sortedcontainers import SortedDict
 
-from pyraft.confchange.changer import Changer
-from pyraft.confchange.restore import restore
-from pyraft.errors import ConfChangeError
-from pyraft.tracker.configuration import Configuration
-from pyraft.tracker.inflights import Inflights
-from pyraft.tracker.progress import REPLICATE, Progress
-from pyraft.tracker.tracker import ProgressTracker
-from pyraft.types import NO_LIMIT
+from pyraft.core.confchange.changer import Changer
+from pyraft.core.confchange.restore import restore
+from pyraft.core.errors import ConfChangeError
+from pyraft.core.tracker.configuration import Configuration
+from pyraft.core.tracker.inflights import Inflights
+from pyraft.core.tracker.progress import REPLICATE, Progress
+from pyraft.core.tracker.tracker import ProgressTracker
+from pyraft.core.types import NO_LIMIT
 from raftpb.confchange import ConfChangeSingle, format_changes, parse_changes
 from raftpb.enums import ADD_LEARNER_NODE, ADD_NODE, REMOVE_NODE, UPDATE_NODE
 

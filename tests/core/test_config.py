@@ -11,7 +11,7 @@ import pytest
 from harness import leader
 
 from pyraft import Config, ConfigError, MemoryStorage, NullLogger, RawNode, ReadOnlyOption, TraceEvent
-from pyraft.types import MAX_INTEGER, NO_LIMIT
+from pyraft.core.types import MAX_INTEGER, NO_LIMIT
 
 
 class Listener(NullLogger):

@@ -32,10 +32,10 @@ from pyraft import (
     RawNode,
     Role,
 )
-from pyraft.lease import HeartbeatRound
-from pyraft.read_queue import PendingRead, ReadQueue
-from pyraft.ready_builder import ReadyBuilder
-from pyraft.unstable import Unstable
+from pyraft.core.lease import HeartbeatRound
+from pyraft.core.read_queue import PendingRead, ReadQueue
+from pyraft.core.ready_builder import ReadyBuilder
+from pyraft.core.unstable import Unstable
 from raftpb.enums import MSG_HEARTBEAT
 from raftpb.message import Message, Snapshot
 from rafttest.interaction.env import COMMANDS, InteractionEnv

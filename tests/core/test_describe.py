@@ -8,7 +8,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from pyraft.describe import (
+from pyraft.core.describe import (
     describe_conf_change,
     describe_conf_state,
     describe_entries,
@@ -20,9 +20,9 @@ from pyraft.describe import (
     describe_soft_state,
     quote,
 )
-from pyraft.errors import ReadDropReason
-from pyraft.ready import AbortedRead, ReadState, Ready, RefusedConfChange, SoftState
-from pyraft.types import CANDIDATE, LEADER
+from pyraft.core.errors import ReadDropReason
+from pyraft.core.ready import AbortedRead, ReadState, Ready, RefusedConfChange, SoftState
+from pyraft.core.types import CANDIDATE, LEADER
 from raftpb import (
     LOCAL_APPEND_THREAD,
     LOCAL_APPLY_THREAD,

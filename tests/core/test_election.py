@@ -28,8 +28,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyraft import CampaignRefusal, InvariantError, MemoryStorage, Role
-from pyraft.core import transitions
-from pyraft.core.start import new_raft
+from pyraft.core.rules import transitions
+from pyraft.core.rules.start import new_raft
 from raftpb.codec import encode_conf_change_v2
 from raftpb.enums import (
     ENTRY_CONF_CHANGE_V2,

@@ -8,8 +8,8 @@ import pickle
 
 import pytest
 
-from pyraft import errors
-from pyraft.errors import (
+from pyraft.core import errors
+from pyraft.core.errors import (
     CompactedError,
     ConfChangeError,
     ConfigError,
@@ -34,7 +34,7 @@ from pyraft.errors import (
     StorageError,
     UnavailableError,
 )
-from pyraft.types import CampaignRefusal, TransferRefusal
+from pyraft.core.types import CampaignRefusal, TransferRefusal
 from raftpb.enums import MSG_APP_RESP, MSG_HUP
 from raftpb.message import Message
 

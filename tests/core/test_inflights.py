@@ -9,9 +9,9 @@ import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from pyraft.errors import InvariantError
-from pyraft.tracker.inflights import Inflights
-from pyraft.types import NO_LIMIT
+from pyraft.core.errors import InvariantError
+from pyraft.core.tracker.inflights import Inflights
+from pyraft.core.types import NO_LIMIT
 
 
 def filled(capacity: int, *indexes: int) -> Inflights:

@@ -21,7 +21,7 @@ from harness import (
 )
 
 from pyraft import CampaignRefusal, MisuseError, ReadDroppedError, ReadOnlyOption, ReadState, Role
-from pyraft.lease import LeaderLease, LeasePromise
+from pyraft.core.lease import LeaderLease, LeasePromise
 from raftpb.enums import MSG_APP_RESP, MSG_HEARTBEAT, MSG_TIMEOUT_NOW, MSG_VOTE_RESP
 from raftpb.message import ConfState, Message, Snapshot, SnapshotMetadata
 

@@ -7,12 +7,12 @@ from typing import Any, SupportsIndex, overload
 
 import pytest
 
-from pyraft.errors import InvariantError
-from pyraft.log import RaftLog
-from pyraft.log_reader import UNKNOWN, reader_of
-from pyraft.memory_storage import MemoryStorage
-from pyraft.types import NO_LIMIT, limited_slice
-from pyraft.unstable import KEPT_BYTES
+from pyraft.core.errors import InvariantError
+from pyraft.core.log import RaftLog
+from pyraft.core.log_reader import UNKNOWN, reader_of
+from pyraft.core.memory_storage import MemoryStorage
+from pyraft.core.types import NO_LIMIT, limited_slice
+from pyraft.core.unstable import KEPT_BYTES
 from raftpb.enums import ENTRY_NORMAL
 from raftpb.message import NO_ENTRIES, ConfState, Entry, HardState, Snapshot, SnapshotMetadata
 

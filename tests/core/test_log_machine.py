@@ -11,12 +11,12 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 from test_log import CountingStorage, acknowledge, log_of, run, snapshot, stored
 
-from pyraft.errors import CompactedError, InvariantError
-from pyraft.log import RaftLog
-from pyraft.log_reader import UNKNOWN, reader_of
-from pyraft.memory_storage import MemoryStorage
-from pyraft.types import NO_LIMIT
-from pyraft.unstable import KEPT_BYTES
+from pyraft.core.errors import CompactedError, InvariantError
+from pyraft.core.log import RaftLog
+from pyraft.core.log_reader import UNKNOWN, reader_of
+from pyraft.core.memory_storage import MemoryStorage
+from pyraft.core.types import NO_LIMIT
+from pyraft.core.unstable import KEPT_BYTES
 from raftpb.message import NO_ENTRIES, Entry, Snapshot
 
 

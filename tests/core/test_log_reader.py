@@ -7,8 +7,8 @@ from collections.abc import Callable
 import pytest
 
 from pyraft import CompactedError, MemoryStorage, SnapshotUnavailableError, StorageError, UnavailableError
-from pyraft.log_reader import UNKNOWN, LogReader, StorageAdapter, reader_of
-from pyraft.types import MAX_INTEGER, NO_LIMIT
+from pyraft.core.log_reader import UNKNOWN, LogReader, StorageAdapter, reader_of
+from pyraft.core.types import MAX_INTEGER, NO_LIMIT
 from raftpb.enums import ENTRY_NORMAL
 from raftpb.message import ConfState, Entry, HardState, Snapshot
 

@@ -16,8 +16,8 @@ from pyraft import (
     StorageError,
     UnavailableError,
 )
-from pyraft.log_reader import UNKNOWN
-from pyraft.types import NO_LIMIT
+from pyraft.core.log_reader import UNKNOWN
+from pyraft.core.types import NO_LIMIT
 from raftpb.enums import ENTRY_NORMAL
 from raftpb.message import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
 

@@ -24,7 +24,7 @@ from pyraft import (
     ReadOnlyOption,
     RefusedConfChange,
 )
-from pyraft.types import MAX_INTEGER
+from pyraft.core.types import MAX_INTEGER
 from raftpb.confchange import ConfChange, ConfChangeSingle, ConfChangeV2
 from raftpb.enums import (
     ADD_NODE,

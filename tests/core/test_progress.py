@@ -9,10 +9,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pyraft.errors import InvariantError
-from pyraft.tracker.inflights import Inflights
-from pyraft.tracker.progress import PROBE, REPLICATE, SNAPSHOT, Progress, ProgressState
-from pyraft.types import NO_LIMIT
+from pyraft.core.errors import InvariantError
+from pyraft.core.tracker.inflights import Inflights
+from pyraft.core.tracker.progress import PROBE, REPLICATE, SNAPSHOT, Progress, ProgressState
+from pyraft.core.types import NO_LIMIT
 
 INDEXES = st.integers(min_value=0, max_value=12)
 

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from pyraft.quorum import (
+from pyraft.core.quorum import (
     VOTE_LOST,
     VOTE_PENDING,
     VOTE_WON,
@@ -20,7 +20,7 @@ from pyraft.quorum import (
     majority,
     vote_result,
 )
-from pyraft.types import NO_LIMIT
+from pyraft.core.types import NO_LIMIT
 
 IDS = st.integers(min_value=1, max_value=8)
 VOTERS = st.lists(IDS, unique=True, max_size=5).map(tuple)

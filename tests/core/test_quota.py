@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pyraft.quota import UncommittedQuota
+from pyraft.core.quota import UncommittedQuota
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pyraft.read_queue import PendingRead, ReadQueue
+from pyraft.core.read_queue import PendingRead, ReadQueue
 
 
 def asked(*contexts: bytes) -> ReadQueue:

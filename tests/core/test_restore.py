@@ -9,13 +9,13 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from sortedcontainers import SortedDict
 
-from pyraft.confchange.changer import Changer
-from pyraft.confchange.restore import restore
-from pyraft.errors import ConfChangeError
-from pyraft.tracker.configuration import Configuration
-from pyraft.tracker.inflights import Inflights
-from pyraft.tracker.progress import Progress
-from pyraft.tracker.tracker import ProgressTracker
+from pyraft.core.confchange.changer import Changer
+from pyraft.core.confchange.restore import restore
+from pyraft.core.errors import ConfChangeError
+from pyraft.core.tracker.configuration import Configuration
+from pyraft.core.tracker.inflights import Inflights
+from pyraft.core.tracker.progress import Progress
+from pyraft.core.tracker.tracker import ProgressTracker
 from raftpb.confchange import ConfChangeSingle
 from raftpb.enums import ADD_LEARNER_NODE, ADD_NODE, REMOVE_NODE
 from raftpb.message import ConfState

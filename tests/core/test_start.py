@@ -25,7 +25,7 @@ from pyraft import (
     StorageError,
     UnavailableError,
 )
-from pyraft.types import MAX_INTEGER
+from pyraft.core.types import MAX_INTEGER
 from raftpb.codec import decode_conf_change, encode_conf_change
 from raftpb.confchange import ConfChange
 from raftpb.enums import ADD_NODE, ENTRY_CONF_CHANGE, ENTRY_NORMAL

@@ -1,4 +1,4 @@
-"""All followers together; what the tracker counts in its own way is what `pyraft.quorum` says."""
+"""All followers together; what the tracker counts in its own way is what `pyraft.core.quorum` says."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from sortedcontainers import SortedDict
 
-from pyraft.quorum import VOTE_LOST, VOTE_PENDING, VOTE_WON, VoteResult, joint_committed_index, joint_vote_result
-from pyraft.tracker.configuration import Configuration
-from pyraft.tracker.inflights import Inflights
-from pyraft.tracker.progress import Progress
-from pyraft.tracker.tracker import ProgressTracker
-from pyraft.types import NO_LIMIT
+from pyraft.core.quorum import VOTE_LOST, VOTE_PENDING, VOTE_WON, VoteResult, joint_committed_index, joint_vote_result
+from pyraft.core.tracker.configuration import Configuration
+from pyraft.core.tracker.inflights import Inflights
+from pyraft.core.tracker.progress import Progress
+from pyraft.core.tracker.tracker import ProgressTracker
+from pyraft.core.types import NO_LIMIT
 from raftpb.message import ConfState
 
 IDS = st.integers(min_value=1, max_value=12)

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pyraft.types import (
+from pyraft.core.types import (
     NO_LIMIT,
     ReadOnlyOption,
     Role,

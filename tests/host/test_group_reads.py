@@ -338,7 +338,7 @@ def test_a_leader_with_a_lease_asks_nobody() -> None:
 
 @pytest.mark.parametrize("asks", ["itself", "a follower"])
 def test_a_leader_that_stood_still_has_no_lease(asks: str) -> None:
-    """It has to take the ticks that it missed before it takes reads (`pyraft.lease`), and all of them."""
+    """It has to take the ticks that it missed before it takes reads (`pyraft.core.lease`), and all of them."""
 
     async def scenario() -> None:
         cluster = await Cluster.open(options=GroupOptions(lease_reads=True, promise_lease=True))

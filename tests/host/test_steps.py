@@ -10,9 +10,9 @@ from typing import cast
 import pytest
 
 from pyraft import Config, MemoryStorage, Progress, ProgressState, RawNode, Status
+from pyraft.core.tracker.inflights import Inflights
 from pyraft.host.membership import Context, Goal, Members
 from pyraft.host.replica.steps import Step, Steps, Transfer, Wait, next_step
-from pyraft.tracker.inflights import Inflights
 from raftpb import ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, Snapshot, SnapshotMetadata
 
 Roles = tuple[str, ...]

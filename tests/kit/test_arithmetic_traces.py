@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pyraft.quorum import (
+from pyraft.core.quorum import (
     VOTE_LOST,
     VOTE_PENDING,
     VOTE_WON,

@@ -3,7 +3,7 @@
 import pytest
 from environments import last_index, leader_of, led, run, say
 
-from pyraft.errors import StorageError
+from pyraft.core.errors import StorageError
 from raftpb import LOCAL_APPEND_THREAD, ConfChange, ConfState, Entry, HardState, Message, MessageType, Snapshot
 from raftpb.enums import ENTRY_CONF_CHANGE, UPDATE_NODE
 from rafttest import InteractionEnv

@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 from environments import led, run, say
 
-from pyraft.config import Config
-from pyraft.errors import NodeFailedError, ProposalDroppedError, StorageError
-from pyraft.types import LEADER, LEASE_BASED
+from pyraft.core.config import Config
+from pyraft.core.errors import NodeFailedError, ProposalDroppedError, StorageError
+from pyraft.core.types import LEADER, LEASE_BASED
 from raftpb import MessageType, Snapshot
 from rafttest import CommandError, InteractionEnv
 from rafttest.interaction import ready

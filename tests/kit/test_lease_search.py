@@ -8,8 +8,8 @@ from itertools import product
 import pytest
 
 from pyraft import COMPILED, Role
-from pyraft.core import transitions
-from pyraft.core.raft import Raft
+from pyraft.core.rules import transitions
+from pyraft.core.rules.raft import Raft
 from rafttest.__main__ import main
 from rafttest.cli.lease_search import BUDGETS, add_parser, tasks
 from rafttest.lease_search import clock

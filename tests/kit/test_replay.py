@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from sample_traces import BAD, GOOD, GOOD_CHANGES, GOOD_QUORUM, write
 
-from pyraft.errors import InvariantError
+from pyraft.core.errors import InvariantError
 from rafttest import InteractionEnv, MalformedTraceError, TraceResult, run_trace
 from rafttest.trace.command import Command, Shape
 from rafttest.trace.environment import Environment

@@ -61,7 +61,7 @@ def environment(copy: Path) -> dict[str, str]:
 
 def check_imports(copy: Path) -> None:
     """Raise CopyError unless the packages come from `copy`, uncompiled."""
-    code = f"import {', '.join(_PACKAGES)}, pyraft.rawnode as core\nfor one in ({', '.join(_PACKAGES)}, core):\n"
+    code = f"import {', '.join(_PACKAGES)}, pyraft.core.rawnode as core\nfor one in ({', '.join(_PACKAGES)}, core):\n"
     code += "    print(one.__file__ or next(iter(one.__path__)))"
     command = [sys.executable, "-c", code]
     done = subprocess.run(command, cwd=copy, env=environment(copy), capture_output=True, text=True, check=False)

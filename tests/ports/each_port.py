@@ -22,7 +22,7 @@ from examples.shardkv.node import Node as ShardNode
 from examples.shardkv.routes import Routes
 from pyraft.admin import serve_admin
 from pyraft.host import Client, ClientLimits, GroupOptions, HostOptions, serve_clients
-from pyraft.secret_files import write_secret
+from pyraft.util.secret_files import write_secret
 
 TOKEN = "0123456789abcdef"
 

@@ -27,7 +27,7 @@ from pathlib import Path
 import yaml
 
 from pyraft.processes import Child, Supervisor, free_ports
-from pyraft.secret_files import write_secret
+from pyraft.util.secret_files import write_secret
 
 ROOT = Path(__file__).parents[2]
 DEPLOY = ROOT / "examples" / "deploy"

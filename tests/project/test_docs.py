@@ -212,6 +212,7 @@ def test_a_file_that_is_named_is_there(path: Path) -> None:
         ROOT,
         ROOT / "pyraft",
         ROOT / "pyraft" / "core",
+        ROOT / "pyraft" / "core" / "rules",
         ROOT / "pyraft" / "host",
         ROOT / "pyraft" / "service",
         path.parent,

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from pyraft.errors import DropReason, ReadDropReason
+from pyraft.core.errors import DropReason, ReadDropReason
 from pyraft.host.net.nodes import Refusal
 from raftpb import Message, MessageType
 from raftpb.errors import InvalidReason

@@ -27,13 +27,14 @@ BESIDE: Final = (
     "pyraft.command",
     "pyraft.user_input",
     "pyraft.pem_files",
-    "pyraft.secret_files",
+    "pyraft.util.secret_files",
     "pyraft.processes",
-    "pyraft.signatures",
+    "pyraft.util.signatures",
+    "pyraft.util",
 )
 """For commands and their input. The core knows nothing of them; what is above it may use them."""
 
-RUN: Final = ("pyraft.__main__", "pyraft.serve_command", "pyraft.examples")
+RUN: Final = ("pyraft.__main__", "pyraft.examples")
 """Only commands start these."""
 
 OPEN_MODULES: Final = ("pyraft.host.backup", "pyraft.host.support", "pyraft.admin.support")
@@ -63,9 +64,6 @@ EXTRAS: Final = {
 }
 """Modules that an extra is for, and what it installs. Nothing loads them before they are asked for."""
 
-PACKAGES: Final = frozenset({"pyraft", "pyraft.core", "pyraft.tracker", "pyraft.confchange"})
-"""Packages: no module imports them."""
-
 DETERMINISTIC: Final = frozenset(
     {
         "__future__",
@@ -86,7 +84,7 @@ DETERMINISTIC: Final = frozenset(
 )
 """What a module may import from outside: nothing that could tell two runs apart."""
 
-EXCEPTIONS: Final = {"pyraft.config": {"logging", "random"}, "pyraft.read_queue": {"librt"}}
+EXCEPTIONS: Final = {"pyraft.core.config": {"logging", "random"}, "pyraft.core.read_queue": {"librt"}}
 """Where the collaborators that an application brings have their defaults; and mypyc's own library, which reads a number
 from bytes."""
 
@@ -132,9 +130,8 @@ def outer_package(module: str) -> str | None:
 
 
 HOUSE: Final = modules("pyraft")
-CORE: Final = sorted(module for module in HOUSE if outer_package(module) is None and module not in BESIDE + RUN)
-ROOMS: Final = sorted(set(CORE) - PACKAGES)
-ABOVE: Final = sorted(HOUSE.keys() - {*CORE, *BESIDE, *RUN})
+CORE: Final = sorted(module for module in HOUSE if f"{module}.".startswith("pyraft.core."))
+ABOVE: Final = sorted(module for module in HOUSE if outer_package(module) is not None)
 
 
 def found_in(names, find):
@@ -143,13 +140,12 @@ def found_in(names, find):
     return {module: found for module in names if (found := find(module))}
 
 
-def packages_imported_by(module):
-    return {imported.split(".")[0] for imported in imports(HOUSE[module])}
+def test_the_core_imports_nothing_with_io_or_that_could_tell_two_runs_apart() -> None:
+    def from_outside(module):
+        outside = set(imports(HOUSE[module])) - set(CORE)
+        return {imported.split(".")[0] for imported in outside} - DETERMINISTIC
 
-
-@pytest.mark.slow
-def test_nothing_that_could_tell_two_runs_apart_is_imported() -> None:
-    assert found_in(ROOMS, lambda module: packages_imported_by(module) - {"pyraft"} - DETERMINISTIC) == EXCEPTIONS
+    assert found_in(CORE, from_outside) == EXCEPTIONS
 
 
 def test_no_clock_identity_or_hash_gets_in_by_a_builtin() -> None:
@@ -160,14 +156,7 @@ def test_no_clock_identity_or_hash_gets_in_by_a_builtin() -> None:
         calls = [node for node in ast.walk(tree_of(HOUSE[module])) if isinstance(node, ast.Call)]
         return {call.func.id for call in calls if isinstance(call.func, ast.Name)} & forbidden
 
-    assert found_in(ROOMS, forbidden_calls) == {}
-
-
-def test_the_core_knows_neither_io_nor_what_stands_above_it() -> None:
-    """Also the packages themselves, which the tests above leave out."""
-    forbidden = {"asyncio", "os", "socket", "threading", "time"}
-    assert found_in(CORE, lambda module: [one for one in imports(HOUSE[module]) if outer_package(one)]) == {}
-    assert found_in(CORE, lambda module: packages_imported_by(module) & forbidden) == {}
+    assert found_in(CORE, forbidden_calls) == {}
 
 
 def test_importing_the_core_loads_nothing_that_stands_above_it() -> None:
@@ -206,6 +195,8 @@ def forbidden_imports(module):
         if outer_package(package) == own or package.split(".")[0] == "raftpb":
             continue
         if own == "pyraft.io" and f"{package}.".startswith(HOST_PARTS):
+            continue
+        if package == "pyraft.moved":
             continue
         if package in open_packages:
             if name not in public_names(package):

@@ -107,7 +107,7 @@ def test_a_compiler_that_fails_late_leaves_nothing_compiled(tmp_path):
 
 def test_if_mypyc_refuses_the_source_auto_goes_on_and_1_fails(tmp_path):
     source = copy_source(tmp_path / "source")
-    (source / "pyraft" / "quota.py").write_text("def (")
+    (source / "pyraft" / "core" / "quota.py").write_text("def (")
     with pytest.raises(RuntimeError, match=r"quota\.py"):
         build_wheel(source, "--wheel", PYRAFT_COMPILE="1")
     (source / "build" / "lib" / "pyraft").mkdir(parents=True)

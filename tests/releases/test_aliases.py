@@ -16,7 +16,7 @@ from released_code import FIRST, REPOSITORY, ROOT, run, source_of
 
 import pyraft
 from pyraft import Config, ConfigError, CoreState, MemoryStorage, NullLogger, Peer, RawNode
-from pyraft.deprecated import FLAT_FIELDS, RENAMED_OPTIONS
+from pyraft.core.deprecated import FLAT_FIELDS, RENAMED_OPTIONS
 from pyraft.host import Host, HostOptions
 from pyraft.processes import free_ports
 from raftpb import EntryType, decode_change

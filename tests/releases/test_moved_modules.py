@@ -1,29 +1,72 @@
-"""Modules of the host that have moved since a release keep their old import paths and logger names."""
+"""Modules that have moved since a release keep their old import paths and logger names, and old pickles load."""
 
 import importlib
+import pickle
 import subprocess
 import sys
+from random import Random
 
 import pytest
+from released_code import FOURTH, run, source_of
+
+from pyraft import Config, MemoryStorage, RawNode
+from pyraft.moved import NEW_PATHS
+
+PICKLE_VALUES = """
+import pickle, random, sys
+from pyraft import *
+from pyraft.host import ClientNumber
+
+storage = MemoryStorage()
+node = RawNode(Config(id=1, storage=storage, random=random.Random(1)))
+node.bootstrap([Peer(1), Peer(2)])
+values = [node.export_state(), node.status(), Role.StateLeader, MisuseError("text"), ClientNumber(1, 2), Peer(3)]
+with open(sys.argv[1], "wb") as file:
+    pickle.dump(values, file)
+"""
 
 
-@pytest.mark.parametrize(
-    ("old", "new"),
-    [
-        ("driver", "replica.driver"),
-        ("steps", "replica.steps"),
-        ("rest", "runtime.rest"),
-        ("nodes", "net.nodes"),
-        ("workers", "base.workers"),
-        ("log.opening", "runtime.opening"),
-        ("snapshots.making", "replica.snapshots.making"),
-    ],
-)
-def test_the_old_path_is_the_same_module(old, new):
-    assert importlib.import_module(f"pyraft.host.{old}") is importlib.import_module(f"pyraft.host.{new}")
+def test_each_old_path_is_the_same_module():
+    assert [old for old, new in NEW_PATHS.items() if importlib.import_module(old) is not sys.modules[new]] == []
 
 
 @pytest.mark.slow
-def test_an_old_path_may_be_the_first_import():
-    program = "import pyraft.host.driver as d; from pyraft.host.snapshots.making import Snapshots; print(d.logger.name)"
-    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "pyraft.host.driver\n"
+def test_each_module_of_0_4_can_be_imported():
+    """Also the internal ones. Of the earlier releases, `api.py` checks the public ones."""
+    source = source_of(FOURTH)
+    paths = [path.relative_to(source).with_suffix("") for path in (source / "pyraft").rglob("*.py")]
+    lacking = []
+    for name in sorted(".".join(path.parts).removesuffix(".__init__") for path in paths):
+        try:
+            importlib.import_module(name)
+        except ModuleNotFoundError as error:
+            if error.name != "rocksdict":  # it has no wheel for the newest Python
+                lacking.append(name)
+    assert len(paths) > 40
+    assert lacking == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("program", "said"),
+    [
+        ("import pyraft.host.driver as driver; print(driver.logger.name)", "pyraft.host.driver"),
+        ("from pyraft.tracker.progress import Progress; import pyraft; print(Progress is pyraft.Progress)", "True"),
+        ("import pyraft; print(pyraft.core.election.__name__)", "pyraft.core.rules.election"),
+        ("from pyraft import signatures; print(signatures.__name__)", "pyraft.util.signatures"),
+    ],
+)
+def test_an_old_path_may_be_the_first_import(program, said):
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == f"{said}\n"
+
+
+@pytest.mark.slow
+def test_pickles_of_0_4_load(tmp_path):
+    run(FOURTH, "-c", PICKLE_VALUES, tmp_path / "old")
+    subprocess.run([sys.executable, "-c", PICKLE_VALUES, tmp_path / "new"], check=True)
+    assert b"pyraft.core_state" in (tmp_path / "old").read_bytes()
+    state, status, role, error, *others = pickle.loads((tmp_path / "old").read_bytes())
+    _, new_status, new_role, new_error, *new_others = pickle.loads((tmp_path / "new").read_bytes())
+    assert (status, role, others) == (new_status, new_role, new_others)
+    assert (type(error), error.args) == (type(new_error), new_error.args)
+    assert RawNode.from_state(Config(id=1, storage=MemoryStorage(), random=Random(1)), state).status() == status

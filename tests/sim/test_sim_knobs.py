@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 import rafttest.sim
 from pyraft import Config, MemoryStorage, RawNode
-from pyraft.types import LEASE_BASED, SAFE
+from pyraft.core.types import LEASE_BASED, SAFE
 from raftpb.message import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
 from rafttest.sim.checker.laws import LAWS
 from rafttest.sim.cluster.disk import WRITE, SimDisk, SimDiskError

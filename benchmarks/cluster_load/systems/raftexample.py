@@ -15,7 +15,7 @@ from benchmarks.cluster_load.wire import ask, request
 from examples.raftexample import store
 
 NODE: Final = ROOT / "benchmarks" / "cluster_load" / "nodes" / "raftexample_node.py"
-_IS_COMPILED: Final = "import pyraft.rawnode as core; print(not core.__file__.endswith('.py'))"
+_IS_COMPILED: Final = "import pyraft; print(pyraft.COMPILED)"
 
 
 class RaftexampleRequests(HttpRequests):

@@ -24,8 +24,8 @@ from pyraft.host.base.arguments import check_id
 from pyraft.host.identity import MAX_ID
 from pyraft.host.net.tls import TlsFiles
 from pyraft.pem_files import load_pem, split_pem
-from pyraft.secret_files import read_secret
 from pyraft.user_input import StrPath, as_path, printable, typed_list, typed_path, typed_text
+from pyraft.util.secret_files import read_secret
 
 logger = logging.getLogger(__name__)
 

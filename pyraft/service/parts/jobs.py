@@ -22,7 +22,7 @@ from pyraft.service.parts.noting import Outcome
 from pyraft.service.parts.state import PartsState
 from pyraft.service.parts.timing import milliseconds
 from pyraft.service.parts.waiting import wait_for
-from pyraft.signatures import signature_of
+from pyraft.util.signatures import signature_of
 
 logger = logging.getLogger(__name__)
 

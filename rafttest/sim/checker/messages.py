@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from pyraft.types import encoded_size
+from pyraft.core.types import encoded_size
 from raftpb.enums import (
     MSG_APP,
     MSG_APP_RESP,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pyraft.deprecated import renamed_attribute
+from pyraft.core.deprecated import renamed_attribute
 
 
 class Violation(Exception):  # noqa: N818

@@ -7,7 +7,7 @@ Leases and promises are measured in ticks, and such a process takes its ticks la
     a follower    takes one, whatever it missed, and none soon after one that was late. It has just heard what came
                   meanwhile, and a promise that begins now must not end sooner for time that has passed before.
 
-Source: the assumption about clocks in `pyraft.lease`.
+Source: the assumption about clocks in `pyraft.core.lease`.
 """
 
 from __future__ import annotations

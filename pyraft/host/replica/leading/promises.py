@@ -1,7 +1,7 @@
 """Promises: a leader relies on its lease only as far as the other voters have promised, in seconds.
 
-The core counts leases and promises in ticks, and takes them for equal on all members (`pyraft.lease`). But members may
-differ in `tick_seconds`, `election_ticks` and `promise_lease`, as they do during every rolling change of these. So:
+The core counts leases and promises in ticks, and takes them for equal on all members (`pyraft.core.lease`). But members
+may differ in `tick_seconds`, `election_ticks` and `promise_lease`, as they do during every rolling change of these. So:
 
     a member    announces how long its promises last (`pyraft.host.base.announcements`)
     a leader    has a lease only while every voter promises as long as it does itself; otherwise its reads ask a quorum

@@ -1,0 +1,191 @@
+"""Deprecated names: what release ae89cbd called the options of `Config` and the fields of `CoreState`.
+
+Each works as before and gives a DeprecationWarning. `install` adds them to the two classes when `pyraft` is imported,
+so that neither the classes nor a type checker know them. docs/upgrading.md lists them.
+"""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import fields, replace
+from functools import reduce, wraps
+from typing import Any, Final
+
+from pyraft.core.config import Config
+from pyraft.core.core_state import CoreState
+from pyraft.core.lease import HeartbeatRound
+from pyraft.core.logger import NullLogger
+from pyraft.core.memory_storage import MemoryStorage
+from pyraft.core.rawnode import RawNode
+from pyraft.core.read_queue import PendingRead
+from pyraft.core.types import NONE_ID
+
+RENAMED_OPTIONS: Final = {
+    "hold_vote_requests": "persist_before_vote_request",
+    "strict_reads_on_lone_voter": "single_voter_reads_need_commit",
+    "abort_postponed_reads": "abort_reads_on_step_down",
+    "doubt_retracted_acks": "retry_lost_acks_at_heartbeat",
+}
+
+
+def _below(owner: str, names: str) -> dict[str, str]:
+    return {name: f"{owner}.{name}" for name in names.split()}
+
+
+FLAT_FIELDS: Final = {
+    "lease_guard": "promise.ticks_left",
+    "lease_until": "lease.until",
+    "lease_given_away": "lease.is_transferred",
+    **_below("log", "committed applying applied applying_paused"),
+    **_below("log.unstable", "base base_term offset offset_in_progress kept_bytes entries"),
+    **_below("log.unstable", "snapshot snapshot_in_progress"),
+    **_below("tracker", "config progress votes"),
+    **{f"reads_{name}": f"reads.{name}" for name in ("confirmed", "pending", "acked")},
+    **{f"told_{name}": f"builder.prev_{name}" for name in ("term", "vote", "commit", "leader", "role")},
+    **_below("builder", "awaits_advance self_messages append_term appended_index appended_term snapshot_index"),
+    **_below("builder", "applied_index applied_payload_bytes"),
+    "applying_size": "log.handed_out",
+    "applied_encoded_bytes": "log.handed_out",
+}
+"""Where each flat field of `CoreState` is now. A field that is converted with the help of another comes after it."""
+
+
+def warn(old: str, new: str, stacklevel: int = 3) -> None:
+    """Warn the caller of the function that calls this."""
+    warnings.warn(f"{old} is deprecated; use {new}", DeprecationWarning, stacklevel=stacklevel)
+
+
+def renamed_attribute(old: str, new: str) -> Any:
+    """A property that stands for the attribute `new`; `old` is its own name, with that of its class."""
+
+    def read(self: object) -> object:
+        warn(old, new)
+        return getattr(self, new)
+
+    def write(self: object, value: object) -> None:
+        warn(old, new)
+        setattr(self, new, value)
+
+    return property(read, write, doc=f"Deprecated: use `{new}`.")
+
+
+def moved_names(module: str, moved: Mapping[str, tuple[str, object]]) -> Callable[[str], Any]:
+    """A `__getattr__` for `module`. `moved` has, for each name that it had, the import path of today and the object."""
+
+    def find(name: str) -> object:
+        if name not in moved:
+            raise AttributeError(f"module {module!r} has no attribute {name!r}")
+        path, value = moved[name]
+        warn(f"{module}.{name}", path)
+        return value
+
+    return find
+
+
+# -- CoreState
+
+
+def _read_flat(state: CoreState, name: str) -> object:
+    if name == "applying_size":
+        return sum(size for _, size in state.log.handed_out)
+    if name == "applied_encoded_bytes":
+        return dict(state.log.handed_out).get(state.builder.applied_index, 0)
+    if name == "reads_pending":
+        return tuple((read.from_, read.context, read.index) for read in state.reads.pending)
+    value: object = reduce(getattr, FLAT_FIELDS[name].split("."), state)
+    if isinstance(value, dict):
+        return tuple(value.items())
+    return tuple(value) if isinstance(value, list) else value
+
+
+def _write_flat(state: CoreState, name: str, value: Any) -> None:
+    if name == "applying_size":
+        state.log.handed_out = ((state.log.applying, value),) if value else ()
+    elif name == "reads_pending":
+        _write_pending_reads(state, value)
+    elif name != "applied_encoded_bytes":  # it is `applying_size` whenever it counts
+        *path, short = FLAT_FIELDS[name].split(".")
+        owner = reduce(getattr, path, state)
+        before = getattr(owner, short)
+        setattr(owner, short, type(before)(value) if isinstance(before, (list, dict)) else value)
+        tail = state.log.unstable
+        tail.last = tail.base + len(tail.entries) - 1
+
+
+def _write_pending_reads(state: CoreState, reads: Collection[tuple[int, bytes, int]]) -> None:
+    """The reads were numbered by their place, and one from no node stood for heartbeats that renew the lease."""
+    numbered = [PendingRead(*read, number) for number, read in enumerate(reads, state.reads.confirmed + 1)]
+    state.reads.last = state.reads.confirmed + len(numbered)
+    state.reads.pending = [read for read in numbered if read.from_ != NONE_ID]
+    state.lease.rounds = tuple(HeartbeatRound(read.number, read.index) for read in numbered if read.from_ == NONE_ID)
+
+
+def state_from_flat(values: Mapping[str, Any]) -> CoreState:
+    """The state with these fields, flat or nested; any other is as in a new node. Changes none of the values."""
+    state = RawNode(Config(id=1, storage=MemoryStorage(), logger=NullLogger())).export_state()
+    if unknown := values.keys() - FLAT_FIELDS.keys() - {field.name for field in fields(state)}:
+        raise TypeError(f"CoreState() got an unexpected keyword argument {min(unknown)!r}")
+    for name, value in values.items():
+        if name not in FLAT_FIELDS:
+            setattr(state, name, value)
+    state.log = replace(state.log, unstable=state.log.unstable.clone())
+    state.tracker, state.promise, state.lease = replace(state.tracker), replace(state.promise), replace(state.lease)
+    state.reads, state.builder = state.reads.clone(), state.builder.clone()
+    postponed: tuple[Any, ...] = state.postponed_reads
+    state.postponed_reads = tuple(PendingRead(*read) if isinstance(read, tuple) else read for read in postponed)
+    for name in FLAT_FIELDS:
+        if name in values:
+            _write_flat(state, name, values[name])
+    return state
+
+
+def _flat_field(name: str) -> property:
+    def read(state: CoreState) -> object:
+        warn(f"CoreState.{name}", FLAT_FIELDS[name])
+        return _read_flat(state, name)
+
+    def write(state: CoreState, value: object) -> None:
+        warn(f"CoreState.{name}", FLAT_FIELDS[name])
+        _write_flat(state, name, value)
+
+    return property(read, write, doc=f"Deprecated: use `{FLAT_FIELDS[name]}`.")
+
+
+def _nested_arguments(arguments: dict[str, Any]) -> dict[str, Any]:
+    state = state_from_flat(arguments)
+    return {field.name: getattr(state, field.name) for field in fields(state)}
+
+
+# -- Config
+
+
+def _renamed_arguments(arguments: dict[str, Any]) -> dict[str, Any]:
+    """The old name wins, since `dataclasses.replace` adds the new one with the value of before."""
+    old = {new: arguments.pop(name) for name, new in RENAMED_OPTIONS.items() if name in arguments}
+    return arguments | old
+
+
+def _accept(cls: Any, names: Mapping[str, str], convert: Callable[[dict[str, Any]], dict[str, Any]]) -> None:
+    """Let the constructor of `cls` take the keyword arguments `names` too, which `convert` turns into today's."""
+    init = cls.__init__
+
+    @wraps(init)
+    def with_old_names(self: object, *positional: object, **arguments: Any) -> None:
+        old = [name for name in names if name in arguments]
+        for name in old:
+            warn(f"{cls.__name__}({name}=...)", names[name])
+        init(self, *positional, **(convert(arguments) if old else arguments))
+
+    with_old_names.deprecated_arguments = frozenset(names)  # type: ignore[attr-defined]
+    cls.__init__ = with_old_names
+
+
+def install() -> None:
+    """Add the deprecated names to `Config` and `CoreState`."""
+    _accept(Config, RENAMED_OPTIONS, _renamed_arguments)
+    for old, new in RENAMED_OPTIONS.items():
+        setattr(Config, old, renamed_attribute(f"Config.{old}", new))
+    _accept(CoreState, FLAT_FIELDS, _nested_arguments)
+    for name in FLAT_FIELDS:
+        setattr(CoreState, name, _flat_field(name))

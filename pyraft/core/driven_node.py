@@ -1,0 +1,537 @@
+"""DrivenNode: one node of a ReadyLoop, its log, and the duties of its application.
+
+    ready ─> persist ─> store ─> send ─> restore, apply ─> advance ─> news
+
+With asynchronous storage writes, the requests to the storage threads take the place of the first steps and of the
+fourth: messages leave at once, several writes may be under way, and each delivers its responses when it is finished.
+
+Source: docs/ready.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, final
+
+from pyraft.core.async_writes import pop_request
+from pyraft.core.duties import Duties
+from pyraft.core.errors import ConfChangeError, MisuseError, StepError
+from pyraft.core.guard import Waker
+from pyraft.core.log_write import LogWrite
+from pyraft.core.memory_storage import MemoryStorage
+from pyraft.core.node_like import NodeProxy
+from pyraft.core.rawnode import RawNode
+from pyraft.core.ready import ReadState, Ready
+from pyraft.core.storage import WritableStorage
+from pyraft.core.types import SnapshotStatus, u64
+from raftpb.decode import decode_change, leaves_joint
+from raftpb.enums import ENTRY_NORMAL, MSG_SNAP
+from raftpb.message import NO_MESSAGES, ConfState, Entry, HardState, Message, Snapshot
+
+_FEW: Final = 7
+"""Up to this many channels are found by walking a list, which is faster than a dict."""
+_MANY: Final = 64  # so many are kept of nodes that are no members, which may have any number
+
+
+@final
+class Channel:
+    """The way to one receiver, as `Duties.channel` named it."""
+
+    def __init__(self, to: u64, send: Callable[[list[Message]], object]) -> None:
+        self.to = to
+        self.send = send
+        owner: object = getattr(send, "__self__", None)
+        self.node: DrivenNode | None = owner if isinstance(owner, DrivenNode) and send == owner.receive else None
+        """The receiver, if `send` is the `receive` of a node in this process: it is stepped without a Python call."""
+
+
+@final
+class DrivenNode(Waker):
+    """A node that a ReadyLoop drives, and how far its application has come. `ReadyLoop.add` makes it."""
+
+    def __init__(
+        self, node: RawNode | NodeProxy, log: WritableStorage | None, duties: Duties, active: list[DrivenNode]
+    ) -> None:
+        status = node.status()
+        self.node = node
+        """The node; call it as ever, but for `ready`, `advance` and `apply_conf_change`, which the loop calls."""
+        self._raw: RawNode = node if isinstance(node, RawNode) else node.raw
+        self._proxy: NodeProxy | None = None if isinstance(node, RawNode) else node
+        self.applied: u64 = status.applied
+        """The application has applied everything up to this index, and the node knows it."""
+        self.conf_state: ConfState = status.config.conf_state()
+        """The configuration after the last membership change that was applied."""
+        self.sent: u64 = 0
+        """Messages that were given to the duties that send."""
+        self.wants_snapshot = False
+        """A follower needs a snapshot that lists it, and there is none: call `make_snapshot`."""
+        self.is_active = False
+        """The loop will look at it, or does."""
+        self.is_removed = False
+        """It is in the loop no more."""
+        self.is_paused = False
+        """Nothing is applied until `resume_applying`."""
+        self._log = log
+        self._duties = duties
+        self._memory: MemoryStorage | None = log if isinstance(log, MemoryStorage) else None
+        """The log, if it is of the usual kind, whose methods need not be looked up."""
+        self._apply_duty: Callable[[list[Entry]], None] = duties.apply  # looked up once
+        self._first_channels: list[Channel] = []
+        """The first few that were needed."""
+        self._more_channels: dict[int, Channel] = {}
+        """The others, by receiver."""
+        self._active = active
+        self._persists = type(duties).persist is not Duties.persist
+        self._sends_snapshots = type(duties).send_snapshot is not Duties.send_snapshot
+        self._is_async: bool = self._raw._raft.async_storage_writes
+        self._ready: Ready | None = None
+        """The Ready whose write is under way; None if there is none, or writes are asynchronous."""
+        self._writes: list[LogWrite] = []
+        """Writes that are under way, the oldest first."""
+        self._unapplied: list[Message] = []
+        """Requests to the apply thread that came while nothing was applied."""
+        self._stopped_at: u64 = 0
+        """The index after which `apply` has left entries for the next `serve`; 0 if it has not."""
+        self._reads: list[ReadState] = []
+        """Reads that wait for an index to be applied."""
+        self._is_serving = False
+        """A duty may be under way."""
+
+    # -- what the loop calls
+
+    def wake(self) -> None:
+        """Put it among those that the loop looks at."""
+        if not self.is_active and not self.is_removed:
+            self.is_active = True
+            self._active.append(self)
+
+    def serve(self, most: u64) -> u64:
+        """Carry out what the node asks for, at most `most` Readys; return how many there were.
+
+        It stays active if there may be more. Whatever a duty raises stops the node for good, and is raised here.
+        """
+        node = self._raw
+        taken: u64 = 0
+        self._is_serving = True
+        try:
+            if node._guard.failure is not None and not self.is_removed:  # it had time to fail since
+                node._guard.open()
+            if self._unapplied or self._reads:
+                self._stopped_at = 0
+                self._apply_rest()
+                self._answer_reads()
+            if self._writes:
+                self._go_on()
+            while self._ready is None and not self.is_removed and node.has_ready():
+                if (self.is_paused or self._stopped_at != 0) and self._would_apply():
+                    break
+                if taken == most:
+                    self._is_serving = False
+                    return taken
+                taken += 1
+                ready = node.ready() if self._proxy is None else self._proxy.ready()
+                if self._is_async:
+                    self._take_async(ready)
+                elif self._persists:
+                    self._persist(ready)
+                else:
+                    self._carry_out(ready)
+        except BaseException as error:
+            if node._guard.failure is None:
+                node._guard.fail(error)
+            raise
+        self._is_serving = False
+        if self._can_go_on():
+            # A duty has finished a write, resumed applying, or left entries for later; a part counts as a Ready.
+            return 1 if taken == 0 and self._stopped_at != 0 else taken
+        self.is_active = False
+        if self._ready is None and not self.is_removed:
+            node._guard.rest(self)
+        return taken
+
+    def _can_go_on(self) -> bool:
+        """Tell whether there is work that waits for no further call."""
+        if not self._writes or not self._writes[0].is_finished:
+            return len(self._unapplied) != 0 and not self.is_paused
+        return not self.is_paused or (self._ready is None and self._writes[0].snapshot is None)
+
+    def release(self) -> None:
+        """Stop being driven by the loop."""
+        self.is_removed = True
+        self._writes, self._unapplied, self._reads = [], [], []
+        guard = self._raw._guard
+        if guard.waker is self:
+            guard.open()
+
+    def has_failed(self) -> bool:
+        """True if the node has stopped for good."""
+        return self._raw._guard.failure is not None
+
+    # -- calls of the node, or of what stands in for it
+
+    def tick(self, count: int) -> None:
+        """Advance the clock by `count` ticks."""
+        if self._proxy is None:
+            self._raw.tick(count)
+        else:
+            self._proxy.tick(count)
+
+    def _step_storage(self, response: Message) -> None:
+        if self._proxy is None:
+            self._raw.step_storage(response)
+        else:
+            self._proxy.step_storage(response)
+
+    # -- one Ready
+
+    def _persist(self, ready: Ready) -> None:
+        """Have `ready` written, and carry it out if that is done at once."""
+        if ready.entries or ready.hard_state is not None or ready.snapshot is not None:
+            write = LogWrite(self, ready.snapshot, ready.entries, ready.hard_state, ready.must_sync, NO_MESSAGES)
+            self._duties.persist(write)
+            if not write.is_finished:
+                self._ready = ready
+                self._writes.append(write)
+                return
+        self._carry_out(ready)
+
+    def _carry_out(self, ready: Ready) -> None:
+        """Do what may be done once `ready` is persisted."""
+        self._store(ready.snapshot, ready.entries, ready.hard_state)
+        if ready.messages:
+            self._send(ready.messages)
+        applied = self.applied
+        if ready.snapshot is not None:
+            self._restore(ready.snapshot)
+            applied = ready.snapshot.metadata.index
+        if ready.committed_entries:
+            applied = self._apply(ready.committed_entries)
+        if self._proxy is None:
+            self._raw.advance()
+        else:
+            self._proxy.advance()
+        self.applied = applied
+        self._inform(ready)
+
+    def _take_async(self, ready: Ready) -> None:
+        """Send at once, and do the work of the two storage threads."""
+        messages = ready.messages
+        apply = pop_request(messages, False)
+        append = pop_request(messages, True)
+        if messages:
+            self._send(messages)
+        if append is not None:
+            must_sync = ready.must_sync or len(append.responses) != 0
+            write = LogWrite(self, append.snapshot, append.entries, ready.hard_state, must_sync, append.responses)
+            self._writes.append(write)
+            if self._persists:
+                self._duties.persist(write)
+            else:
+                write.is_finished = True
+            self._go_on()
+        if apply is not None:
+            self._unapplied.append(apply)
+            self._apply_rest()
+        self._inform(ready)
+
+    def _would_apply(self) -> bool:
+        """Tell whether the next Ready cannot be taken without changing the state: writes are not asynchronous, or the
+        leader has sent a snapshot.
+        """
+        return not self._is_async or self.has_snapshot_to_restore
+
+    def _apply_rest(self) -> None:
+        """Do the work of the apply thread, unless the application has paused it."""
+        while self._unapplied and not self.is_paused and self._stopped_at == 0:
+            request = self._unapplied.pop(0)
+            applied = self._apply(request.entries)
+            if self._stopped_at != 0 and self._keep_rest(request):
+                return
+            for response in request.responses:
+                self._step_storage(response)
+            self.applied = applied
+
+    def _keep_rest(self, request: Message) -> bool:
+        """Keep the entries of `request` that `apply` has left, with its responses; return False if there are none."""
+        rest = [entry for entry in request.entries if entry.index > self._stopped_at]
+        if not rest:
+            self._stopped_at = 0
+            return False
+        self._unapplied.insert(0, Message(request.type, entries=rest, responses=request.responses))
+        self.applied = self._stopped_at
+        return True
+
+    def _go_on(self) -> None:
+        """Do what waits for the writes that are finished."""
+        while self._writes and self._writes[0].is_finished:
+            ready = self._ready
+            if self.is_paused and (ready is not None or self._writes[0].snapshot is not None):
+                return
+            write = self._writes.pop(0)
+            if ready is not None:
+                self._ready = None
+                self._carry_out(ready)
+                continue
+            self._store(write.snapshot, write.entries, write.hard_state)
+            if write.snapshot is not None:
+                self._restore(write.snapshot)
+            self._respond(write.responses)
+            if write.snapshot is not None:
+                self.applied = write.snapshot.metadata.index
+                self._answer_reads()  # there may be no further Ready for long
+
+    def _respond(self, responses: list[Message]) -> None:
+        """Deliver what the append thread answers: over the network, and to this node itself."""
+        id = self._raw._raft.id
+        others = [m for m in responses if m.to != id]
+        if others:
+            self._send(others)
+        for m in responses:
+            if m.to == id:
+                self._step_storage(m)
+
+    # -- the duties
+
+    def _store(self, snapshot: Snapshot | None, entries: list[Entry], hard_state: HardState | None) -> None:
+        """Let the node read what is durable now."""
+        log, memory = self._log, self._memory
+        if log is None:
+            return
+        if snapshot is not None:
+            log.apply_snapshot(snapshot)
+        if memory is not None:
+            if entries:
+                memory.append(entries)
+            if hard_state is not None:
+                memory.set_hard_state(hard_state)
+            return
+        if entries:
+            log.append(entries)
+        if hard_state is not None:
+            log.set_hard_state(hard_state)
+
+    def _send(self, messages: list[Message]) -> None:
+        """Send each receiver what is for it."""
+        self.sent += len(messages)
+        messages = self._step_others(messages)
+        last: u64 = 0
+        is_round = len(messages) > 1  # one message for each receiver, in the order of their ids
+        snapshot = MSG_SNAP  # looked up once
+        for m in messages:
+            if m.type is snapshot:
+                messages = self._send_snapshots(messages)
+                is_round = False
+                break
+            is_round = is_round and m.to > last
+            last = m.to
+        if is_round:
+            for m in messages:
+                self._channel(m.to).send([m])
+            return
+        while messages:
+            to: u64 = messages[0].to
+            others = [m for m in messages if m.to != to] if len(messages) > 1 else NO_MESSAGES
+            self._channel(to).send([m for m in messages if m.to == to] if others else messages)
+            messages = others
+
+    def _step_others(self, messages: list[Message]) -> list[Message]:
+        """Step the nodes of this process that `messages` are for, up to the first message that has to be sent; return
+        the rest.
+        """
+        snapshot = MSG_SNAP  # looked up once
+        stepped: u64 = 0
+        for m in messages:
+            if m.type is snapshot:
+                break
+            node = self._channel(m.to).node
+            if node is None:
+                break
+            node._step(m)
+            stepped += 1
+        if stepped == 0:
+            return messages
+        return NO_MESSAGES if stepped == len(messages) else messages[stepped:]
+
+    def _channel(self, to: u64) -> Channel:
+        """The channel of `to`; the application is asked for it once."""
+        for known in self._first_channels:
+            if known.to == to:
+                return known
+        found = self._more_channels.get(to) if self._more_channels else None
+        if found is None:
+            send = self._duties.channel(to)
+            if send is None:
+                return _NOWHERE
+            found = Channel(to, send)
+            is_member = _lists(self.conf_state, to)
+            if is_member and len(self._first_channels) < _FEW:
+                self._first_channels.append(found)
+            elif is_member or len(self._more_channels) < _MANY:  # a leader may be newer than the members known here
+                self._more_channels[to] = found
+        return found
+
+    def _forget_channels(self) -> None:
+        """Ask the application again."""
+        self._first_channels, self._more_channels = [], {}
+
+    def _send_snapshots(self, messages: list[Message]) -> list[Message]:
+        """Send the snapshots among `messages`, and report what became of them; return the others."""
+        for m in messages:
+            if m.type is not MSG_SNAP or m.snapshot is None:
+                continue
+            is_sent: bool | None = False
+            if not _lists(m.snapshot.metadata.conf_state, m.to):
+                self.wants_snapshot = True  # the follower joined after this one was made, and would not take it
+            elif self._sends_snapshots:
+                is_sent = self._duties.send_snapshot(m)
+            else:
+                self._channel(m.to).send([m])
+                is_sent = self._channel(m.to) is not _NOWHERE
+            if is_sent is not None:
+                status = SnapshotStatus.SnapshotFinish if is_sent else SnapshotStatus.SnapshotFailure
+                self.node.report_snapshot(m.to, status)
+        return [m for m in messages if m.type is not MSG_SNAP]
+
+    def _restore(self, snapshot: Snapshot) -> None:
+        self._duties.restore(snapshot)
+        self.conf_state = snapshot.metadata.conf_state
+        self._forget_channels()
+
+    def _apply(self, entries: list[Entry]) -> u64:
+        """Apply `entries` in order, what lies between two membership changes together; return the last index."""
+        last: u64 = entries[len(entries) - 1].index
+        begin: u64 = 0
+        end: u64 = 0
+        normal = ENTRY_NORMAL  # looked up once
+        for entry in entries:
+            if entry.type is not normal:
+                if begin < end:
+                    self._apply_duty(entries[begin:end])
+                if self._stopped_at != 0:
+                    return last
+                self._apply_change(entry)
+                begin = end + 1
+            end += 1
+        if begin == 0:
+            self._apply_duty(entries)
+        elif begin < end:
+            self._apply_duty(entries[begin:])
+        return last
+
+    def _apply_change(self, entry: Entry) -> None:
+        if not self._duties.allows_change(entry) and not leaves_joint(entry):
+            return
+        refusal: ConfChangeError | None = None
+        try:
+            self.conf_state = self.node.apply_conf_change(decode_change(entry))
+        except ConfChangeError as error:
+            refusal = error
+        self._duties.apply_change(entry, self.conf_state, refusal)
+        self._forget_channels()
+
+    def _inform(self, ready: Ready) -> None:
+        """Pass on the news, and answer the reads that may be answered by now."""
+        if ready.soft_state is not None:
+            self._duties.change_role(ready.soft_state)
+        if ready.refused_conf_changes:
+            self._duties.refuse_changes(ready.refused_conf_changes)
+        if ready.aborted_reads:
+            self._duties.abort_reads(ready.aborted_reads)
+        if ready.read_states or self._reads:
+            self._reads.extend(ready.read_states)
+            self._answer_reads()
+
+    def _answer_reads(self) -> None:
+        """Answer the reads whose index is applied, unless the application uses the state elsewhere."""
+        if self.is_paused:
+            return
+        reads = [read for read in self._reads if read.index <= self.applied]
+        if reads:
+            self._reads = [read for read in self._reads if read.index > self.applied]
+            self._duties.answer_reads(reads)
+
+    # -- for the application
+
+    def receive(self, messages: list[Message]) -> None:
+        """Step messages that came over the network. Those that the node refuses are ignored: `RawNode.step` says when
+        that is, and `status().anomalies` counts them. A node that has failed takes nothing; `ReadyLoop.run` raises the
+        reason, once, and not this call: it may be a duty of another node. Raises TypeError if one is no Message.
+        """
+        for m in messages:
+            self._step(m)
+
+    def _step(self, m: Message) -> None:
+        """As `receive`, with a single message."""
+        try:
+            if self._proxy is None:
+                self._raw.step(m)
+            else:
+                self._proxy.step(m)
+        except StepError:
+            pass
+        except Exception:
+            if not self.has_failed():
+                raise
+
+    def pause_applying(self) -> None:
+        """Call neither `apply` nor `restore` nor `answer_reads` until `resume_applying`: another thread uses the state.
+        With `Config.async_storage_writes` the node still writes and sends. Without it, or after a snapshot has arrived,
+        it only takes ticks and messages. So do not pause for as long as an election timeout.
+
+        Called within a duty, it counts from the next Ready on.
+        """
+        self.is_paused = True
+
+    def resume_applying(self) -> None:
+        """Let the next `ReadyLoop.run` apply what has come since `pause_applying`, and answer reads."""
+        self.is_paused = False
+        self.wake()
+
+    @property
+    def has_snapshot_to_restore(self) -> bool:
+        """True from the arrival of the leader's snapshot until it is restored. A pause holds up the whole node then."""
+        return self._raw._raft.log.unstable.snapshot is not None
+
+    def stop_applying_at(self, index: int) -> None:
+        """Say, within `Duties.apply`, that it has applied its entries only up to `index`, because they take long. It
+        gets the others again after the node's next Ready, and the other nodes of the loop, have had their turn. Each
+        part counts as a Ready for `ReadyLoop.run`.
+
+        Raises MisuseError outside a duty, and without `Config.async_storage_writes`; ValueError for 0, and for an index
+        before the last one that was applied.
+        """
+        if not (self._is_serving and self._is_async):
+            raise MisuseError("stop_applying_at() is for Duties.apply, with Config.async_storage_writes")
+        if index < self.applied or index == 0:
+            raise ValueError(f"index is {index}; expected that of the last entry that is applied")
+        self._stopped_at = index
+
+    def make_snapshot(self, data: bytes, keep: int = 0) -> Snapshot:
+        """Make a snapshot of the state as it is now, encoded as `data`, and compact the log in memory, but for the last
+        `keep` entries before it, which help followers that are a little behind. Return the snapshot: a log on disk
+        needs it, too, after the writes that were asked for before, and before it is compacted.
+
+        Raises MisuseError within a duty, where the state is between two Readys, and if the loop does not keep the log;
+        SnapshotOutOfDateError if nothing was applied since the last one; ValueError if `keep` is negative.
+        """
+        if keep < 0:
+            raise ValueError(f"keep is {keep}; expected a number of entries")
+        log = self._log
+        if log is None:
+            raise MisuseError("the loop does not keep this node's log; make the snapshot where the log is")
+        if self._is_serving:
+            raise MisuseError("make_snapshot() within a duty: the state is not that of one index; call it after run()")
+        snapshot = log.create_snapshot(self.applied, self.conf_state, data)
+        self.wants_snapshot = False
+        upto: u64 = self.applied - keep
+        if upto >= log.first_index():
+            log.compact(upto)
+        return snapshot
+
+
+_NOWHERE: Final = Channel(0, len)  # to nodes that the application does not know: `len` sends nothing
+
+
+def _lists(conf_state: ConfState, id: u64) -> bool:
+    """True if `id` is a member of any kind."""
+    return id in conf_state.voters or id in conf_state.learners or id in conf_state.voters_outgoing

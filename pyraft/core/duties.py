@@ -1,0 +1,95 @@
+"""Duties: the work of an application for a node in a ReadyLoop. Derive a class, and define the methods that you need.
+
+    persist ─> (messages leave) ─> restore, apply ─> (the node is informed) ─> change_role, answer_reads, ...
+
+The loop calls these methods in this order, and only if there is work for them. If you do not define one that is needed,
+it raises NotImplementedError. Do not change the lists that you receive.
+
+The methods may call any node, for example to propose. If one raises an exception, its node stops for good, because part
+of the work may be done: `ReadyLoop.run` raises this exception, and every later call of the node raises NodeFailedError.
+So catch ProposalDroppedError when you propose, and network errors when you send.
+
+Source: docs/ready.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from pyraft.core.errors import ConfChangeError
+from pyraft.core.log_write import LogWrite
+from pyraft.core.ready import AbortedRead, ReadState, RefusedConfChange, SoftState
+from raftpb.message import ConfState, Entry, Message, Snapshot
+
+
+class Duties:
+    """The work of the application for one node."""
+
+    def persist(self, write: LogWrite) -> None:
+        """Write the content of `write` to disk, then call `write.finish()`: in this method, or later in the thread that
+        runs the loop. The node takes ticks and messages in between.
+
+        Without this method, the log is kept only in memory.
+        """
+        write.finish()
+
+    def channel(self, to: int) -> Callable[[list[Message]], object] | None:
+        """Return a function that sends a list of messages to node `to`; None if you do not know this node. The loop
+        then drops the messages. `to` can be any number: a node that was removed may still ask for votes, and is
+        answered.
+
+        The receiver passes them to `DrivenNode.receive`; for a node in the same process, return that method itself.
+        Messages may be lost. If the node cannot be reached, call `report_unreachable`.
+
+        The loop keeps the function, and need not call `channel` again before a membership change or a received
+        snapshot. So the function must open a new connection when the old one is lost.
+        """
+        raise NotImplementedError(f"{type(self).__name__} has no channel(), and there is something to send")
+
+    def send_snapshot(self, message: Message) -> bool | None:
+        """Send a MsgSnap. Return True if it was sent, False if it was lost, or None if it is still being sent: then
+        call `report_snapshot` with the outcome, or the follower may wait for ever.
+
+        Without this method, the snapshot is sent as other messages are. Do that only if your transport keeps the order.
+        If your method calls this one, `channel` is asked for another function.
+        """
+        send = self.channel(message.to)
+        if send is None:
+            return False
+        send([message])
+        return True
+
+    def restore(self, snapshot: Snapshot) -> None:
+        """Replace the state by the one in `snapshot`, which came from the leader."""
+        raise NotImplementedError(f"{type(self).__name__} has no restore(), and a snapshot has arrived")
+
+    def apply(self, entries: list[Entry]) -> None:
+        """Apply committed entries in order. Skip entries without data: a leader appends one at the start of its
+        term.
+        """
+        raise NotImplementedError(f"{type(self).__name__} has no apply(), and entries are committed")
+
+    def allows_change(self, entry: Entry) -> bool:
+        """Return False to reject a committed membership change. Every node must decide the same. The end of a joint
+        configuration takes effect whatever you return.
+        """
+        return True
+
+    def apply_change(self, entry: Entry, conf_state: ConfState, error: ConfChangeError | None) -> None:
+        """Handle a committed membership change; `apply` has received all entries before it. `conf_state`: the
+        configuration after `entry`; a durable state machine stores it together with the index. `error`: the reason if
+        the change was impossible and the configuration is unchanged, otherwise None.
+        """
+
+    def change_role(self, soft_state: SoftState) -> None:
+        """Handle a new leader, or a new role of this node."""
+
+    def refuse_changes(self, refused: Sequence[RefusedConfChange]) -> None:
+        """Handle proposed membership changes that this leader refused."""
+
+    def abort_reads(self, reads: Sequence[AbortedRead]) -> None:
+        """Handle reads that will not be answered. Their clients may ask again."""
+
+    def answer_reads(self, reads: Sequence[ReadState]) -> None:
+        """Serve these reads from the present state, which is new enough for them."""
+        raise NotImplementedError(f"{type(self).__name__} has no answer_reads(), and a read was asked for")

@@ -1,0 +1,1 @@
+"""Helpers that the layers above the core share. None of them is public."""
