@@ -40,21 +40,13 @@ os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
 _LONGEST_FIRST: Final = (
     "tests/core/test_core_state",
     *("tests/procedures/", "tests/releases/"),
-    *(
-        "tests/sim/",
-        "tests/kit/",
-        "tests/examples/",
-        "tests/host/",
-        "tests/shardkv/",
-        "tests/project/",
-        "tests/storage/",
-    ),
-    *("tests/core/test_applying", "tests/core/test_hostile_fuzz", "tests/wire/test_codec"),
+    *("tests/rafttest/", "tests/examples/", "tests/host/", "tests/project/", "tests/benchmarks/"),
+    *("tests/core/test_applying", "tests/core/test_hostile_fuzz", "tests/raftpb/test_codec"),
 )
 """Files and folders by the time that they take. A slow file that began last would keep one process busy alone."""
 
 _NOT_COVERED: Final = (
-    *("tests/sim/", "tests/kit/", "tests/shardkv/", "tests/project/", "tests/storage/", "tests/host_sim/"),
+    *("tests/rafttest/", "tests/project/", "tests/benchmarks/", "tests/builds/", "tests/commands/test_supervisor"),
     *("tests/releases/test_rolling_upgrade", "tests/releases/test_convert", "tests/procedures/test_store"),
     *("tests/core/test_core_state", "tests/core/test_applying", "tests/core/test_hostile_fuzz"),
     *("tests/examples/", "tests/host/test_snapshot_kills"),

@@ -57,4 +57,4 @@ jobs:
           cd ../away
           python -m pyraft
           python -m rafttest replay tests/traces
-          python -m pytest tests/core tests/wire tests/kit/test_project_traces.py
+          python -m pytest tests/core tests/raftpb tests/rafttest/test_project_traces.py

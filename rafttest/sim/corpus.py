@@ -1,9 +1,9 @@
 """Corpus: runs that once broke a law. Each long run begins with them, and each has a test.
 
 A seed gives the same schedule only until the generator changes. Faults that were added later are left out of the run of
-an old seed, so that its schedule stays the same. Other tests check each fault directly: `tests/sim/test_sim_alarms.py`
-for the laws and the generator, `tests/core/test_hostile_messages.py` and `tests/core/test_core_membership.py` for the
-core.
+an old seed, so that its schedule stays the same. Other tests check each fault directly:
+`tests/rafttest/sim/test_sim_alarms.py` for the laws and the generator, `tests/core/test_hostile_messages.py` and
+`tests/core/test_core_membership.py` for the core.
 """
 
 from __future__ import annotations

@@ -19,8 +19,8 @@ import pyraft
 DIFFERENCES_OF_THE_CORE = {
     "core/test_misuse.py": "compiled, a bool that is passed for a number is that number",
     "host/test_disk.py": "compiled, a value with a number beyond 2^63 - 1 cannot be made",
-    "kit/test_lease_search.py": "compiled, the core cannot be patched",
-    "project/test_build.py": "interpreted, attributes have no docstrings at run time",
+    "rafttest/test_lease_search.py": "compiled, the core cannot be patched",
+    "builds/test_build.py": "interpreted, attributes have no docstrings at run time",
 }
 """The files in which a test depends on the build. The list may only shrink."""
 

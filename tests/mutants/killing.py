@@ -23,7 +23,7 @@ _CORE: Final = (
     *("changer", "restore", "rawnode", "hostile_messages", "misuse", "node_failure", "memory_storage", "read_queue"),
     *("quota", "config", "log_reader", "cost"),
 )
-_FALLBACK_TESTS: Final = ("wire/test_message.py", *(f"core/test_{name}.py" for name in _CORE))
+_FALLBACK_TESTS: Final = ("raftpb/test_message.py", *(f"core/test_{name}.py" for name in _CORE))
 _FALLBACK_RUNS: Final = 40
 _FALLBACK_PATIENCE: Final = 5
 """How much longer than anything that is named the fallback may take: it is many tests at once."""

@@ -1,7 +1,7 @@
 """The table: a row for each public call of `Host`, `Group`, `Client` and `ClientServer`, or a reason why it has none.
 
-`tests/host_sim/test_table_of_calls.py` fails for a call, a parameter or an option that is in neither. The values of
-options are in `settings`.
+`tests/rafttest/host_sim/test_table_of_calls.py` fails for a call, a parameter or an option that is in neither. The
+values of options are in `settings`.
 """
 
 from __future__ import annotations

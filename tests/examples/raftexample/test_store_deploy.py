@@ -19,7 +19,7 @@ import yaml
 
 from examples.raftexample.settings import Settings, parse
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 DEPLOY = ROOT / "examples" / "raftexample" / "deploy"
 if not DEPLOY.exists():
     pytest.skip("needs the checkout", allow_module_level=True)

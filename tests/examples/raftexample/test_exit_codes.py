@@ -88,7 +88,7 @@ def test_a_start_on_a_full_disk_ends_with_74(tmp_path, monkeypatch, log, blocks)
     monkeypatch.setenv("FAULTY_TRIGGER", str(tmp_path / "trigger"))
     command = [sys.executable, "-m", "examples.raftexample", *alone(tmp_path, "--log", log)]
     done = subprocess.run(
-        command, cwd=Path(__file__).parents[2], capture_output=True, text=True, timeout=30, check=False
+        command, cwd=Path(__file__).parents[3], capture_output=True, text=True, timeout=30, check=False
     )
     assert done.returncode == 74, done.stderr
     assert "Traceback" not in done.stderr

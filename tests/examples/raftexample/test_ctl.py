@@ -21,7 +21,7 @@ from examples.raftexample.api import MAX_VALUE_BYTES
 from examples.raftexample.ctl import main
 from pyraft.processes import free_ports
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 
 
 class Shell:

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-DEPLOY = Path(__file__).parents[2] / "examples" / "raftexample" / "deploy"
+DEPLOY = Path(__file__).parents[3] / "examples" / "raftexample" / "deploy"
 if not DEPLOY.exists():
     pytest.skip("needs the checkout", allow_module_level=True)
 

@@ -13,7 +13,7 @@ import pytest
 
 from pyraft.processes import free_ports
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 PAGE = ROOT / "docs" / "operating-the-store.md"
 
 

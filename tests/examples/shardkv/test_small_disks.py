@@ -19,7 +19,7 @@ from examples.shardkv.processes import found_groups
 from examples.shardkv.routes import Routes
 from pyraft.processes import free_ports
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 VOLUME_MIB = 192
 FLAGS = ["--min-free-bytes", "96MiB", "--snapshot-bytes", "8MiB", "--catch-up-bytes", "4MiB"]
 VALUE = os.urandom(128 << 10)

@@ -15,7 +15,7 @@ from examples.shardkv import ctl, serve
 from examples.shardkv.chaos import Counted
 from pyraft.processes import free_ports
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 
 
 @pytest.mark.slow

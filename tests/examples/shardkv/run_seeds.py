@@ -1,4 +1,5 @@
-"""`python tests/shardkv/run_seeds.py --minutes 10 --jobs 2`: run many seeds of the sharded store, and check each.
+"""`python tests/examples/shardkv/run_seeds.py --minutes 10 --jobs 2`: run many seeds of the sharded store, and check
+each.
 
 Seeds are as in `hosts_by_seed`; the arguments are those of `python -m rafttest sim-host`. With `--results FILE` the
 same command goes on after the seeds that are there. What is counted last is a table: how often a process was killed at
@@ -106,7 +107,7 @@ def shrink(one: SeededShards, law: str) -> SeededShards:
 
 
 SIMULATOR: Final = Simulator(
-    command="python tests/shardkv/run_seeds.py",
+    command="python tests/examples/shardkv/run_seeds.py",
     simulate=simulate,
     shrink=shrink,
     coverage_points=POINTS,

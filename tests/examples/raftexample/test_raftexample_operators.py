@@ -25,7 +25,7 @@ def founding(cluster: ClusterProcesses, id: int, urls: list[str], *more: str) ->
 
 @pytest.mark.long
 def test_all_nodes_come_back_at_other_addresses(tmp_path: Path) -> None:
-    """By `--cluster`; the guide of tests/examples/test_operating_the_store.py has `--join`."""
+    """By `--cluster`; the guide of tests/examples/raftexample/test_operating_the_store.py has `--join`."""
 
     async def scenario() -> None:
         async with running(tmp_path, 2) as at:

@@ -17,7 +17,7 @@ from examples.shardkv import exits
 from examples.shardkv.states import States
 from pyraft.processes import free_ports
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 
 
 def full_sqlite() -> sqlite3.Error:

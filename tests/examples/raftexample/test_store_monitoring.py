@@ -21,7 +21,7 @@ from examples.raftexample.client import Client, RefusedError, UnknownOutcomeErro
 from examples.raftexample.operation import endpoints
 from examples.raftexample.security.authority import make
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 PAGE = ROOT / "docs" / "metrics.md"
 DEPLOY = ROOT / "examples" / "raftexample" / "deploy"
 if not PAGE.exists():

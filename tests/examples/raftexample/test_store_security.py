@@ -38,7 +38,7 @@ from pyraft.admin.http_port import unread_bytes
 from pyraft.host import Host, HostOptions, TlsFiles
 from pyraft.processes import free_ports
 
-PAGE: Final = Path(__file__).parents[2] / "docs" / "running-the-store.md"
+PAGE: Final = Path(__file__).parents[3] / "docs" / "running-the-store.md"
 if not PAGE.exists():
     pytest.skip("needs the checkout", allow_module_level=True)
 

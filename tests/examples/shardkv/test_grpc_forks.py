@@ -45,7 +45,7 @@ asyncio.run(main())
 def test_the_port_for_nodes_is_not_inherited_and_the_handlers_of_grpc_are_off():
     pytest.importorskip("grpc")
     environ = {name: text for name, text in os.environ.items() if name != "GRPC_ENABLE_FORK_SUPPORT"}
-    root = Path(__file__).parents[2]
+    root = Path(__file__).parents[3]
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM], cwd=root, env=environ, capture_output=True, text=True, timeout=120, check=False
     )
