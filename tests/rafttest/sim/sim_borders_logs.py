@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from sim_borders import THREE, border, snapshot_at, writes_of_a_follower
-from sim_histories import CANDIDATE, FOLLOWER, LEADER, START, MadeHistory, entry
-from test_sim_safety import ADD_4
+from sim_histories import ADD_4, CANDIDATE, FOLLOWER, LEADER, START, MadeHistory, entry
 
 from raftpb.enums import (
+    MSG_APP,
     MSG_APP_RESP,
+    MSG_HEARTBEAT,
     MSG_VOTE,
     MSG_VOTE_RESP,
 )
-from raftpb.message import HardState, Message
+from raftpb.message import HardState, Message, Snapshot, SnapshotMetadata
 from rafttest.sim.cluster.disk import SimDisk
 
 # S1 to S5: terms and votes
@@ -27,6 +28,17 @@ def _another_leads_the_next_term(s: MadeHistory) -> None:
     s.leads(1, 2)
     assert not s.shows(1, LEADER, 2)
     s.shows(2, LEADER, 3)
+
+
+def _sends_a_heartbeat(s: MadeHistory, sender: int) -> None:
+    s.leads(1, 2)
+    s.shows(2, FOLLOWER, 2)
+    s.says(sender, Message(MSG_HEARTBEAT, 3, sender, 2))
+
+
+@border("S1", lambda s: _sends_a_heartbeat(s, 2))
+def _only_the_leader_speaks_as_one(s: MadeHistory) -> None:
+    _sends_a_heartbeat(s, 1)
 
 
 def _votes(s: MadeHistory, second: int, term: int) -> None:
@@ -49,6 +61,57 @@ def _votes_again_for_the_same(s: MadeHistory) -> None:
 @border("S2", _votes_for_another_at_once)
 def _votes_for_another_in_the_next_term(s: MadeHistory) -> None:
     _votes(s, 2, 3)
+
+
+def _campaigns_after_a_vote(s: MadeHistory, term: int) -> None:
+    """Node 3 votes for node 1 in term 2, and then asks for votes in `term`."""
+    _votes(s, 1, 2)
+    if term > 2:
+        s.shows(3, CANDIDATE, term)
+        s.writes(3, [], HardState(term, 3, 2))
+    s.says(3, Message(MSG_VOTE, 1, 3, term))
+
+
+@border("S2", lambda s: _campaigns_after_a_vote(s, 2))
+def _campaigns_in_the_term_after_its_vote(s: MadeHistory) -> None:
+    _campaigns_after_a_vote(s, 3)
+
+
+def _grants_its_vote(s: MadeHistory, synced: bool) -> None:
+    s.shows(3, FOLLOWER, 2)
+    s.writes(3, [], HardState(2, 1, 2), synced)
+    s.says(3, Message(MSG_VOTE_RESP, 1, 3, 2))
+
+
+@border("S3", lambda s: _grants_its_vote(s, synced=False))
+def _grants_a_vote_that_is_synced(s: MadeHistory) -> None:
+    _grants_its_vote(s, synced=True)
+
+
+def _acknowledges_a_write(s: MadeHistory, synced: bool) -> None:
+    s.leads(1, 2)
+    s.replicates(2, [entry(3, 2)], to=(1,))
+    s.shows(2, FOLLOWER, 2, last=3)
+    s.writes(2, [], HardState(2, 1, 2))
+    s.writes(2, [entry(3, 2)], synced=synced)
+    s.says(2, Message(MSG_APP_RESP, 1, 2, 2, 0, 3))
+
+
+@border("S3", lambda s: _acknowledges_a_write(s, synced=False))
+def _acknowledges_an_entry_that_is_synced(s: MadeHistory) -> None:
+    _acknowledges_a_write(s, synced=True)
+
+
+def _answers_in_a_new_term(s: MadeHistory, saved: bool) -> None:
+    s.shows(2, FOLLOWER, 2)
+    if saved:
+        s.writes(2, [], HardState(2, 0, 2))
+    s.says(2, Message(MSG_APP_RESP, 1, 2, 2, 0, 2))
+
+
+@border("S3", lambda s: _answers_in_a_new_term(s, saved=False))
+def _answers_in_the_term_that_is_on_disk(s: MadeHistory) -> None:
+    _answers_in_a_new_term(s, saved=True)
 
 
 def _acknowledges(s: MadeHistory, index: int) -> None:
@@ -178,6 +241,17 @@ def _an_entry_of_the_present_term(s: MadeHistory) -> None:
     _hands_out(s, (3, 3))
 
 
+def _two_write_the_same_position(s: MadeHistory, second: bytes) -> None:
+    for n, data in ((1, b"a"), (2, second)):
+        s.shows(n, FOLLOWER, 2)
+        s.writes(n, [entry(3, 2, data)])
+
+
+@border("S6", lambda s: _two_write_the_same_position(s, b"b"))
+def _the_same_index_and_term_have_the_same_data(s: MadeHistory) -> None:
+    _two_write_the_same_position(s, b"a")
+
+
 def _leads_with_a_log(s: MadeHistory, *lasts: int) -> None:
     for last in lasts:
         s.shows(1, LEADER, 2, last=last)
@@ -209,10 +283,23 @@ def _a_leader_hands_out_what_it_followed(s: MadeHistory) -> None:
     _replaces_as_a_leader(s, again=False)
 
 
+def _names_terms_of_entry_3(s: MadeHistory, *terms: int) -> None:
+    s.leads(1, 4)
+    for term in terms:
+        s.says(1, Message(MSG_APP, 2, 1, 4, term, 3, [], 2))
+
+
+@border("S7", lambda s: _names_terms_of_entry_3(s, 2, 3))
+def _a_leader_names_one_term_for_an_index(s: MadeHistory) -> None:
+    _names_terms_of_entry_3(s, 2, 2)
+
+
 def _is_elected_with(s: MadeHistory, last: int, term_there: int) -> None:
     s.commits(2, [entry(3, 2)])
-    s.shows(3, LEADER, 3, last=3)
-    s.checker.elected(3, 3, last, s.checker.index_to_show(3), term_there)
+    assert s.shows(3, LEADER, 3, last=3)
+    index = s.checker.index_to_show(3)
+    assert index == 3
+    s.checker.elected(3, 3, last, index, term_there)
 
 
 @border("S8", lambda s: _is_elected_with(s, 2, 0))
@@ -256,6 +343,32 @@ def _applies_each_once(s: MadeHistory) -> None:
     applies(s, 3)
 
 
+@border("S9", lambda s: s.checker.applied(1, entry(3, 2)))
+def _applies_what_is_committed(s: MadeHistory) -> None:
+    applies(s, 3)
+
+
+def _applies_data(s: MadeHistory, data: bytes) -> None:
+    s.commits(2, [entry(3, 2)])
+    s.checker.applied(1, entry(3, 2, data))
+
+
+@border("S9", lambda s: _applies_data(s, b"else"))
+def _applies_the_committed_data(s: MadeHistory) -> None:
+    _applies_data(s, b"")
+
+
+def _restores_a_state(s: MadeHistory, is_foreign: bool) -> None:
+    s.commits(2, [entry(3, 2)])
+    state = b"else" if is_foreign else s.checker.states[3]
+    s.checker.restored(3, Snapshot(state, SnapshotMetadata(THREE, 3, 2)))
+
+
+@border("S9", lambda s: _restores_a_state(s, is_foreign=True))
+def _a_snapshot_has_the_state_at_its_index(s: MadeHistory) -> None:
+    _restores_a_state(s, is_foreign=False)
+
+
 def _restores(s: MadeHistory, index: int) -> None:
     applies(s, 3)
     s.checker.restored(1, snapshot_at(s, index, 2))
@@ -280,6 +393,29 @@ def _commits_with_two_of_three(s: MadeHistory) -> None:
 @border("S10", lambda s: _commits_with(s, (1, 2), entry_term=1))
 def _commits_of_its_own_term(s: MadeHistory) -> None:
     _commits_with(s, (1, 2))
+
+
+def _commits_with_a_snapshot_on(s: MadeHistory, holder: int) -> None:
+    """Beside the leader only `holder` has entry 3. Node 4 is no voter."""
+    s.leads(1, 2)
+    s.replicates(2, [entry(3, 2)], to=(1,))
+    s.disks[holder].durable.apply_snapshot(Snapshot(b"", SnapshotMetadata(THREE, 3, 2)))
+    s.shows(1, LEADER, 2, commit=3, last=3)
+
+
+@border("S10", lambda s: _commits_with_a_snapshot_on(s, 4))
+def _commits_with_a_voter(s: MadeHistory) -> None:
+    _commits_with_a_snapshot_on(s, 3)
+
+
+def _hears_of_the_commit(s: MadeHistory, term: int) -> None:
+    s.commits(2, [entry(3, 2)])
+    s.shows(3, FOLLOWER, term, commit=3, last=3)
+
+
+@border("S10", lambda s: _hears_of_the_commit(s, 1))
+def _hears_of_a_commit_in_its_term(s: MadeHistory) -> None:
+    _hears_of_the_commit(s, 2)
 
 
 def _a_follower_commits(s: MadeHistory, index: int) -> None:
@@ -361,6 +497,19 @@ def _a_disk_that_was_lost_is_not_asked(s: MadeHistory) -> None:
     _holds_on(s, (1, 2), known=True)
 
 
+def _time_passes_after_a_loss(s: MadeHistory, lost: tuple[int, ...]) -> None:
+    """Nobody asks the checker: it looks at the disks by itself, once in 64 observations."""
+    s.commits(2, [entry(3, 2)])
+    _loses(s, *lost)
+    for _ in range(64):
+        s.shows(3, FOLLOWER, 2)
+
+
+@border("S11", lambda s: _time_passes_after_a_loss(s, (1, 2)))
+def _a_quorum_keeps_what_is_committed_as_time_passes(s: MadeHistory) -> None:
+    _time_passes_after_a_loss(s, (3,))
+
+
 def _shows_indexes(s: MadeHistory, applied: int, commit: int, last: int) -> None:
     s.commits(2, [entry(3, 2)])
     s.shows(1, LEADER, 2, commit=commit, applied=applied, last=last)
@@ -373,6 +522,11 @@ def _has_applied_all_that_is_committed(s: MadeHistory) -> None:
 
 @border("S12", lambda s: _shows_indexes(s, 2, 4, 3))
 def _has_committed_all_that_it_has(s: MadeHistory) -> None:
+    _shows_indexes(s, 2, 3, 3)
+
+
+@border("S12", lambda s: _shows_indexes(s, 2, 2, 3))
+def _the_commit_index_stays(s: MadeHistory) -> None:
     _shows_indexes(s, 2, 3, 3)
 
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from sim_borders import BORDERS, THREE, History, border, of_views, snapshot_at
 from sim_borders_logs import applies
-from sim_histories import CANDIDATE, FOLLOWER, LEADER, MadeHistory, entry
+from sim_histories import ADD_4, CANDIDATE, FOLLOWER, LEADER, MadeHistory, entry, leader_status
 from test_sim_liveness import get, put
-from test_sim_safety import ADD_4, leader_status
 
+from pyraft import Config, MemoryStorage, NullLogger, RawNode
 from raftpb.codec import encode_conf_change
 from raftpb.confchange import ConfChange
 from raftpb.enums import (
@@ -82,6 +84,11 @@ def _sends_entries_in_order(s: MadeHistory) -> None:
     _sends_entries(s, (3, 2), (4, 2))
 
 
+@border("S13", lambda s: _sends_entries(s, (4, 2)))
+def _sends_entries_that_follow_the_index_of_the_message(s: MadeHistory) -> None:
+    _sends_entries(s, (3, 2))
+
+
 @border("S13", lambda s: _sends_entries(s, (3, 4)))
 def _sends_entries_up_to_its_term(s: MadeHistory) -> None:
     _sends_entries(s, (3, 3))
@@ -107,6 +114,11 @@ def _invites_who_has_everything(s: MadeHistory) -> None:
 @border("S13", lambda s: _invites(s, 3, 2, (1, 2, 3)))
 def _invites_to_whom_it_hands_over(s: MadeHistory) -> None:
     _invites(s, 3, 3, (1, 2, 3))
+
+
+@border("S13", lambda s: _invites(s, 4, 0, (1, 2)))
+def _invites_a_member(s: MadeHistory) -> None:
+    _invites(s, 2, 2, (1, 2))
 
 
 def _answers_ahead(s: MadeHistory, reject: bool) -> None:
@@ -191,6 +203,28 @@ def _a_snapshot_with_the_change_at_its_index(s: MadeHistory) -> None:
     _snapshot_names(s, ConfState((1, 2, 3, 4)))
 
 
+def _reports_after_a_change(s: MadeHistory, conf: ConfState) -> None:
+    s.commits(2, [ADD_4])
+    s.checker.applied(1, ADD_4)
+    s.checker.configured(1, 3, conf)
+
+
+@border("S14", lambda s: _reports_after_a_change(s, THREE))
+def _the_configuration_follows_an_applied_change(s: MadeHistory) -> None:
+    _reports_after_a_change(s, ConfState((1, 2, 3, 4)))
+
+
+def _tracks_three_nodes_of(s: MadeHistory, conf: ConfState) -> None:
+    s.leads(1, 2)
+    s.checker.lives[1].conf = conf
+    s.checker.progress_seen(1, leader_status(match=2, next=3))
+
+
+@border("S14", lambda s: _tracks_three_nodes_of(s, ConfState((1, 2))))
+def _a_leader_tracks_exactly_the_members(s: MadeHistory) -> None:
+    _tracks_three_nodes_of(s, THREE)
+
+
 def _succession(before: ConfState, after: ConfState) -> History:
     return lambda _: check_succession(3, before, after)
 
@@ -209,6 +243,11 @@ BORDERS["S14-a joint configuration is left for its new half"] = (
     "S14",
     _succession(ConfState((4, 5, 6), voters_outgoing=(1, 2, 3)), ConfState((4, 5, 6))),
     _succession(ConfState((4, 5, 6), voters_outgoing=(1, 2, 3)), ConfState((7, 8, 9))),
+)
+BORDERS["S14-a joint configuration has the one before as its old half"] = (
+    "S14",
+    _succession(THREE, ConfState((4,), voters_outgoing=(1, 2, 3))),
+    _succession(THREE, ConfState((4,), voters_outgoing=(4, 5, 6))),
 )
 BORDERS["S14-the last voter stays"] = (
     "S14",
@@ -286,6 +325,17 @@ def _as_often_in_the_log_as_leaders_were_given_it(s: MadeHistory) -> None:
     _offers_and_commits(s, 2, 2)
 
 
+def _commits_what_was_offered_to(s: MadeHistory, n: int) -> None:
+    s.leads(1, 2)
+    s.checker.offered(n, b"x")
+    s.commits(2, [entry(3, 2, b"x")])
+
+
+@border("S19", lambda s: _commits_what_was_offered_to(s, 2))
+def _only_what_a_leader_was_given_is_in_the_log(s: MadeHistory) -> None:
+    _commits_what_was_offered_to(s, 1)
+
+
 def _takes_effect(s: MadeHistory, index: int) -> None:
     s.checker.once.took_effect(1, 3, client=7, number=1)
     s.checker.once.took_effect(2, index, client=7, number=1)
@@ -325,7 +375,7 @@ of_views(
 )
 
 
-# S23, S25: what a leader counts and believes
+# S23 to S25: what a leader counts and believes, and what a refusal changes
 
 
 def _counts(s: MadeHistory, size: int = 0, reads: int = 0) -> None:
@@ -382,6 +432,39 @@ def _counts_bytes(s: MadeHistory, counted: int) -> None:
 @border("S23", lambda s: _counts_bytes(s, 2))
 def _counts_each_byte(s: MadeHistory) -> None:
     _counts_bytes(s, 3)
+
+
+@border("S23", lambda s: _counts_bytes(s, 4))
+def _counts_no_byte_twice(s: MadeHistory) -> None:
+    _counts_bytes(s, 3)
+
+
+def _new_node() -> RawNode:
+    return RawNode(Config(id=1, storage=MemoryStorage(), logger=NullLogger()))
+
+
+def _refuses_and_changes(s: MadeHistory, **changes: object) -> None:
+    before = _new_node().export_state()
+    s.checker.refused(1, before, replace(before, **changes), "it")
+
+
+@border("S24", lambda s: _refuses_and_changes(s, vote=1))
+def _a_refusal_is_counted(s: MadeHistory) -> None:
+    anomalies = _new_node().export_state().anomalies
+    _refuses_and_changes(s, anomalies=replace(anomalies, refused_messages=7))
+
+
+def _refuses_a_heartbeat(s: MadeHistory, is_stepped: bool) -> None:
+    node = _new_node()
+    before = node.export_state()
+    if is_stepped:
+        node.step(Message(MSG_HEARTBEAT, 1, 2, 5))
+    s.checker.refused(1, before, node.export_state(), "a heartbeat")
+
+
+@border("S24", lambda s: _refuses_a_heartbeat(s, is_stepped=True))
+def _a_refused_message_has_no_effect(s: MadeHistory) -> None:
+    _refuses_a_heartbeat(s, is_stepped=False)
 
 
 def _believes(s: MadeHistory, match: int, next: int, holders: tuple[int, ...]) -> None:

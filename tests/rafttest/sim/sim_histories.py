@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from pyraft import BasicStatus, Config, MemoryStorage, NullLogger, RawNode, Role, SoftState
-from raftpb.enums import ENTRY_NORMAL, MSG_APP, EntryType
+from pyraft import BasicStatus, Config, MemoryStorage, NullLogger, RawNode, Role, SoftState, Status
+from raftpb.codec import encode_conf_change
+from raftpb.confchange import ConfChange
+from raftpb.enums import ADD_NODE, ENTRY_CONF_CHANGE, ENTRY_NORMAL, MSG_APP, MSG_VOTE_RESP, EntryType
 from raftpb.message import ConfState, Entry, HardState, Message, Snapshot, SnapshotMetadata
 from rafttest.sim.checker.history import Limits
 from rafttest.sim.checker.safety import Checker
@@ -17,6 +19,9 @@ FOLLOWER, CANDIDATE, LEADER = Role.StateFollower, Role.StateCandidate, Role.Stat
 
 def entry(index: int, term: int, data: bytes = b"", type: EntryType = ENTRY_NORMAL) -> Entry:
     return Entry(type, term, index, data)
+
+
+ADD_4 = entry(3, 2, encode_conf_change(ConfChange(ADD_NODE, 4)), ENTRY_CONF_CHANGE)
 
 
 class MadeHistory:
@@ -91,6 +96,23 @@ class MadeHistory:
         self.leads(1, term)
         self.replicates(term, entries)
         self.shows(1, LEADER, term, commit=entries[-1].index, last=entries[-1].index)
+
+
+def leader_status(match: int, next: int, last: int = 3) -> Status:
+    """Of a real leader of three, with node 2's progress as given."""
+    storage = MemoryStorage()
+    storage.apply_snapshot(Snapshot(b"", SnapshotMetadata(ConfState((1, 2, 3)), 2, 1)))
+    node = RawNode(Config(id=1, storage=storage, logger=NullLogger(), pre_vote=False))
+    node.campaign()
+    ready = node.ready()
+    storage.append(ready.entries)
+    node.advance()
+    node.step(Message(MSG_VOTE_RESP, 1, 2, ready.messages[0].term))
+    status = node.status()
+    assert status.soft_state.role is LEADER
+    status.progress[2].match, status.progress[2].next = match, next
+    assert status.last_index == last
+    return status
 
 
 def _blank() -> BasicStatus:

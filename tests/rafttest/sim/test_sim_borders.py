@@ -6,7 +6,6 @@ noticed by one of the two histories only.
 
 from __future__ import annotations
 
-import re
 from dataclasses import replace
 
 import pytest
@@ -16,7 +15,7 @@ import sim_borders_members
 from hypothesis import given
 from hypothesis import strategies as st
 from sim_borders import BORDERS
-from sim_histories import MadeHistory
+from sim_histories import LEADER, MadeHistory, entry
 from test_sim_liveness import FLOWS, HEALTHY, LEADERLESS, changed
 
 from pyraft import ConfChangeError, Config, MemoryStorage, NullLogger, RawNode
@@ -24,12 +23,13 @@ from raftpb.confchange import ConfChangeSingle, ConfChangeV2
 from raftpb.enums import (
     ADD_LEARNER_NODE,
     ADD_NODE,
+    MSG_APP_RESP,
     REMOVE_NODE,
     TRANSITION_AUTO,
     TRANSITION_JOINT_EXPLICIT,
     TRANSITION_JOINT_IMPLICIT,
 )
-from raftpb.message import ConfState, Snapshot, SnapshotMetadata
+from raftpb.message import ConfState, Message, Snapshot, SnapshotMetadata
 from rafttest.sim.checker import liveness, oracle
 from rafttest.sim.checker.laws import LAWS
 from rafttest.sim.checker.liveness import Question, View, check_idle
@@ -38,8 +38,9 @@ from rafttest.sim.checker.violation import Violation
 FILLED_BY = (sim_borders_logs, sim_borders_members, sim_borders_liveness)
 """Modules that note their borders when they are imported."""
 
+BORDERED = {law for law, _, _ in BORDERS.values()}
+
 WITHOUT: dict[str, str] = {
-    "S24": "a refusal changes nothing at all: there is no amount; test_sim_safety holds its history",
     "D5": "a damaged log is damaged by one bit or not; test_sim_laws holds its history",
     "D8": "a node goes on or does not; test_sim_laws holds its history",
     "N11": "a message is the one that was sent or another; test_sim_laws holds its history",
@@ -52,7 +53,6 @@ def test_the_last_history_that_is_allowed(name: str) -> None:
     allowed(MadeHistory())
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", BORDERS)
 def test_the_first_history_that_is_not(name: str) -> None:
     law, _, beyond = BORDERS[name]
@@ -63,7 +63,24 @@ def test_the_first_history_that_is_not(name: str) -> None:
 
 @pytest.mark.parametrize("law", LAWS)
 def test_each_law_has_a_border_or_says_why_not(law: str) -> None:
-    assert (law in WITHOUT) != any(where == law for where, _, _ in BORDERS.values())
+    assert (law in WITHOUT) != (law in BORDERED)
+
+
+def test_an_honest_history_passes() -> None:
+    made = MadeHistory()
+    made.checker.proposed.add(b"x")
+    made.leads(1, 2)
+    made.checker.offered(1, b"x")
+    made.commits(2, [entry(3, 2), entry(4, 2, b"x")])
+    made.says(2, Message(MSG_APP_RESP, 1, 2, 2, 0, 4))
+    for one in (entry(3, 2), entry(4, 2, b"x")):
+        made.checker.applied(1, one)
+    made.checker.read_invoked(1, b"r")
+    made.checker.read_answered(1, b"r", 4)
+    made.shows(2, LEADER, 3, last=4)
+    made.checker.elected(2, 3, 4, made.checker.index_to_show(3), 2)
+    assert made.checker.highest == 4
+    assert made.checker.reads_checked == 1
 
 
 # The oracle: quorums and changes from their definitions.
@@ -165,13 +182,3 @@ def test_a_follower_that_does_not_run_need_not_flow() -> None:
 def test_an_idle_group_without_a_leader_is_for_another_law(gone: str) -> None:
     grown = changed(HEALTHY, 2, lambda one: replace(one, last=99))
     check_idle(*((LEADERLESS, grown) if gone == "before" else (HEALTHY, replace(LEADERLESS, snapshots_sent=9))), 10)
-
-
-def test_a_refusal_is_compared_whole() -> None:
-    """S24 at its border: the counters of refusals may differ, and nothing else."""
-    node = RawNode(Config(id=1, storage=MemoryStorage(), logger=NullLogger()))
-    before = node.export_state()
-    made = MadeHistory()
-    made.checker.refused(1, before, replace(before, anomalies=replace(before.anomalies, refused_messages=7)), "it")
-    with pytest.raises(Violation, match=re.escape("S24")):
-        made.checker.refused(1, before, replace(before, vote=before.vote + 1), "it")

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 import test_sim_liveness
-import test_sim_safety
+from test_sim_borders import BORDERED
 
 import rafttest
 from raftpb.enums import MSG_HEARTBEAT
@@ -83,11 +83,11 @@ def sources() -> list[Path]:
 @pytest.mark.parametrize("law", LAWS)
 def test_a_history_breaks_it(law: str) -> None:
     """Each of these is a test of its own, which demands that this law is what catches it."""
-    assert test_sim_safety.CASES.get(law) or test_sim_liveness.CASES.get(law) or CASES.get(law)
+    assert law in BORDERED or test_sim_liveness.CASES.get(law) or CASES.get(law)
 
 
 def test_only_laws_have_histories() -> None:
-    assert {*test_sim_safety.CASES, *test_sim_liveness.CASES, *CASES} <= set(LAWS)
+    assert {*BORDERED, *test_sim_liveness.CASES, *CASES} <= set(LAWS)
 
 
 def test_what_is_raised_is_a_law() -> None:
