@@ -49,7 +49,7 @@ _NOT_COVERED: Final = (
     *("tests/rafttest/", "tests/project/", "tests/benchmarks/", "tests/builds/", "tests/commands/test_supervisor"),
     *("tests/releases/test_rolling_upgrade", "tests/releases/test_convert", "tests/procedures/test_store"),
     *("tests/core/test_core_state", "tests/core/test_applying", "tests/core/test_hostile_fuzz"),
-    *("tests/examples/", "tests/host/test_snapshot_kills"),
+    *("tests/examples/", "tests/host/snapshots/test_snapshot_kills"),
 )
 """Long histories, which coverage would make two or three times as slow, and processes, which it does not see."""
 
