@@ -1,6 +1,5 @@
-"""Options of the host and command lines as people type them, and users' text in logs."""
+"""The examples' command lines as people type them, and users' text in logs and on terminals."""
 
-import asyncio
 import logging
 import os
 import sys
@@ -12,43 +11,9 @@ from examples.counter.options import add_client_options, add_server_options, hos
 from examples.raftexample.ctl.output import Output, table
 from examples.shardkv import ctl
 from examples.shardkv.processes import Processes
-from pyraft.host import DiskFiles, GroupOptions, Host, HostOptions, open_sqlite
-from pyraft.host.log.segments.store import open_segments
 from pyraft.user_input import escape_record
 
 ODD = "a\nERROR b\x1b[31m"
-
-
-class Count:
-    value = 0
-
-    def apply(self, requests):
-        self.value += len(requests)
-        return [b""] * len(requests)
-
-    def capture(self):
-        return lambda value=self.value: b"%d" % value
-
-    def install(self, data):
-        self.value = int(data)
-
-
-@pytest.mark.long
-def test_a_group_with_an_odd_name_opens_again_and_stays_text_in_the_log(tmp_path, monkeypatch, caplog):
-    monkeypatch.setenv("HOME", str(tmp_path))
-    caplog.set_level(logging.DEBUG)
-    options = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"}, data_dir="~/raft\r", log="SQLite")
-    assert options.data_dir == tmp_path / "raft"
-
-    async def count():
-        async with await Host.open(options) as host:
-            group = await host.open_group(ODD, machine := Count(), options=GroupOptions(request_seconds=60))
-            await group.propose(b"1")
-            return machine.value
-
-    assert [asyncio.run(count()) for _ in range(2)] == [1, 2]
-    assert r"group a\nERROR b\x1b[31m" in caplog.text
-    assert all(message.isprintable() for message in caplog.messages)
 
 
 def test_a_traceback_keeps_its_lines_and_gains_none():
@@ -95,10 +60,3 @@ def test_shardkv_deletes_only_the_data_of_its_nodes(tmp_path):
         (tmp_path / name).mkdir()
     Processes(tmp_path, 3, 0, 0).delete_data()
     assert [path.name for path in tmp_path.iterdir()] == ["letters"]
-
-
-@pytest.mark.parametrize("open_log", [open_sqlite, open_segments])
-def test_a_log_opens_at_a_str(tmp_path, open_log):
-    open_log(str(tmp_path / "data"), cluster="c", cluster_id="", node=1).close()
-    assert any((tmp_path / "data").iterdir())
-    assert DiskFiles(str(tmp_path)).names("") == ["data"]

@@ -1,8 +1,9 @@
-"""What an application passes on from its clients is refused at once, and never ends the host."""
+"""Arguments of calls: a wrong one is refused at once and never ends the host, and an unusual one works."""
 
 from __future__ import annotations
 
 import asyncio
+import logging
 from typing import Any, cast
 
 import pytest
@@ -13,14 +14,18 @@ from virtual_hosts import play
 from pyraft.host import (
     Client,
     ClientNumber,
+    DiskFiles,
+    GroupOptions,
     Host,
     HostOptions,
-    NotServedError,
     TermChangedError,
-    TlsFiles,
+    cluster_id,
+    open_sqlite,
     serve_clients,
 )
-from pyraft.host.base.sessions import Refusal
+from pyraft.host.log.memory import MemoryLog
+from pyraft.host.log.segments.store import open_segments
+from rafttest.training import Total, _free_address
 
 
 @pytest.mark.parametrize("field", ["session", "number", "low"])
@@ -68,26 +73,6 @@ def test_a_term_that_never_comes_is_refused_for_good() -> None:
         with pytest.raises(TermChangedError):
             await group.propose(b"x", term=2**63)
         assert await group.propose(b"next") == b"1"
-        await cluster.end()
-
-    simulate(scenario())
-
-
-def test_requests_of_which_some_were_applied_may_not_be_sent_again() -> None:
-    """They were two entries, and another node began to lead between them."""
-
-    async def scenario() -> None:
-        cluster = await Cluster.open(size=1)
-        group = (await cluster.leader()).group
-        driver = cluster.nodes[1].host.groups[group.name].driver
-        driver.prepare = lambda: None  # type: ignore[method-assign]
-        asked = asyncio.create_task(group.propose_all([b"a", b"b"], term=group.term))
-        await asyncio.sleep(0.001)
-        first, second = driver.requests.outbox._waiting
-        driver.requests.outbox.take_outcomes([(first, b"1"), (second, Refusal.TERM_CHANGED)])
-        with pytest.raises(NotServedError, match="1 of 2 requests were applied") as caught:
-            await asked
-        assert caught.value.may_still_happen
         await cluster.end()
 
     simulate(scenario())
@@ -172,29 +157,6 @@ def test_a_host_names_an_argument_of_a_wrong_type_and_serves_on(named, call):
     play(scenario, size=1)
 
 
-@pytest.mark.parametrize(("founders", "reason"), [([1, 2, 3], "a majority of the voters"), ([2], "not a member")])
-def test_a_request_without_a_leader_says_what_is_missing(founders, reason):
-    async def scenario(hosts):
-        await hosts.start(1)
-        await hosts.open_group(1, "main", founders)
-        with pytest.raises(NotServedError, match=reason):
-            await hosts.propose(1)
-
-    play(scenario)
-
-
-def test_a_start_that_fails_says_why_even_if_closing_takes_too_long(tmp_path):
-    tls = TlsFiles(*[tmp_path / "missing.pem"] * 3)
-
-    async def scenario():
-        options = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:9"}, tls=tls, close_seconds=1e-9)
-        with pytest.raises(OSError, match=r"missing\.pem"):
-            await Host.open(options)
-        await asyncio.gather(*(asyncio.all_tasks() - {asyncio.current_task()}))
-
-    asyncio.run(scenario())
-
-
 @pytest.mark.parametrize("call", ["campaign", "transfer", "snapshot", "change"])
 def test_a_timeout_of_nan_is_refused(call):
     async def scenario(hosts):
@@ -203,3 +165,58 @@ def test_a_timeout_of_nan_is_refused(call):
             await hosts.on(1, getattr(hosts.group(1), call)(seconds=float("nan")))
 
     play(scenario, 1)
+
+
+@pytest.mark.parametrize("addresses", [[], ["nowhere"], ["http://127.0.0.1:80"]], ids=["none", "no port", "a URL"])
+def test_an_address_that_is_none_is_refused(addresses: list[str]) -> None:
+    with pytest.raises(ValueError, match="expected"):
+        Client(addresses)
+
+
+# -- what is unusual, and works in every build
+
+
+def test_the_methods_of_a_log_may_return_anything():
+    class Talkative(MemoryLog):
+        def commit(self, records):
+            super().commit(records)
+            return len(records)
+
+        def maintain(self):
+            return "nothing to do"
+
+    async def test():
+        options = HostOptions(cluster="c", node=1, founders={1: _free_address()}, tick_seconds=0.02)
+        log = Talkative(cluster="c", cluster_id=cluster_id("c", options.founders), node=1)
+        async with await Host.open(options, store=log) as host:
+            assert await (await host.open_group("g", Total())).propose(b"abc") == b"3"
+
+    asyncio.run(test())
+
+
+ODD = "a\nERROR b\x1b[31m"
+
+
+@pytest.mark.long
+def test_a_group_with_an_odd_name_opens_again_and_stays_text_in_the_log(tmp_path, monkeypatch, caplog):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    caplog.set_level(logging.DEBUG)
+    options = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"}, data_dir="~/raft\r", log="SQLite")
+    assert options.data_dir == tmp_path / "raft"
+
+    async def count():
+        async with await Host.open(options) as host:
+            group = await host.open_group(ODD, machine := Notebook(), options=GroupOptions(request_seconds=60))
+            await group.propose(b"1")
+            return len(machine.lines)
+
+    assert [asyncio.run(count()) for _ in range(2)] == [1, 2]
+    assert r"group a\nERROR b\x1b[31m" in caplog.text
+    assert all(message.isprintable() for message in caplog.messages)
+
+
+@pytest.mark.parametrize("open_log", [open_sqlite, open_segments])
+def test_a_log_opens_at_a_str(tmp_path, open_log):
+    open_log(str(tmp_path / "data"), cluster="c", cluster_id="", node=1).close()
+    assert any((tmp_path / "data").iterdir())
+    assert DiskFiles(str(tmp_path)).names("") == ["data"]

@@ -14,7 +14,7 @@ from real_hosts import QUICK, Cluster, cluster, run, until
 from service_processes import Servers
 from virtual_time import run as run_in_virtual_time
 
-from pyraft.host import Client, ClientLimits, ClientServer, GroupOptions, NotServedError, serve_clients
+from pyraft.host import Client, ClientServer, GroupOptions, NotServedError, serve_clients
 from pyraft.host.net.client_frames import (
     Ask,
     ClientKind,
@@ -417,12 +417,6 @@ def test_certificates_are_shown_by_both(tmp_path: Path) -> None:
     run(scenario())
 
 
-@pytest.mark.parametrize("addresses", [[], ["nowhere"], ["http://127.0.0.1:80"]], ids=["none", "no port", "a URL"])
-def test_an_address_that_is_none_is_refused(addresses: list[str]) -> None:
-    with pytest.raises(ValueError, match="expected"):
-        Client(addresses)
-
-
 async def refusal(client: Client) -> str:
     """The reason why a client is not served, once it has heard it."""
     reading = client.read()
@@ -438,11 +432,6 @@ def test_a_client_for_another_group_is_refused(tmp_path: Path) -> None:
             assert "expected a client of group main, got one of 'other'" in await refusal(client)
 
     run(scenario())
-
-
-def test_limits_are_at_least_one() -> None:
-    with pytest.raises(ValueError, match="requests is 0; expected at least 1"):
-        ClientLimits(requests=0)
 
 
 @pytest.mark.slow

@@ -8,9 +8,10 @@ import json
 
 import pytest
 from virtual_cluster import GROUP, TICK_SECONDS, Cluster, simulate
-from virtual_hosts import address
+from virtual_hosts import address, play
 
 from pyraft import Role, StepError
+from pyraft.host.base.sessions import Refusal
 from pyraft.host.errors import ChangeRefusedError, LogError, NotServedError
 from pyraft.host.options import GroupOptions
 from pyraft.host.snapshots.manifest import Reference
@@ -274,6 +275,37 @@ def test_entries_that_no_host_wrote_change_nothing() -> None:
         await cluster.end()
 
     simulate(scenario())
+
+
+def test_requests_of_which_some_were_applied_may_not_be_sent_again() -> None:
+    """They were two entries, and another node began to lead between them."""
+
+    async def scenario() -> None:
+        cluster = await Cluster.open(size=1)
+        group = (await cluster.leader()).group
+        driver = cluster.nodes[1].host.groups[group.name].driver
+        driver.prepare = lambda: None  # type: ignore[method-assign]
+        asked = asyncio.create_task(group.propose_all([b"a", b"b"], term=group.term))
+        await asyncio.sleep(0.001)
+        first, second = driver.requests.outbox._waiting
+        driver.requests.outbox.take_outcomes([(first, b"1"), (second, Refusal.TERM_CHANGED)])
+        with pytest.raises(NotServedError, match="1 of 2 requests were applied") as caught:
+            await asked
+        assert caught.value.may_still_happen
+        await cluster.end()
+
+    simulate(scenario())
+
+
+@pytest.mark.parametrize(("founders", "reason"), [([1, 2, 3], "a majority of the voters"), ([2], "not a member")])
+def test_a_request_without_a_leader_says_what_is_missing(founders, reason):
+    async def scenario(hosts):
+        await hosts.start(1)
+        await hosts.open_group(1, "main", founders)
+        with pytest.raises(NotServedError, match=reason):
+            await hosts.propose(1)
+
+    play(scenario)
 
 
 # -- the disk

@@ -12,7 +12,7 @@ from itertools import product
 from pathlib import Path
 
 import pytest
-from host_cluster import Events, Notebook
+from host_cluster import Notebook
 from real_hosts import TICK, cluster, run, until
 
 from pyraft.host import (
@@ -22,7 +22,6 @@ from pyraft.host import (
     Host,
     HostError,
     HostOptions,
-    LogError,
     MemoryLog,
     NotServedError,
     Request,
@@ -252,65 +251,6 @@ def test_a_group_that_fails_while_it_is_opened_says_why() -> None:
             await host.open_group("main", Explosive())
         assert isinstance(caught.value.__cause__, ZeroDivisionError)
         await host.close()
-
-    run(scenario())
-
-
-@pytest.mark.slow
-def test_after_a_failure_calls_end() -> None:
-    """Also for those who were waiting already: in a thread of their own, nobody else could close the host."""
-
-    class Explosive(Notebook):
-        def apply(self, requests: Sequence[Request]) -> list[bytes]:
-            raise ZeroDivisionError
-
-    async def scenario() -> None:
-        host = await Host.open(ALONE)
-        events = Events()
-        group = await host.open_group("main", Notebook(), listener=events)
-        await group.propose(b"x")
-        other = await host.open_group("other", Explosive())
-        waiting = asyncio.create_task(other.propose(b"x"))
-        assert isinstance(await host.failure, ZeroDivisionError)
-        with pytest.raises(NotServedError, match="has failed"):
-            await waiting
-        for _ in range(2):
-            for call in (group.propose(b"x"), group.read(), group.change(remove=[1]), group.snapshot()):
-                with pytest.raises(NotServedError, match="has failed"):
-                    await call
-            with pytest.raises(GroupError, match="has failed"):
-                await host.open_group("third", Notebook())
-            await host.close()
-        assert [event for event, *_ in events.heard[-2:]] == ["leader_stopped", "closed"]
-
-    run(scenario())
-
-
-@pytest.mark.slow
-def test_a_disk_that_fails_at_the_end_is_reported_after_everybody_was_told() -> None:
-    class Log(MemoryLog):
-        is_broken = False
-
-        def commit(self, records: Sequence[Record]) -> None:
-            if self.is_broken:
-                raise OSError("no space left")
-            super().commit(records)
-
-    async def scenario() -> None:
-        log = Log(cluster="c", cluster_id="one", node=1)
-        options = replace(ALONE, founders={1: "127.0.0.1:1", 2: "127.0.0.1:2"})
-        host = await Host.open(options, store=log)
-        group = await host.open_group("main", Notebook(), founders=[1])
-        events = Events()
-        without_quorum = await host.open_group("other", Notebook(), listener=events)
-        waiting = asyncio.create_task(without_quorum.propose(b"x"))
-        await group.propose(b"x")
-        log.is_broken = True
-        with pytest.raises(LogError, match="no space left"):
-            await host.close()
-        with pytest.raises(NotServedError, match="shutting down"):
-            await waiting
-        assert events.heard[-1] == ("closed",)
 
     run(scenario())
 

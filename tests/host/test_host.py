@@ -8,7 +8,7 @@ import os
 import sys
 from collections.abc import Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 from threading import Thread
 from typing import cast
@@ -16,6 +16,7 @@ from typing import cast
 import pytest
 from host_cluster import Notebook
 from real_hosts import TICK, Cluster, cluster, run, until
+from virtual_hosts import Hosts, address, play
 from virtual_time import VirtualLoop
 from virtual_time import run as run_in_virtual_time
 
@@ -32,7 +33,6 @@ from pyraft.host import (
     MemoryLog,
     NotServedError,
     RemovedError,
-    Request,
     peers,
 )
 from pyraft.host.log.interface import Record, Write
@@ -146,6 +146,46 @@ def test_a_group_begins_with_a_node_that_is_in_no_other(tmp_path: Path) -> None:
     run(scenario())
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("restarts", [False, True], ids=["cut off", "down"])
+def test_a_node_that_left_one_group_is_heard_in_another_that_it_joined_unseen(restarts: bool) -> None:
+    async def scenario(hosts: Hosts) -> None:
+        await hosts.start_all("first")
+        for id in hosts.founders:
+            await hosts.open_group(id, "main", founders=[1, 2, 3])
+        await hosts.lead(1, "first")
+        await hosts.lead(1)
+        await hosts.on(1, hosts.group(1, "first").change(remove=[4]))
+        await hosts.read(2, "first")
+        await hosts.on(2, hosts.group(2, "first").snapshot())
+        await asyncio.sleep(35)
+        (hosts.kill if restarts else hosts.cut_off)(2)
+        await hosts.on(1, hosts.group(1).change(add={4: address(4)}, remove=[3]))
+        hosts.kill(3)
+        await asyncio.sleep(0.1)
+        hosts.network.break_some(1.0)  # with all that was on its way to node 2
+        hosts.kill(1)
+        if restarts:
+            await hosts.start(2, "first", "main")
+        hosts.network.open(set(hosts.network.cut))
+        assert await hosts.serves(4)
+
+    play(scenario, size=4)
+
+
+def test_a_node_that_left_all_groups_is_refused() -> None:
+    async def scenario(hosts: Hosts) -> None:
+        await hosts.start_all("main")
+        await hosts.lead(1)
+        hosts.kill(3)
+        await hosts.on(1, hosts.group(1).change(remove=[3]))
+        await asyncio.sleep(35)
+        host = await hosts.start(3, "main")
+        await hosts.until(lambda: "has been removed from the cluster" in (host.peers()[1].problem or ""))
+
+    play(scenario)
+
+
 class TestGroupsComeAndGo:
     @pytest.mark.slow
     def test_a_group_is_opened_on_a_running_cluster(self, tmp_path: Path) -> None:
@@ -226,31 +266,6 @@ class TestGroupsComeAndGo:
                 assert await nodes.group(2).propose(b"still there") == b"1"
 
         run(scenario())
-
-
-@pytest.mark.slow
-def test_an_exception_nobody_expected_is_the_end_of_all_groups(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        async with cluster(tmp_path, "red", "blue") as nodes:
-            failed = nodes.hosts[1]
-            for group in failed.groups.values():
-                await group.read()
-
-            def explode(requests: Sequence[Request]) -> list[bytes]:
-                raise ZeroDivisionError
-
-            nodes.notebooks[1, "red"].apply = explode  # type: ignore[method-assign]
-            waiting = [asyncio.create_task(group.propose(b"x")) for group in failed.groups.values()]
-            assert isinstance(await failed.failure, ZeroDivisionError)
-            terms = [group.term for group in failed.groups.values()]
-            with pytest.raises(NotServedError, match="has failed"):
-                await waiting[0]
-            await until(lambda: nodes.group(2, "red").leader in (2, 3))
-            await nodes.group(2, "red").propose(b"y")
-            assert [group.term for group in failed.groups.values()] == terms
-            await failed.close()
-
-    run(scenario())
 
 
 def test_a_directory_has_one_host_at_a_time(tmp_path: Path) -> None:
@@ -451,12 +466,3 @@ def test_a_loop_that_was_held_up_takes_messages_before_it_concludes_anything(tmp
             assert terms() == before
 
     run_in_virtual_time(scenario(), real_seconds=0.002)
-
-
-def test_a_rocksdb_log_of_another_format_is_refused_by_name(tmp_path: Path) -> None:
-    rocksdb = pytest.importorskip("pyraft.host.log.rocksdb")
-    names = {"cluster": "c", "cluster_id": "one", "node": 1}
-    with closing(rocksdb.open_rocksdb(tmp_path, **names)) as store:
-        store._database.put(b"v", b"9")
-    with pytest.raises(DataDirectoryError, match="has format b'9'"):
-        rocksdb.open_rocksdb(tmp_path, **names)

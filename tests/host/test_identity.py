@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from real_hosts import TICK, Cluster, cluster, free_addresses, run, until
 
-from pyraft.host import DataDirectoryError, HostOptions, NotServedError, cluster_id, normalize_address
+from pyraft.host import DataDirectoryError, NotServedError, cluster_id, normalize_address
 from pyraft.host.log.offline import describe
 
 
@@ -61,26 +61,6 @@ def test_lists_that_mean_the_same_found_the_same_cluster() -> None:
     ]
     assert cluster_id("a", founders) == cluster_id("a", same)
     assert len({cluster_id("a", founders), *(cluster_id(name, list) for name, list in others)}) == 5
-
-
-@pytest.mark.parametrize(
-    ("options", "reason"),
-    [
-        ({"founders": {1: "h:1", 2: "h:2"}, "join": ["h:3"]}, "founds a cluster, or joins one"),
-        ({"founders": {2: "h:2", 3: "h:3"}}, "node 1 is not among the founders"),
-        ({"founders": {1: "h:1", 2: "H:1"}}, "founders 1 and 2 have the same address h:1"),
-        ({"founders": {1: "0.0.0.0:1"}}, "that other nodes can reach"),
-        ({"join": ["h:3"]}, "no address for this node"),
-        ({"join": ["h:3"], "listen": "0.0.0.0:1"}, "that other nodes can reach"),
-        ({"founders": {1: "h:1", 0: "h:2"}}, "founder 0"),
-        ({"founders": {1: "h:1"}, "cluster": ""}, "expected a name"),
-        ({"founders": {1: "h:1"}, "node": 0}, "expected a number from 1"),
-    ],
-    ids=lambda value: value if isinstance(value, str) else "",
-)
-def test_options_that_cannot_work(options: dict[str, Any], reason: str) -> None:
-    with pytest.raises(ValueError, match=reason):
-        HostOptions(**{"cluster": "c", "node": 1, **options})
 
 
 Prepare = Callable[[Cluster, list[str]], dict[str, Any]]

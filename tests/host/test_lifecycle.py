@@ -4,27 +4,34 @@ import asyncio
 import math
 import socket
 import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
 
 import pytest
 from durable_sums import Sums
 from host_cluster import Events, Notebook
-from real_hosts import run, until
+from real_hosts import TICK, free_addresses, run, until
 from virtual_hosts import play
 
-from pyraft.host import GroupBusyError, GroupError, GroupOptions, Host, HostOptions, NotServedError
+from pyraft.host import (
+    BlockingHost,
+    DiskFiles,
+    GroupBusyError,
+    GroupError,
+    GroupOptions,
+    Host,
+    HostError,
+    HostOptions,
+    Limits,
+    NotServedError,
+    TlsFiles,
+)
 from pyraft.host.base.scope import Scope
 from pyraft.host.base.workers import Workers
 
 ALONE = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"}, tick_seconds=0.01)
-
-
-class Picky(Notebook):
-    def apply(self, requests):
-        if any(request.data == b"bad" for request in requests):
-            raise ZeroDivisionError("by a bug")
-        return super().apply(requests)
 
 
 class Hanging(Sums):
@@ -140,72 +147,6 @@ def test_a_leader_stops_as_soon_as_its_group_does(end):
     run(scenario())
 
 
-def test_a_listener_may_stop_the_host():
-    async def scenario():
-        class Stopping(Events):
-            def leader_started(self, term):
-                super().leader_started(term)
-                host.fail(OSError("no"))
-
-        async with await Host.open(ALONE) as host:
-            with suppress(GroupError):
-                await host.open_group("main", Notebook(), listener=(events := Stopping()))
-            await host.failure
-        assert [event for event, *_ in events.heard[-3:]] == ["leader_started", "leader_stopped", "closed"]
-
-    run(scenario())
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("isolate", [False, True])
-def test_an_error_of_apply_leads_to_its_cause(isolate, caplog):
-    async def scenario():
-        async with await Host.open(ALONE) as host:
-            options = GroupOptions(isolate_apply_errors=isolate)
-            group = await host.open_group("picky", Picky(), options=options, listener=(events := Events()))
-            other = await host.open_group("other", Notebook())
-            await asyncio.gather(group.propose(b"x"), other.propose(b"x"))
-            index = group.status().applied + 1
-            beside = asyncio.create_task(other.propose(b"y"))
-            for call in (group.propose(b"bad"), group.read(), group.snapshot()):
-                with pytest.raises(NotServedError, match=f"group picky raised .* index {index}") as caught:
-                    await call
-                assert isinstance(caught.value.__cause__, ZeroDivisionError)
-            assert caught.value.__cause__.__notes__ == [f"raised while group picky applied the entry at index {index}"]
-            assert "in apply" in caplog.text
-            assert "start it again" not in caplog.text
-            assert events.heard[-1][0] == "leader_stopped"
-            await asyncio.wait([beside])
-            assert (host.failure.done(), bool(other.closed)) == (not isolate, not isolate)
-            if not isolate:
-                beside.exception()
-                return
-            assert (beside.result(), await other.propose(b"z")) == (b"2", b"3")
-            with pytest.raises(GroupError, match="close it first"):
-                await host.open_group("picky", Notebook())
-            await host.close_group("picky")
-            with pytest.raises((GroupError, NotServedError), match="ZeroDivisionError"):
-                await (await host.open_group("picky", Picky(), options=options)).read()
-            with suppress(GroupError):
-                await host.close_group("picky")
-            assert await (await host.open_group("picky", Notebook())).propose(b"z") == b"3"
-
-    run(scenario())
-
-
-def test_the_other_members_go_on_without_a_group_that_has_failed_alone():
-    async def scenario(hosts):
-        await hosts.start_all("main", "other", options=GroupOptions(isolate_apply_errors=True))
-        await hosts.lead(1)
-        hosts.notebooks[1, "main"].apply = lambda _: 1 / 0
-        assert await hosts.propose(2) == b"1"
-        await hosts.until(lambda: hosts.group(2).leader in (2, 3))
-        assert await hosts.propose(2) == b"2"
-        assert await hosts.propose(1, name="other") == b"1"
-
-    play(scenario)
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("end", ["close", "close after a failure", "close_group", "destroy_group"])
 def test_closing_waits_for_a_thread_and_says_so_if_that_hangs(end, tmp_path):
@@ -272,12 +213,6 @@ def test_the_address_has_the_port_that_the_system_chose():
     run(scenario())
 
 
-@pytest.mark.parametrize("seconds", [0, -1, math.nan, 1e300])
-def test_a_time_to_close_that_makes_no_sense_is_refused(seconds):
-    with pytest.raises(ValueError, match="close_seconds"):
-        replace(ALONE, close_seconds=seconds)
-
-
 @pytest.mark.slow
 def test_closing_does_not_raise_what_answers_another_call():
     async def scenario():
@@ -286,3 +221,139 @@ def test_closing_does_not_raise_what_answers_another_call():
         assert (type(destroying), closing) == (GroupError, None)
 
     run(scenario())
+
+
+def test_a_directory_is_opened_right_after_an_opening_was_cancelled(tmp_path):
+    async def scenario():
+        given = replace(ALONE, founders={1: free_addresses(1)[0]}, data_dir=tmp_path)
+        for milliseconds in range(1, 6):
+            opening = asyncio.create_task(Host.open(given))
+            await asyncio.sleep(milliseconds / 1000)
+            if not opening.cancel():
+                await opening.result().close()
+            await asyncio.wait([opening])
+            async with await Host.open(given) as host:
+                assert host.node == 1
+
+    run(scenario())
+
+
+@pytest.mark.slow
+def test_closing_does_not_wait_for_the_rate_of_a_snapshot(tmp_path):
+    async def scenario():
+        began, loop = asyncio.Event(), asyncio.get_running_loop()
+        slow = Notebook()
+        slow.capture = lambda: lambda: loop.call_soon_threadsafe(began.set) and bytes(100_000)
+        limits = Limits(snapshot_bytes_per_second_made=100)
+        async with await Host.open(replace(ALONE, data_dir=tmp_path, limits=limits)) as host:
+            group = await host.open_group("g", slow, options=GroupOptions(request_seconds=60))
+            await group.propose(b"x")
+            snapshot = asyncio.create_task(group.snapshot())
+            await began.wait()
+            await asyncio.sleep(0.05)
+        with pytest.raises(HostError):
+            await snapshot
+
+    run(scenario())
+
+
+def test_a_start_that_fails_says_why_even_if_closing_takes_too_long(tmp_path):
+    tls = TlsFiles(*[tmp_path / "missing.pem"] * 3)
+
+    async def scenario():
+        options = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:9"}, tls=tls, close_seconds=1e-9)
+        with pytest.raises(OSError, match=r"missing\.pem"):
+            await Host.open(options)
+        await asyncio.gather(*(asyncio.all_tasks() - {asyncio.current_task()}))
+
+    asyncio.run(scenario())
+
+
+# -- `Host.close` waits for the threads that use snapshots, and calls that wait for one end with an error
+
+
+class Gate:
+    """Holds up the threads that call a method of DiskFiles for a path with `part` in it."""
+
+    def __init__(self, monkeypatch, method, part=""):
+        self.held, self.open = [], threading.Event()
+        inner = getattr(DiskFiles, method)
+
+        def gated(files, path, *arguments):
+            if part in path:
+                self.held.append(path)
+                assert self.open.wait(60)
+            return inner(files, path, *arguments)
+
+        monkeypatch.setattr(DiskFiles, method, gated)
+
+    async def check_holds(self, closing):
+        done, _ = await asyncio.wait([closing], timeout=0.3)
+        self.open.set()
+        await closing
+        assert not done
+
+
+@pytest.mark.slow
+def test_backups_whose_pieces_are_being_read_or_wait_for_a_thread(tmp_path, monkeypatch):
+    async def scenario():
+        host = await Host.open(replace(ALONE, data_dir=tmp_path))
+        group = await host.open_group("main", Notebook())
+        await group.propose(b"x")
+        backups = [group.backup() for _ in range(3)]  # there are two threads
+        for backup in backups:
+            await anext(backup)
+        gate = Gate(monkeypatch, "read")
+
+        async def take(backup):
+            with suppress(NotServedError):
+                async for _ in backup:
+                    pass
+
+        taking = [asyncio.create_task(take(backup)) for backup in backups]
+        await until(lambda: len(gate.held) == 2)
+        await gate.check_holds(asyncio.create_task(host.close()))
+        await asyncio.wait(taking)
+        assert [task.cancelled() or task.result() for task in taking] == [None] * 3
+
+    run(scenario())
+
+
+@pytest.mark.slow
+def test_a_snapshot_that_is_arriving(tmp_path, monkeypatch):
+    async def scenario():
+        first, second = free_addresses(2)
+        options = GroupOptions(catch_up_entries=0)
+        common = {"cluster": "c", "tick_seconds": TICK}
+        async with await Host.open(HostOptions(**common, node=1, founders={1: first})) as leader:
+            group = await leader.open_group("main", Notebook(), options=options)
+            await group.propose(b"x")
+            await group.snapshot()
+            await group.change(learners={2: second})
+            gate = Gate(monkeypatch, "write", "incoming-")
+            host = await Host.open(HostOptions(**common, node=2, join=[first], listen=second, data_dir=tmp_path))
+            await host.open_group("main", Notebook(), options=options)
+            await until(lambda: gate.held)
+            await gate.check_holds(asyncio.create_task(host.close()))
+
+    run(scenario())
+
+
+@pytest.mark.long
+def test_a_blocking_call_that_outlasts_its_host(tmp_path, monkeypatch):
+    host = BlockingHost(replace(ALONE, data_dir=tmp_path, close_seconds=0.01))
+    group = host.open_group("main", Notebook())
+    group.propose(b"x").result(60)
+    backup = group.backup()
+    next(backup)
+    gate = Gate(monkeypatch, "read")
+    with ThreadPoolExecutor(2) as threads:
+        taking = threads.submit(list, backup)
+        while not (gate.held or taking.done()):
+            time.sleep(TICK)
+        closing = threads.submit(host.close)
+        try:
+            assert isinstance(taking.exception(60), NotServedError)
+        finally:
+            gate.open.set()
+        assert isinstance(closing.exception(60), TimeoutError)

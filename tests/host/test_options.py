@@ -1,15 +1,23 @@
-"""Options: what cannot work is refused, with the way out."""
+"""Options: what cannot work is refused, with the way out, and everything else works."""
 
 from __future__ import annotations
 
+import asyncio
 import math
-from dataclasses import fields
-from typing import Any
+import re
+from dataclasses import fields, replace
+from fractions import Fraction
+from functools import partial
+from pathlib import Path
+from typing import Any, get_type_hints
 
 import pytest
+from virtual_hosts import Hosts, address, play
 
+from pyraft.host import Client, ClientLimits, Host, serve_clients
 from pyraft.host.net.limits import Limits
 from pyraft.host.options import GroupOptions, HostOptions
+from rafttest.training import Total, _free_address
 
 THREE = {1: "a:1", 2: "b:1", 3: "c:1"}
 
@@ -27,43 +35,62 @@ def test_where_others_reach_a_node(options: dict[str, Any], address: str) -> Non
     assert HostOptions(cluster="x", node=1, **options).own_address() == address
 
 
-@pytest.mark.parametrize(
-    ("options", "reason"),
-    [
-        pytest.param({"node": 0}, "node is 0; expected a number from 1", id="no id"),
-        pytest.param({"node": 2**63}, r"expected a number from 1 to 2\^63 - 1", id="an id too large"),
-        pytest.param({"cluster": ""}, "expected a name of 1 to 100", id="no name"),
-        pytest.param({"cluster": "a\nb"}, "printable", id="a name of two lines"),
-        pytest.param({"join": ["d:1"]}, "founds a cluster, or joins one", id="founder and joiner"),
-        pytest.param({"node": 4}, "node 4 is not among the founders .* use join", id="a founder who is none"),
-        pytest.param(
-            {"log": "paper"}, "log is 'paper'; expected one of sqlite, segments, rocksdb", id="no kind of log"
-        ),
-        pytest.param({"tick_seconds": 0}, "tick_seconds is 0", id="no time"),
-        pytest.param({"founders": {1: "a:1", 0: "b:1"}}, "founder 0: expected an id", id="a founder without an id"),
-        pytest.param({"founders": {1: "a:1", 2: "A:1"}}, "founders 1 and 2 have the same address a:1", id="two in one"),
-        pytest.param({"founders": {1: "a"}}, "expected an address host:port, got 'a'", id="an address that is none"),
-        pytest.param({"founders": {}}, "give founders, advertise or listen", id="nowhere"),
-        pytest.param({"founders": {}, "listen": "0.0.0.0:1"}, "that other nodes can reach", id="everywhere"),
-    ],
-)
-def test_what_no_host_can_be(options: dict[str, Any], reason: str) -> None:
+# -- what cannot work is refused, with the way out
+
+FOUNDER = partial(HostOptions, cluster="x", node=1, founders=THREE)
+JOINER = partial(HostOptions, cluster="x", node=1, join=["d:1"])
+LISTENING = partial(HostOptions, cluster="x", node=1, listen="a:1")
+
+
+def refused(make, name, value):
+    """Return a case whose error must begin with the name of the option and its value."""
+    return pytest.param(make, {name: value}, f"^{name} is {re.escape(str(value))}; expected", id=f"{name}={value}")
+
+
+REFUSED = [
+    pytest.param(FOUNDER, {"node": 0}, "node is 0; expected a number from 1", id="no id"),
+    pytest.param(FOUNDER, {"node": 2**63}, r"expected a number from 1 to 2\^63 - 1", id="an id too large"),
+    pytest.param(FOUNDER, {"cluster": ""}, "expected a name of 1 to 100", id="no name"),
+    pytest.param(FOUNDER, {"cluster": "a\nb"}, "printable", id="a name of two lines"),
+    pytest.param(LISTENING, {"cluster": "\u20ac" * 100}, "^cluster .*; expected", id="a name of too many bytes"),
+    pytest.param(FOUNDER, {"join": ["d:1"]}, "founds a cluster, or joins one", id="founder and joiner"),
+    pytest.param(FOUNDER, {"node": 4}, "node 4 is not among the founders .* use join", id="a founder who is none"),
+    pytest.param(FOUNDER, {"log": "paper"}, "log is 'paper'; expected one of sqlite, segments, rocksdb", id="no log"),
+    pytest.param(FOUNDER, {"founders": {1: "a:1", 0: "b:1"}}, "founder 0: expected an id", id="a founder without id"),
+    pytest.param(
+        FOUNDER, {"founders": {1: "a:1", 2: "A:1"}}, "founders 1 and 2 have the same address a:1", id="two in one"
+    ),
+    pytest.param(FOUNDER, {"founders": {1: "a"}}, "expected an address host:port, got 'a'", id="no port"),
+    pytest.param(FOUNDER, {"founders": {1: "0.0.0.0:1"}}, "that other nodes can reach", id="a founder everywhere"),
+    pytest.param(FOUNDER, {"founders": {}}, "give founders, advertise or listen", id="nowhere"),
+    pytest.param(FOUNDER, {"founders": {}, "listen": "0.0.0.0:1"}, "that other nodes can reach", id="everywhere"),
+    pytest.param(JOINER, {}, "no address for this node", id="a joiner nowhere"),
+    pytest.param(JOINER, {"listen": "0.0.0.0:1"}, "that other nodes can reach", id="a joiner everywhere"),
+    pytest.param(LISTENING, {"client_address": "a" * 301}, "^client_address .*; expected", id="an address too long"),
+    pytest.param(ClientLimits, {"requests": 0}, "requests is 0; expected at least 1", id="requests=0"),
+    pytest.param(GroupOptions, {"catch_up_entries": math.nan}, "catch_up_entries is nan", id="catch_up_entries=nan"),
+    refused(FOUNDER, "tick_seconds", 0),
+    refused(LISTENING, "tick_seconds", 5e-324),
+    *(refused(FOUNDER, "close_seconds", seconds) for seconds in (0, -1, math.nan, 1e300)),
+    *(refused(GroupOptions, "election_ticks", ticks) for ticks in (0, 1)),
+    *(refused(GroupOptions, "request_seconds", seconds) for seconds in (0, math.inf, math.nan)),
+    refused(GroupOptions, "max_reads", 0),
+    refused(GroupOptions, "batch_bytes", 0),
+    refused(GroupOptions, "max_client_sessions", 2**32),
+    refused(GroupOptions, "idle_ticks", -1),
+    refused(GroupOptions, "learner_margin", -1),
+    refused(Limits, "handshakes", 0),
+    refused(Limits, "ping_seconds", math.nan),
+    refused(Limits, "least_snapshot_bytes_per_second", 0),
+    refused(Limits, "snapshot_bytes_per_second_made", -1),
+    refused(partial(Client, ["a:1"]), "seconds", math.nan),
+]
+
+
+@pytest.mark.parametrize(("make", "options", "reason"), REFUSED)
+def test_a_value_that_cannot_work_is_refused(make, options, reason):
     with pytest.raises(ValueError, match=reason):
-        HostOptions(**{"cluster": "x", "node": 1, "founders": THREE, **options})
-
-
-@pytest.mark.parametrize(
-    "options",
-    [
-        *({"election_ticks": 0}, {"max_reads": 0}, {"batch_bytes": 0}, {"max_client_sessions": 2**32}),
-        *({"request_seconds": 0}, {"request_seconds": math.inf}, {"request_seconds": math.nan}, {"idle_ticks": -1}),
-    ],
-    ids=str,
-)
-def test_what_no_group_can_be(options: dict[str, Any]) -> None:
-    ((name, value),) = options.items()
-    with pytest.raises(ValueError, match=f"{name} is {value}; expected"):
-        GroupOptions(**options)
+        make(**options)
 
 
 @pytest.mark.parametrize("option", ["max_request_bytes", "batch_bytes"])
@@ -83,3 +110,131 @@ def test_an_entry_fits_into_a_message(option: str) -> None:
 def test_a_number_that_is_given_as_text_is_named(name):
     with pytest.raises(TypeError, match=f"^{name} is '1'; expected"):
         GroupOptions(**{name: "1"})
+
+
+# -- what Python lets a program pass in place of the declared types works in every build
+
+
+def test_numbers_and_flags_of_options_get_their_declared_types():
+    options = GroupOptions(
+        catch_up_bytes=4e6, slow_follower_bytes=math.inf, lease_reads=1, batch_seconds=Fraction(1, 8)
+    )
+    got = (options.catch_up_bytes, options.slow_follower_bytes, options.lease_reads, options.batch_seconds)
+    assert [(type(one), one) for one in got] == [(int, 4_000_000), (int, 2**62), (bool, True), (float, 0.125)]
+    assert Limits(queued_messages=0.5).queued_messages == 1
+
+
+def test_two_hosts_serve_with_such_options():
+    async def test():
+        limits = Limits(queued_messages=1e4, queued_bytes=math.inf, message_bytes=9e6, write_seconds=10)
+        options = GroupOptions(promise_lease=1, lease_reads=0, catch_up_entries=1e3, request_seconds=30)
+        founders = {1: _free_address(), 2: _free_address()}
+        given = {"cluster": "c", "founders": founders, "limits": limits, "tick_seconds": Fraction(1, 50)}
+        async with (
+            await Host.open(HostOptions(node=1, **given)) as one,
+            await Host.open(HostOptions(node=2, **given)) as two,
+        ):
+            groups = [await host.open_group("g", Total(), options=options) for host in (one, two)]
+            assert [await group.propose(b"abc", forward=1) for group in groups] == [b"3", b"6"]
+
+    asyncio.run(test())
+
+
+@pytest.mark.slow
+def test_data_dir_is_annotated_as_it_is_taken():
+    assert isinstance("data", get_type_hints(HostOptions)["data_dir"].__args__[0])
+    assert HostOptions(cluster="c", node=1, listen="a:1", data_dir="data").data_dir == Path("data")
+
+
+# -- every value that an option accepts works with every call, on three hosts and a client
+
+
+COUNTS = [-1, 0, 1, 2, 2**31, 2**32, 2**60 - 1, 2**64, math.inf]
+
+
+TIMES = [math.nan, -1.0, 0.0, 1e300, math.inf]  # none that is merely shorter than the network needs
+
+
+BASES = {
+    GroupOptions: GroupOptions(snapshot_entries=5, catch_up_entries=1, max_request_bytes=1000, batch_bytes=1000),
+    Limits: Limits(),
+    ClientLimits: ClientLimits(),
+}
+
+
+# Limits that the scenario exceeds below these values; the host then refuses what they forbid, and says so.
+LEAST = {"message_bytes": 2**16 + 1000, "snapshot_bytes": 1000, "connections": 4}
+
+
+def ends():
+    for kind, base in BASES.items():
+        for field in fields(kind):
+            accepted = []
+            least = LEAST.get(field.name) if kind is Limits else None
+            counts = [least, *(one for one in COUNTS if one > least)] if least else [*COUNTS[:4], 8 << 20, *COUNTS[4:]]
+            for value in {"int": counts, "float": TIMES, "bool": [True, 1]}.get(field.type, ()):
+                try:
+                    options = replace(base, **{field.name: value})
+                    if kind is GroupOptions:
+                        options.check_fit(Limits())
+                    accepted.append(options)
+                except (ValueError, TypeError):
+                    continue
+            for options in accepted[:1] + accepted[1:][-1:]:
+                yield pytest.param(options, id=f"{kind.__name__}.{field.name}={getattr(options, field.name)}")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("given", list(ends()))
+def test_the_ends_of_each_range_work(given):
+    chosen = BASES | {type(given): given}
+    options, limits, client_limits = chosen[GroupOptions], chosen[Limits], chosen[ClientLimits]
+    if type(given) is Limits:
+        client_limits = ClientLimits(network=limits)
+    data = b"xxxx"[: options.max_request_bytes]
+
+    async def use_as_client(hosts: Hosts):
+        leader = hosts.hosts[hosts.group(1).leader]
+        opening = serve_clients(
+            leader.groups["main"], f"10.0.0.{leader.node}:8000", query=bytes, limits=client_limits, system=leader.system
+        )
+        server = await hosts.on(leader.node, opening)
+        async with Client([server.address], limits=limits) as client:
+            assert await client.propose(data)
+            assert await client.read(data) == data
+        await hosts.on(leader.node, server.close())
+
+    async def scenario(hosts: Hosts):
+        for id in (1, 2):
+            await hosts.start(id, "main", options=options, limits=limits)
+        if options.election_ticks > 100:
+            hosts.group(1).driver.node.campaign()
+        assert await hosts.serves(1)
+        assert await hosts.serves(2)
+        for id in (1, 2) * 4:
+            await hosts.propose(id, data)
+        await hosts.on(1, hosts.group(1).register_client())
+        await hosts.on(1, use_as_client(hosts))
+        for id in (1, 2):
+            assert await hosts.on(id, hosts.group(id).snapshot())
+        assert await hosts.on(1, anext(hosts.group(1).backup()))
+        await hosts.start(3, "main", options=options, limits=limits)
+        await hosts.on(1, hosts.group(1).change(add={3: address(3)}))
+        await hosts.lead(3)
+        assert len(await hosts.read(3)) == 9
+        for id, host in hosts.hosts.items():
+            await hosts.on(id, host.close())
+
+    play(scenario, size=2)
+
+
+def test_a_small_limit_for_requests_leaves_room_for_those_of_the_host():
+    async def scenario(hosts):
+        await hosts.start_all("main", options=GroupOptions(max_request_bytes=1))
+        group = hosts.group(1)
+        assert await hosts.on(1, group.register_client())
+        assert (await hosts.on(1, group.change(remove=[3]))).voters == {1, 2}
+        with pytest.raises(ValueError, match="the limit is 1"):
+            await hosts.propose(1, b"xx")
+
+    play(scenario)

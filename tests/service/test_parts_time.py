@@ -1,13 +1,12 @@
-"""The logged time, expiry in slices, the limits of locks and jobs, and a holder whose machine is suspended."""
+"""The logged time, expiry in slices, and the limits of locks and jobs."""
 
 import asyncio
-import time
 from hashlib import blake2b
 from random import Random
 
 import pytest
 
-from pyraft.blocks import Held, Leases, keep_renewed, now
+from pyraft.blocks import Leases
 from pyraft.service import Service
 from pyraft.service.parts import state
 from pyraft.service.parts.errors import LocksFullError
@@ -177,15 +176,6 @@ def test_many_keys_expire_in_slices_and_locks_do_not_wait_for_them(monkeypatch):
     assert len(parts.scan("")[1]) == 45
 
 
-def test_a_step_sorts_in_only_a_slice_of_new_leases():
-    leases = Leases(at_once=10)
-    for number in range(25):
-        leases.grant(str(number), 100)
-    behind = [(leases.step(10), leases.is_behind())[1] for _ in range(4)]
-    assert behind == [False, True, True, False]
-    assert {leases.left(str(number)) for number in range(25)} == {70}
-
-
 def test_the_leader_does_not_pause_between_slices(monkeypatch):
     monkeypatch.setattr(state, "AT_ONCE", 2)
 
@@ -260,55 +250,3 @@ def test_the_digest_tells_locks_and_turns_apart():
         parts.enqueue(lock, 1000, True)
         take_turn(parts, job)
     assert len({parts.digest() for parts in states}) == 3
-
-
-# -- a suspend
-
-
-@pytest.fixture
-def suspend(monkeypatch):
-    """Return a function that suspends the machine for so many seconds."""
-    read, slept = time.clock_gettime, []
-    monkeypatch.setattr(time, "CLOCK_BOOTTIME", -1, raising=False)
-    monkeypatch.setattr(time, "clock_gettime", lambda one: read(time.CLOCK_MONOTONIC) + sum(slept) * (one == -1))
-    return slept.append
-
-
-def test_a_holder_counts_a_suspend(suspend):
-    suspend(5000)
-    held = Held("a", 1, now() + 1000)
-    suspend(500)
-    assert held.is_held
-    suspend(500)
-    assert not held.is_held
-
-
-@pytest.mark.slow
-def test_a_suspend_brings_the_renewal_forward_and_a_long_one_ends_it(suspend):
-    async def main():
-        held, answers = Held("a", 1, now() + 3000), asyncio.Queue()
-        asked = asyncio.Event()
-
-        async def renew():
-            asked.set()
-            return await answers.get()
-
-        renewal = asyncio.create_task(keep_renewed(held, renew, 3000, ()))
-        await asyncio.sleep(0)
-        suspend(2000)
-        await asked.wait()
-        suspend(2000)
-        await renewal
-        assert not held.is_held
-
-    asyncio.run(asyncio.wait_for(main(), 10))
-
-
-@pytest.mark.slow
-def test_virtual_time_knows_no_suspend(suspend):
-    async def main():
-        held = Held("a", 1, now() + 1)
-        suspend(1000)
-        assert held.is_held
-
-    run(main())

@@ -1,4 +1,4 @@
-"""A refusal changes no stored record; files that lose their names are noticed; a used directory is not a new one."""
+"""Data directories: a refusal changes nothing stored, lost files are noticed, and a used one is not taken for new."""
 
 from __future__ import annotations
 
@@ -235,6 +235,40 @@ def test_a_group_that_cannot_be_opened_keeps_its_snapshots(tmp_path: Path) -> No
         assert files(tmp_path / "snapshots") == before
 
     run(scenario())
+
+
+def overwrite(data):
+    for file in [data] if data.is_file() else data.iterdir():
+        file.write_bytes(b"U" * file.stat().st_size)
+
+
+def remove(data):
+    shutil.rmtree(data) if data.is_dir() else data.unlink()
+
+
+def change_type(data):
+    was_directory = data.is_dir()
+    remove(data)
+    data.write_text("x") if was_directory else data.mkdir()
+
+
+@pytest.mark.parametrize(
+    ("harm", "problem"), [(overwrite, "is damaged"), (change_type, "is damaged"), (remove, "is missing")]
+)
+def test_damage_is_no_failure_of_the_disk(tmp_path, log, harm, problem):
+    with closing(PLACES[log](tmp_path).open()):
+        pass
+    harm(tmp_path / DATA[log])
+    with pytest.raises(DataDirectoryError, match=problem) as caught:
+        PLACES[log](tmp_path).open()
+    assert not caught.value.is_disk_failure
+
+
+def test_a_log_in_use_is_locked_also_without_its_lock_file(tmp_path, log):
+    with closing(PLACES[log](tmp_path).open()):
+        (tmp_path / "raft.lock").unlink()
+        with pytest.raises(DataDirectoryError, match="is locked by"):
+            PLACES[log](tmp_path).open()
 
 
 # -- files that go while they are in use

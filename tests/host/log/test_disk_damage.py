@@ -1,4 +1,4 @@
-"""SqliteLog: a directory that is somebody else's, or not what was written, is refused; a torn write is not damage."""
+"""Logs in databases: a directory that is somebody else's, or not what was written, is refused; a torn write is not."""
 
 import shutil
 import sqlite3
@@ -10,7 +10,20 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from disk_setup import LOG, contents, entries, killed, open_log, reopened, scratch, snapshot, write_all, write_and_close
+from disk_setup import (
+    LOG,
+    PLACES,
+    contents,
+    entries,
+    group,
+    killed,
+    open_log,
+    reopened,
+    scratch,
+    snapshot,
+    write_all,
+    write_and_close,
+)
 
 from pyraft.host.log import sqlite
 from pyraft.host.log.directory import DataDirectoryError
@@ -376,3 +389,25 @@ def test_no_flipped_bit_changes_what_is_read(
         refused += found is None
         shutil.rmtree(directory)
     assert refused > 30
+
+
+# -- what RocksDB cannot read is an error, and not the end of what there is
+
+
+def test_groups_behind_a_damaged_block_are_not_forgotten(tmp_path: Path) -> None:
+    """A group that was destroyed has nothing but its record: no other one would miss it."""
+    pytest.importorskip("rocksdict", reason="the extra rocksdb is not installed")
+    place = PLACES["rocksdb"](tmp_path / "node")
+    ids = range(1, 301)
+    with closing(place.open()) as log:
+        log.commit([group(id) for id in ids])
+        log.commit([GroupRecord(id, f"group {id}", 7, is_destroyed=True) for id in ids])
+    with closing(place.open()) as log:  # brings all of it into a table
+        assert len(log.groups) == len(ids)
+    tables = (tmp_path / "node" / "raft.rocksdb").glob("*.sst")
+    table = max(tables, key=lambda path: path.stat().st_size)
+    data = bytearray(table.read_bytes())
+    data[data.index(b"group 200")] ^= 1
+    table.write_bytes(data)
+    with pytest.raises(DataDirectoryError, match=r"is damaged: Corruption"):
+        place.open()

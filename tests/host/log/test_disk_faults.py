@@ -3,7 +3,9 @@
 `faulty_disk.c`, preloaded into real processes, makes their system calls fail.
 """
 
+import errno
 import re
+import sqlite3
 import subprocess
 import sys
 import tempfile
@@ -14,9 +16,12 @@ from pathlib import Path
 
 import pytest
 from faulty_disk import HERE, FaultyDisk, compile_library
+from real_hosts import free_addresses
 
 from pyraft.host.log import sqlite
-from pyraft.host.log.directory import DataDirectory, DataDirectoryError
+from pyraft.host.log.directory import DATA, DataDirectory, DataDirectoryError
+from pyraft.host.log.interface import NodesRecord
+from pyraft.host.log.kinds import find_kind
 
 MEMORY = Path("/dev/shm")
 
@@ -205,3 +210,59 @@ def test_the_loop_goes_on_while_a_sync_hangs(faults: FaultyDisk, servers: list[S
     assert time.monotonic() - began >= 1
     turns = server.write(0)
     assert int(turns.removeprefix("turns ")) >= 10
+
+
+# -- a full disk gives one error, and one exit code of raftexample, with every kind of log
+
+
+@pytest.fixture(params=list(DATA))
+def log(request):
+    if request.param == "rocksdb":
+        pytest.importorskip("rocksdict")
+    return request.param
+
+
+def open_log(log, directory):
+    return closing(find_kind(log).open(directory, cluster="c", cluster_id="f" * 32, node=1))
+
+
+@pytest.mark.long
+def test_a_start_without_space_ends_with_the_code_for_disks(tmp_path, log):
+    peer, client = free_addresses(2)
+    program = (
+        "import resource, runpy; resource.setrlimit(resource.RLIMIT_FSIZE, (600, 600)); "
+        "runpy.run_module('examples.raftexample', run_name='__main__')"
+    )
+    arguments = ["--id", "1", "--cluster", f"http://{peer}", "--port", client.rpartition(":")[2]]
+    command = [sys.executable, "-B", "-c", program, *arguments, "--log", log, "--data-dir", tmp_path]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode == 74, done.stderr
+
+
+@pytest.mark.parametrize(
+    "text", ["No space left on device (os error 28)", "IO error: While appending to file: a: No space left on device"]
+)
+def test_rocksdb_on_a_full_disk_is_a_failure_of_the_disk(tmp_path, monkeypatch, text):
+    rocksdb = pytest.importorskip("pyraft.host.log.rocksdb")
+
+    def fail(*_, **__):
+        raise Exception(text)  # as rocksdict does
+
+    monkeypatch.setattr(rocksdb, "Rdict", fail)
+    with pytest.raises(DataDirectoryError) as caught:
+        open_log("rocksdb", tmp_path)
+    assert caught.value.is_disk_failure
+
+
+def test_a_commit_on_a_full_disk_raises_the_error_of_the_system(tmp_path, monkeypatch):
+    connect = sqlite3.connect
+
+    def connect_to_a_small_disk(*arguments, **more):
+        connection = connect(*arguments, **more)
+        connection.execute("PRAGMA max_page_count=50")
+        return connection
+
+    monkeypatch.setattr(sqlite3, "connect", connect_to_a_small_disk)
+    with open_log("sqlite", tmp_path) as store, pytest.raises(OSError, match="SQLITE_FULL") as caught:
+        store.commit([NodesRecord("x" * 2**22)])
+    assert caught.value.errno == errno.ENOSPC

@@ -70,3 +70,12 @@ def test_a_directory_of_format_1_is_refused(tmp_path: Path) -> None:
         open_log(directory)
     assert refused.value.problem == "has format 1; this version reads 2"
     assert "raftexample convert" in refused.value.way_out
+
+
+def test_a_rocksdb_log_of_another_format_is_refused_by_name(tmp_path: Path) -> None:
+    rocksdb = pytest.importorskip("pyraft.host.log.rocksdb")
+    names = {"cluster": "c", "cluster_id": "one", "node": 1}
+    with closing(rocksdb.open_rocksdb(tmp_path, **names)) as store:
+        store._database.put(b"v", b"9")
+    with pytest.raises(DataDirectoryError, match="has format b'9'"):
+        rocksdb.open_rocksdb(tmp_path, **names)

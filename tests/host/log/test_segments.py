@@ -481,6 +481,20 @@ def test_a_log_of_another_kind_is_refused_with_the_way_out(tmp_path: Path) -> No
         SqlitePlace(tmp_path).open()
 
 
+@pytest.mark.parametrize(
+    ("count", "entries"),
+    [
+        pytest.param(2, b"\0\0\0\0\1x", id="an entry is missing"),
+        pytest.param(1, b"\0\0\0\0\2x", id="an entry is cut short"),
+        pytest.param(1, b"\0\0\0\0\1xy", id="bytes are left"),
+        pytest.param(1, b"\x09\0\0\0\1x", id="an unknown type"),
+    ],
+)
+def test_entries_that_do_not_fill_their_record_are_damage(tmp_path, count, entries):
+    with pytest.raises(DataDirectoryError, match="is damaged"):
+        frames.decode_entries(frames.ENTRIES_HEAD.pack(1, 1, count, 0) + entries, tmp_path)
+
+
 # -- the format
 
 

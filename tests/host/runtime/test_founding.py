@@ -1,4 +1,4 @@
-"""Emptied founders found no second cluster beside one that has an id of its own."""
+"""Founders and joiners: emptied founders found no second cluster, and a joiner asks until a group has added it."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from real_hosts import cluster, run, until
-from virtual_hosts import Hosts, play
+from virtual_hosts import Hosts, address, play
 
 from pyraft.host import MemoryLog, NotServedError
 from pyraft.host.backup import restore, save
@@ -100,3 +100,44 @@ def test_a_node_of_the_old_cluster_does_not_stop_the_restored_one() -> None:
         assert await hosts.propose(1) == b"1"
 
     play(scenario)
+
+
+# -- joiners
+
+
+def test_a_search_for_members_that_have_moved_lets_no_joiner_in():
+    async def scenario(hosts):
+        hosts.founders[3] = address(4)  # it is lost, and the joiner has its address
+        await hosts.start(1)
+        await hosts.start(2)
+        joiner = await hosts.start(4)
+        await asyncio.sleep(20)
+        assert not joiner.cluster_id
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_joiner_that_was_let_in_asks_until_a_group_has_added_it(restarts):
+    async def scenario(hosts):
+        member = await hosts.start(1, "main")
+        joiner = await hosts.start(2, "main")
+        asked = []
+        member.add_node(2, address(2))
+        member.watch_joiners(lambda node, _: asked.append(node))
+        await hosts.until(lambda: joiner.cluster_id)
+        await asyncio.sleep(12)
+        assert not asked
+        hosts.kill(1)
+        if restarts:
+            hosts.kill(2)
+            await hosts.start(2, "main")
+        (await hosts.start(1, "main")).watch_joiners(lambda node, _: asked.append(node))
+        await hosts.until(lambda: asked)
+        await hosts.on(1, hosts.group(1).change(add={2: address(2)}))
+        asked.clear()
+        await asyncio.sleep(12)
+        assert not asked
+        assert await hosts.serves(2)
+
+    play(scenario, 1)

@@ -1,49 +1,14 @@
-"""A joiner that waits, and a repair that waits, each have an end."""
+"""A member that has lost its state gets it from another member, or its wait has an end."""
 
 import asyncio
+from typing import Any
 
 import pytest
-from virtual_hosts import address, play
+from virtual_hosts import Hosts, play
 
-from pyraft.host import GroupBusyError, GroupError, RemovedError
-
-
-def test_a_search_for_members_that_have_moved_lets_no_joiner_in():
-    async def scenario(hosts):
-        hosts.founders[3] = address(4)  # it is lost, and the joiner has its address
-        await hosts.start(1)
-        await hosts.start(2)
-        joiner = await hosts.start(4)
-        await asyncio.sleep(20)
-        assert not joiner.cluster_id
-
-    play(scenario)
-
-
-@pytest.mark.parametrize("restarts", [False, True])
-def test_a_joiner_that_was_let_in_asks_until_a_group_has_added_it(restarts):
-    async def scenario(hosts):
-        member = await hosts.start(1, "main")
-        joiner = await hosts.start(2, "main")
-        asked = []
-        member.add_node(2, address(2))
-        member.watch_joiners(lambda node, _: asked.append(node))
-        await hosts.until(lambda: joiner.cluster_id)
-        await asyncio.sleep(12)
-        assert not asked
-        hosts.kill(1)
-        if restarts:
-            hosts.kill(2)
-            await hosts.start(2, "main")
-        (await hosts.start(1, "main")).watch_joiners(lambda node, _: asked.append(node))
-        await hosts.until(lambda: asked)
-        await hosts.on(1, hosts.group(1).change(add={2: address(2)}))
-        asked.clear()
-        await asyncio.sleep(12)
-        assert not asked
-        assert await hosts.serves(2)
-
-    play(scenario, 1)
+from pyraft.host import GroupBusyError, GroupError, GroupOptions, RemovedError
+from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotStore
+from raftpb.enums import MSG_APP, MSG_HEARTBEAT
 
 
 async def lose_state(hosts):
@@ -100,3 +65,35 @@ def test_a_repair_that_waits_says_why_once_and_can_be_ended(call, caplog):
                 await hosts.open_group(3, "main")
 
     play(scenario)
+
+
+@pytest.mark.parametrize("options", [GroupOptions(), GroupOptions(lease_reads=True)], ids=["plain", "leases"])
+def test_one_of_two_gets_its_state_from_the_other_that_has_not_heard_of_the_last_commit(
+    options: GroupOptions, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(hosts: Hosts) -> None:
+        await hosts.start_all("main", options=options)
+        await hosts.lead(1)
+        await hosts.propose(1, b"first")
+        leader, known = hosts.hosts[1], hosts.group(1).status().applied
+        send = leader.send
+
+        def keep_the_commit(group: int, message: Any) -> None:
+            if message.type not in (MSG_APP, MSG_HEARTBEAT) or message.commit <= known:
+                send(group, message)
+
+        leader.send = keep_the_commit  # type: ignore[method-assign]
+        await hosts.propose(1, b"second")
+        await hosts.on(1, hosts.group(1).snapshot())
+        hosts.kill(1)
+        assert hosts.notebooks[2, "main"].lines == [b"first"]
+
+        def damaged_once(*_: object) -> None:
+            monkeypatch.undo()
+            raise SnapshotDamagedError("a block does not match its checksum")
+
+        monkeypatch.setattr(SnapshotStore, "open", damaged_once)
+        await asyncio.wait_for(hosts.start(1, "main", options=options), 30)
+        assert await hosts.propose(1, b"third") == b"3"
+
+    play(scenario, size=2)

@@ -12,8 +12,8 @@ import pytest
 from real_hosts import QUICK, TICK, Cluster, cluster, run, until
 from virtual_hosts import Hosts, play
 
-from pyraft.host import GroupOptions
-from pyraft.host.runtime.rest import ASK, RESTS, WAKE
+from pyraft.host import GroupOptions, NotLeaderError
+from pyraft.host.runtime.rest import ASK, BEAT, RESTS, WAKE
 
 SOON = replace(QUICK, idle_ticks=5)
 
@@ -222,3 +222,67 @@ def test_only_who_has_everything_rests(tmp_path: Path) -> None:
             await until(lambda: is_taken(leader, number, term, follower.status().applied))
 
     run(scenario())
+
+
+# -- a leader closes a group that rests
+
+
+async def bring_two_groups_to_rest(hosts: Hosts) -> None:
+    await hosts.start_all("main", "other")
+    for name in ("main", "other"):
+        await hosts.lead(1, name)
+    await hosts.until(lambda: rests_everywhere(hosts, "main") and rests_everywhere(hosts, "other"))
+
+
+def rests_everywhere(hosts: Hosts, name: str) -> bool:
+    return all(host.groups[name].status().is_resting for host in hosts.hosts.values())
+
+
+def lose_wakes(hosts: Hosts, id: int, seconds: float, *, is_old: bool = False) -> None:
+    transport, end = hosts.hosts[id]._transport, hosts.loop.time() + seconds
+    send = transport.send_note
+
+    def lossy(id: int, kind: int, data: bytes) -> None:
+        if kind != WAKE or hosts.loop.time() > end:
+            send(id, kind, b"" if is_old and kind == BEAT else data)
+
+    transport.send_note = lossy  # type: ignore[method-assign]
+
+
+@pytest.mark.parametrize("seconds", [0.05, 3.0], ids=["one note", "the answers to lists too"])
+def test_followers_at_rest_elect_though_they_are_not_told_that_the_leader_has_closed(seconds: float) -> None:
+    async def scenario(hosts: Hosts) -> None:
+        await bring_two_groups_to_rest(hosts)
+        lose_wakes(hosts, 1, seconds)
+        await hosts.on(1, hosts.hosts[1].close_group("main"))
+        await hosts.until(lambda: hosts.group(2).leader in (2, 3))
+        assert rests_everywhere(hosts, "other")
+
+    play(scenario)
+
+
+def test_followers_at_rest_elect_when_a_follower_and_the_leader_close_within_a_tick() -> None:
+    async def scenario(hosts: Hosts) -> None:
+        await bring_two_groups_to_rest(hosts)
+        await hosts.on(2, hosts.hosts[2].close_group("main"))
+        await asyncio.sleep(0.002)
+        await hosts.on(1, hosts.hosts[1].close_group("main"))
+        await hosts.until(lambda: hosts.group(3).leader in (3, 4, 5))
+
+    play(scenario, size=5)
+
+
+def test_a_client_that_is_sent_to_the_leader_wakes_the_group() -> None:
+    """Beats of an earlier release have no checksum."""
+
+    async def scenario(hosts: Hosts) -> None:
+        await bring_two_groups_to_rest(hosts)
+        lose_wakes(hosts, 1, 1000, is_old=True)
+        await hosts.on(1, hosts.hosts[1].close_group("main"))
+        await asyncio.sleep(3)
+        assert hosts.group(2).status().is_resting
+        with pytest.raises(NotLeaderError):
+            await hosts.on(2, hosts.group(2).propose(b"x", forward=False))
+        await hosts.until(lambda: hosts.group(2).leader in (2, 3))
+
+    play(scenario)

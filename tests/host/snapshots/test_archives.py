@@ -1,4 +1,4 @@
-"""Archives and segments whose checksums are right, but whose contents are not: typed errors, and little memory."""
+"""Archives whose checksums are right, but whose contents are not: typed errors, and little memory."""
 
 from __future__ import annotations
 
@@ -8,8 +8,6 @@ import tarfile
 import fuzz_parsers
 import pytest
 
-from pyraft.host import DataDirectoryError
-from pyraft.host.log.segments import frames
 from pyraft.host.snapshots.archive import Archive, ArchiveError
 
 
@@ -56,20 +54,6 @@ def test_an_archive_that_tar_has_packed_again_is_read(samples):
             new.addfile(info, old.extractfile(info))
     again.seek(0)
     assert list(Archive(again).blocks()) == list(Archive(io.BytesIO(archive)).blocks())
-
-
-@pytest.mark.parametrize(
-    ("count", "entries"),
-    [
-        pytest.param(2, b"\0\0\0\0\1x", id="an entry is missing"),
-        pytest.param(1, b"\0\0\0\0\2x", id="an entry is cut short"),
-        pytest.param(1, b"\0\0\0\0\1xy", id="bytes are left"),
-        pytest.param(1, b"\x09\0\0\0\1x", id="an unknown type"),
-    ],
-)
-def test_entries_that_do_not_fill_their_record_are_damage(tmp_path, count, entries):
-    with pytest.raises(DataDirectoryError, match="is damaged"):
-        frames.decode_entries(frames.ENTRIES_HEAD.pack(1, 1, count, 0) + entries, tmp_path)
 
 
 @pytest.mark.slow

@@ -1,0 +1,12 @@
+"""Leases: a step does a bounded amount of work."""
+
+from pyraft.blocks import Leases
+
+
+def test_a_step_sorts_in_only_a_slice_of_new_leases():
+    leases = Leases(at_once=10)
+    for number in range(25):
+        leases.grant(str(number), 100)
+    behind = [(leases.step(10), leases.is_behind())[1] for _ in range(4)]
+    assert behind == [False, True, True, False]
+    assert {leases.left(str(number)) for number in range(25)} == {70}

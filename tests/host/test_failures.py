@@ -1,0 +1,285 @@
+"""A host that fails stops all its groups, ends their calls, and says why."""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from host_cluster import Events, Notebook
+from real_hosts import TICK, cluster, run, until
+
+from examples.large_state import Words
+from pyraft.host import (
+    DataDirectoryError,
+    GroupError,
+    Host,
+    HostOptions,
+    LogError,
+    MemoryLog,
+    NotServedError,
+    Request,
+    cluster_id,
+)
+from pyraft.host.log.interface import Admission, GroupRecord, Record
+from pyraft.host.log.offline import describe
+from pyraft.processes import free_ports
+from rafttest.host_sim import Ledger
+
+ALONE = HostOptions(cluster="c", node=1, listen="127.0.0.1:0", founders={1: "127.0.0.1:1"}, tick_seconds=TICK)
+
+
+@pytest.mark.slow
+def test_after_a_failure_calls_end() -> None:
+    """Also for those who were waiting already: in a thread of their own, nobody else could close the host."""
+
+    class Explosive(Notebook):
+        def apply(self, requests: Sequence[Request]) -> list[bytes]:
+            raise ZeroDivisionError
+
+    async def scenario() -> None:
+        host = await Host.open(ALONE)
+        events = Events()
+        group = await host.open_group("main", Notebook(), listener=events)
+        await group.propose(b"x")
+        other = await host.open_group("other", Explosive())
+        waiting = asyncio.create_task(other.propose(b"x"))
+        assert isinstance(await host.failure, ZeroDivisionError)
+        with pytest.raises(NotServedError, match="has failed"):
+            await waiting
+        for _ in range(2):
+            for call in (group.propose(b"x"), group.read(), group.change(remove=[1]), group.snapshot()):
+                with pytest.raises(NotServedError, match="has failed"):
+                    await call
+            with pytest.raises(GroupError, match="has failed"):
+                await host.open_group("third", Notebook())
+            await host.close()
+        assert [event for event, *_ in events.heard[-2:]] == ["leader_stopped", "closed"]
+
+    run(scenario())
+
+
+@pytest.mark.slow
+def test_an_exception_nobody_expected_is_the_end_of_all_groups(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with cluster(tmp_path, "red", "blue") as nodes:
+            failed = nodes.hosts[1]
+            for group in failed.groups.values():
+                await group.read()
+
+            def explode(requests: Sequence[Request]) -> list[bytes]:
+                raise ZeroDivisionError
+
+            nodes.notebooks[1, "red"].apply = explode  # type: ignore[method-assign]
+            waiting = [asyncio.create_task(group.propose(b"x")) for group in failed.groups.values()]
+            assert isinstance(await failed.failure, ZeroDivisionError)
+            terms = [group.term for group in failed.groups.values()]
+            with pytest.raises(NotServedError, match="has failed"):
+                await waiting[0]
+            await until(lambda: nodes.group(2, "red").leader in (2, 3))
+            await nodes.group(2, "red").propose(b"y")
+            assert [group.term for group in failed.groups.values()] == terms
+            await failed.close()
+
+    run(scenario())
+
+
+def test_a_listener_may_stop_the_host():
+    async def scenario():
+        class Stopping(Events):
+            def leader_started(self, term):
+                super().leader_started(term)
+                host.fail(OSError("no"))
+
+        async with await Host.open(ALONE) as host:
+            with suppress(GroupError):
+                await host.open_group("main", Notebook(), listener=(events := Stopping()))
+            await host.failure
+        assert [event for event, *_ in events.heard[-3:]] == ["leader_started", "leader_stopped", "closed"]
+
+    run(scenario())
+
+
+# -- a log that fails ends its host, whoever asked for the write
+
+
+class Failing(MemoryLog):
+    """Takes everything but records of one kind."""
+
+    def __init__(self, kind: type[Record], cluster: str) -> None:
+        super().__init__(cluster="c", cluster_id=cluster, node=2)
+        self.kind = kind
+
+    def commit(self, records: Sequence[Record]) -> None:
+        if any(isinstance(record, self.kind) for record in records):
+            raise OSError("no space")
+        super().commit(records)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", [GroupRecord, Admission], ids=["when a group is opened", "when it is let in"])
+def test_a_host_ends_with_its_log(kind: type[Record]) -> None:
+    async def scenario() -> None:
+        places = {id: f"127.0.0.1:{port}" for id, port in enumerate(free_ports(2), 1)}
+        first = {1: places[1]}
+        async with await Host.open(HostOptions(cluster="c", node=1, founders=first)) as member:
+            group = await member.open_group("ledger", Ledger().make_machine())
+            is_joining = kind is Admission
+            store = Failing(kind, "" if is_joining else cluster_id("c", {2: places[2]}))
+            options = HostOptions(
+                cluster="c",
+                node=2,
+                advertise=places[2],
+                founders={} if is_joining else {2: places[2]},
+                join=[places[1]] if is_joining else [],
+            )
+            host = await Host.open(options, store=store)
+            if is_joining:
+                await group.change(learners={2: places[2]}, wait=False)
+            else:
+                with pytest.raises(LogError, match="no space"):
+                    await host.open_group("other", Ledger().make_machine())
+            async with asyncio.timeout(10):
+                assert "no space" in str(await host.failure)
+            with suppress(LogError):
+                await host.close()
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.slow
+def test_a_host_ends_with_an_error_after_a_write(caplog: pytest.LogCaptureFixture) -> None:
+    """The write is durable, but its node has not heard of it: the group would wait for ever."""
+
+    async def scenario() -> None:
+        mistake = ValueError("a mistake")
+
+        def fail(*_: object) -> None:
+            raise mistake
+
+        asyncio.get_running_loop().set_exception_handler(lambda *_: None)
+        founders = {1: f"127.0.0.1:{free_ports(1)[0]}"}
+        async with await Host.open(HostOptions(cluster="c", node=1, founders=founders)) as host:
+            group = await host.open_group("ledger", Ledger().make_machine())
+            await group.read()
+            host._log.submit((GroupRecord(7, "another", 0),), fail)
+            async with asyncio.timeout(10):
+                assert await host.failure is mistake
+            assert "this node has stopped; end the process and start it again: ValueError: a mistake" in caplog.text
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.slow
+def test_a_disk_that_fails_at_the_end_is_reported_after_everybody_was_told() -> None:
+    class Log(MemoryLog):
+        is_broken = False
+
+        def commit(self, records: Sequence[Record]) -> None:
+            if self.is_broken:
+                raise OSError("no space left")
+            super().commit(records)
+
+    async def scenario() -> None:
+        log = Log(cluster="c", cluster_id="one", node=1)
+        options = replace(ALONE, founders={1: "127.0.0.1:1", 2: "127.0.0.1:2"})
+        host = await Host.open(options, store=log)
+        group = await host.open_group("main", Notebook(), founders=[1])
+        events = Events()
+        without_quorum = await host.open_group("other", Notebook(), listener=events)
+        waiting = asyncio.create_task(without_quorum.propose(b"x"))
+        await group.propose(b"x")
+        log.is_broken = True
+        with pytest.raises(LogError, match="no space left"):
+            await host.close()
+        with pytest.raises(NotServedError, match="shutting down"):
+            await waiting
+        assert events.heard[-1] == ("closed",)
+
+    run(scenario())
+
+
+# -- to stop waiting for `Host.failure` is no failure, and does not hide a later one
+
+
+def options(directory):
+    return HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:1"}, listen="127.0.0.1:0", data_dir=directory)
+
+
+@pytest.mark.slow
+def test_a_server_that_is_cancelled_closes_in_good_order(tmp_path):
+    async def serve():
+        async with await Host.open(options(tmp_path)) as host:
+            await (await host.open_group("words", Words())).propose(b"word")
+            asyncio.get_running_loop().call_soon(asyncio.current_task().cancel)
+            raise await host.failure
+
+    with pytest.raises(asyncio.CancelledError):
+        asyncio.run(serve())
+    (group,) = describe(tmp_path).groups
+    assert group.commit == group.last
+
+
+def test_a_failure_after_a_wait_with_a_timeout_stops_the_host(tmp_path):
+    async def main():
+        async with await Host.open(options(tmp_path)) as host:
+            group = await host.open_group("words", Words())
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(host.failure, 0.001)
+            error = OSError("the disk")
+            host.fail(error)
+            assert await host.failure is error
+            assert group.closed
+
+    asyncio.run(main())
+
+
+# -- a bug is logged with its traceback, and what an operator has to mend with its reason only
+
+
+@pytest.mark.parametrize(
+    ("error", "has_traceback"),
+    [
+        (DataDirectoryError(Path("state"), "is damaged", "Put the original back."), False),
+        (OSError("no space left"), False),
+        (KeyError("a bug"), True),
+    ],
+)
+def test_only_a_bug_has_a_traceback(error, has_traceback, caplog):
+    async def scenario():
+        options = HostOptions(cluster="c", node=1, founders={1: f"127.0.0.1:{free_ports(1)[0]}"})
+        async with await Host.open(options) as host:
+            host.fail(error)
+            assert await host.failure is error
+
+    asyncio.run(scenario())
+    [stop] = [record for record in caplog.records if "this node has stopped" in record.getMessage()]
+    assert str(error) in stop.getMessage()
+    assert (stop.exc_info is not None) == has_traceback
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        DataDirectoryError(Path("state"), "was deleted", "Put the original back."),
+        Exception("IO error: While appending to file: 000004.log: No space left on device"),
+    ],
+)
+def test_a_state_that_is_gone_or_full_is_not_blamed_on_apply(error, caplog):
+    class Deleted(Notebook):
+        def apply(self, requests):
+            raise error
+
+    async def scenario():
+        options = HostOptions(cluster="c", node=1, founders={1: f"127.0.0.1:{free_ports(1)[0]}"}, tick_seconds=0.01)
+        async with await Host.open(options) as host:
+            group = await host.open_group("main", Deleted())
+            while not host.failure.done():
+                with pytest.raises(NotServedError):
+                    await group.propose(b"x")
+
+    asyncio.run(scenario())
+    assert str(error) in caplog.text
+    assert "correct `apply`" not in caplog.text
+    assert "Traceback" not in caplog.text
