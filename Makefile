@@ -108,7 +108,7 @@ interpreters:  ## all tests on the oldest and the newest Python that is installe
 	@.ci/interpreters
 
 bench: $(VENV)/.ready  ## compare the speed with other libraries, in under an hour; the machine must be idle
-	@$(PY) -m benchmarks; code=$$?; for part in cluster_load versus; do $(PY) -m benchmarks.$$part || code=1; done; exit $$code
+	@$(PY) -m benchmarks; code=$$?; $(PY) -m benchmarks.versus || code=1; exit $$code
 
 chaos: $(VENV)/.runs  ## a real cluster under faults of all kinds for 10 minutes, and a picture of it: make chaos MINUTES=3
 	@$(PY) -m examples.raftexample.chaos --minutes $(MINUTES) --picture build/chaos.svg

@@ -347,7 +347,7 @@ async def run_transactions(options: argparse.Namespace) -> None:
 
 async def run_pysyncobj(options: argparse.Namespace) -> None:
     """Be a node; the first leader measures."""
-    from benchmarks.cluster_load.nodes.pysyncobj_node import Store
+    from benchmarks.peers.pysyncobj_store import Store
 
     own, loop = options.addresses[options.node - 1], asyncio.get_running_loop()
     store = Store(own, [one for one in options.addresses if one != own], options.directory / f"journal-{options.node}")

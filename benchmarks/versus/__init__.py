@@ -1,1 +1,8 @@
-"""Three durable nodes beside etcd, dragonboat and hashicorp/raft: `python -m benchmarks.versus --help`."""
+"""The benchmark of clusters: `python -m benchmarks.versus --help`, and `python -m benchmarks.versus.many_groups`.
+
+rows        the loads that are compared, and their targets
+sides       for each system its nodes (`ours`, `etcd`) and its clients
+cluster     three processes; `nodes` has the programs that ours run
+measuring   puts loads on a cluster; `profile` samples our nodes meanwhile
+results     the samples of a run and their table; `chart` draws them
+"""

@@ -3,97 +3,30 @@
 from __future__ import annotations
 
 import argparse
+import resource
 import sys
-import tempfile
-import time
-from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
-from itertools import groupby
 from pathlib import Path
-from typing import Final, cast
+from typing import Final
 
 from rich.console import Console
 
-from benchmarks.builds import HERE, NotBuiltError
-from benchmarks.cluster_load.__main__ import allow_files, progress
-from benchmarks.cluster_load.report import terminal_table
-from benchmarks.cluster_load.systems import SYSTEMS
-from benchmarks.cluster_load.systems.base import Cluster, ClusterError, Nodes, Place
-from benchmarks.cluster_load.systems.raftexample import Raftexample
-from benchmarks.cluster_load.usage import of_process
+from benchmarks.builds import HERE, ROOT, NotBuiltError
 from benchmarks.results import where
+from benchmarks.versus.cluster import ClusterError
+from benchmarks.versus.measuring import TAIL_TIMES, by_cluster, measure
+from benchmarks.versus.ours import build_of
+from benchmarks.versus.profile import profile, show_profile
 from benchmarks.versus.results import COLUMNS, LEGEND, Result, Run, Sample
-from benchmarks.versus.rows import FAILOVER, ROWS, TAIL, Load, Row
-from benchmarks.versus.sides import Answer, Job, Side, client_address, sides
+from benchmarks.versus.rows import BEFORE, ROWS, Load, Row, rows_beside_before
+from benchmarks.versus.sides import Side, our_sides, peers
+from benchmarks.versus.terminal import progress, terminal_table
 
 RESULTS: Final = HERE / "results" / "versus.json"
-_WARM_UP_SECONDS: Final = 0.7
-_TAIL_TIMES: Final = 6
-"""A p99.9 is measured so many times as long as a rate."""
-_FILLING_CLIENTS: Final = 256
-
-
-def by_cluster(loads: Sequence[Load]) -> list[list[Load]]:
-    """Return the loads of one side in lists that can share a cluster: with the same keys, and a failover last."""
-    ordered = sorted(loads, key=lambda load: (load.keys, load.kind == FAILOVER))
-    return [list(same) for _, same in groupby(ordered, key=lambda load: load.keys)]
-
-
-def measure(side: Side, loads: Sequence[Load], seconds: float, step: Callable[[str], None]) -> dict[Load, Sample]:
-    """Start a cluster, write its keys, and put each load on its leader. Raises ClusterError, OSError."""
-    samples = {}
-    with tempfile.TemporaryDirectory(prefix="versus-") as folder, Cluster(side.nodes, Path(folder)) as cluster:
-        if (first := loads[0]).keys:
-            fill = Job("fill", _FILLING_CLIENTS, first.value_bytes, 0, 0, first.keys)
-            _answer(side, first, cluster.places[cluster.leader()], fill)
-        for load in loads:
-            step(f"{load.side}: {load.label}")
-            length = seconds * _TAIL_TIMES if load.kind == TAIL else seconds
-            job = Job(load.kind, load.clients, load.value_bytes, min(seconds, _WARM_UP_SECONDS), length, load.keys)
-            samples[load] = (_failover if load.kind == FAILOVER else _steady)(side, cluster, load, job)
-    return samples
-
-
-def _steady(side: Side, cluster: Cluster[Nodes], load: Load, job: Job) -> Sample:
-    def used() -> float:
-        return sum(of_process(cluster.process(id))[0] for id in cluster.places)
-
-    def snapshot_halfway(place: Place) -> None:
-        if load.kind == TAIL and side.make_snapshot:
-            time.sleep(job.warm_up_seconds + job.seconds / 2)
-            side.make_snapshot(place)
-
-    leader = cluster.places[cluster.leader()]
-    made, before = side.snapshots(leader) if side.snapshots else 0, used()
-    with ThreadPoolExecutor(len(cluster.places)) as threads:
-        asked = threads.map(snapshot_halfway, cluster.places.values())
-        answer = _answer(side, load, leader, job)
-        list(asked)  # raises what they have raised
-    if cluster.leader() != leader.id:
-        raise ClusterError(f"{load.side}: another node was elected meanwhile")
-    return Sample(
-        answer["ms" if load.is_time else "a_second"],
-        1e6 * (used() - before) / max(1, answer["requests"]),
-        answer.get("longest_ms"),
-        side.snapshots(leader) - made if side.snapshots else None,
-    )
-
-
-def _failover(side: Side, cluster: Cluster[Nodes], load: Load, job: Job) -> Sample:
-    """The client kills the leader itself, so that one clock has both ends of the time."""
-    leader = cluster.places[cluster.leader()]
-    followers = tuple(client_address(place) for place in cluster.places.values() if place is not leader)
-    job = replace(job, process=cluster.process(leader.id).pid, followers=followers)
-    return Sample(_answer(side, load, leader, job)["ms"])
-
-
-def _answer(side: Side, load: Load, place: Place, job: Job) -> Answer:
-    answer = side.load(place, job)
-    if answer.get("error"):
-        raise ClusterError(f"{load.side}: {answer['error']}")
-    return answer
+_ROUNDS: Final = 3
+_SECONDS: Final = 2.5
 
 
 def measure_rounds(
@@ -135,44 +68,96 @@ def draw(console: Console) -> int:
     return 0
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
-    """Return 1 if a measurement failed or, without --look, a target was missed; 2 if nothing can be measured."""
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.versus", description=__doc__)
-    parser.add_argument("--match", default="", metavar="TEXT", help="only rows whose label contains this")
-    parser.add_argument("--rounds", type=int, default=3, help="clusters of each side (default: 3)")
-    length = f"length of one measurement; a p99.9 takes {_TAIL_TIMES} times as long (default: 2.5)"
-    parser.add_argument("--seconds", type=float, default=2.5, help=length)
-    parser.add_argument("--look", action="store_true", help="exit with 0 though a target is missed")
-    parser.add_argument("--draw", action="store_true", help=f"only draw the chart again, from {RESULTS.name}")
-    options = parser.parse_args(arguments)
-    console = Console(width=None if sys.stdout.isatty() else 200)
-    if options.draw:
-        return draw(console)
-    rows = [row for row in ROWS if options.match in row.label]
-    if not rows or options.rounds < 1 or options.seconds <= 0:
-        parser.error("nothing is left to measure")
-    allow_files()
-    needed = {load.side for row in rows for load in (row.ours, row.theirs)}
-    every = {name: side for name, side in sides(cast(Raftexample, SYSTEMS["I"])).items() if name in needed}
-    try:
-        for side in every.values():
-            with console.status(f"building {side.nodes.title} (minutes, the first time)"):
-                side.nodes.build()
-        samples = measure_rounds(console, every, rows, options)
-    except (NotBuiltError, ClusterError, OSError) as error:
-        console.print(f"failed: {error}", style="red", markup=False)
-        return 2 if isinstance(error, NotBuiltError) else 1
+def compare(console: Console, every: Mapping[str, Side], rows: Sequence[Row], options: argparse.Namespace) -> int:
+    """Measure and print the rows, and store a complete run. Return 1 if a target was missed, except with --look."""
+    samples = measure_rounds(console, every, rows, options)
     results = [Result(row, samples[row.ours], samples[row.theirs]) for row in rows]
     titles = {name: side.nodes.title for name, side in every.items()}
     run = Run(datetime.now(UTC).isoformat(timespec="seconds"), where(), titles, results)
     console.print(terminal_table(LEGEND, COLUMNS, [one.cells() for one in results]))
     for note in run.notes():
         console.print(note, markup=False)
-    if all(getattr(options, name) == parser.get_default(name) for name in ("match", "rounds", "seconds")):
+    is_other_run = options.match or options.before or options.interpreted
+    if not is_other_run and (options.rounds, options.seconds) == (_ROUNDS, _SECONDS):
         run.write(RESULTS)
         console.print(f"written to {RESULTS} and {RESULTS.with_suffix('.md').name}")
         draw(console)
     return int(not options.look and not all(one.is_kept for one in results))
+
+
+def chosen_loads(rows: Sequence[Row], options: argparse.Namespace) -> list[Load]:
+    """Return the loads that will run. A profile leaves out the peers, and the rows that are times."""
+    loads = list(dict.fromkeys(load for row in rows for load in (row.ours, row.theirs)))
+    if options.profile:
+        return [load for load in loads if load.side not in peers() and not load.is_time]
+    return loads
+
+
+def chosen_sides(loads: Sequence[Load], options: argparse.Namespace) -> dict[str, Side]:
+    """Return the sides of these loads, by name."""
+    every = peers()
+    for suffix, checkout in (("", ROOT), (BEFORE, options.before)):
+        if checkout is not None:
+            build = build_of(checkout, interpreted=options.interpreted, sampled=options.profile)
+            every |= {name + suffix: side for name, side in our_sides(build).items()}
+    return {load.side: every[load.side] for load in loads}
+
+
+def allow_files() -> None:
+    """Let this process and those that it starts open as many files as they may: each client has a connection."""
+    most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    with suppress(ValueError, OSError):  # macOS says that there is no limit, and has one
+        resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+
+
+def _checkout(text: str) -> Path:
+    path = Path(text).resolve()
+    # Nodes would not fail on another directory: they would import the installed package, and measure that.
+    if not (path / "pyraft" / "__init__.py").is_file():
+        raise argparse.ArgumentTypeError(f"{text} is not a checkout of pyraft")
+    return path
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.versus", description=__doc__)
+    add = parser.add_argument
+    add("--match", default="", metavar="TEXT", help="only rows whose label contains this")
+    add("--rounds", type=int, default=_ROUNDS, help="clusters of each side (default: %(default)s)")
+    length = f"length of one measurement; a p99.9 takes {TAIL_TIMES} times as long (default: %(default)s)"
+    add("--seconds", type=float, default=_SECONDS, help=length)
+    add("--before", type=_checkout, metavar="CHECKOUT", help="compare with that checkout, in place of the peers")
+    add("--profile", action="store_true", help="instead: where the time of our nodes goes, by function")
+    add("--interpreted", action="store_true", help="do not compile our nodes, and do not build uvloop")
+    add("--look", action="store_true", help="exit with 0 though a target is missed")
+    add("--draw", action="store_true", help=f"only draw the chart again, from {RESULTS.name}")
+    return parser
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Return 1 if a measurement failed or, without --look, a target was missed; 2 if nothing can be measured."""
+    parser = _parser()
+    options = parser.parse_args(arguments)
+    console = Console(width=None if sys.stdout.isatty() else 200)
+    if options.draw:
+        return draw(console)
+    rows = [row for row in (rows_beside_before() if options.before else ROWS) if options.match in row.label]
+    loads = chosen_loads(rows, options)
+    if not loads or options.rounds < 1 or options.seconds <= 0:
+        parser.error("nothing is left to measure")
+    allow_files()
+    every = chosen_sides(loads, options)
+    try:
+        for name, side in every.items():
+            with console.status(f"building {name} (minutes, the first time)"):
+                side.build()
+        if not options.profile:
+            return compare(console, every, rows, options)
+        for load in loads:
+            show_profile(console, profile(every[load.side], load, options.seconds))
+    except (NotBuiltError, ClusterError, OSError) as error:
+        console.print(f"failed: {error}", style="red", markup=False)
+        return 2 if isinstance(error, NotBuiltError) else 1
+    return 0
 
 
 if __name__ == "__main__":

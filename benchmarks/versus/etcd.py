@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from typing import Final, cast
 
 from benchmarks import builds
-from benchmarks.cluster_load.systems.base import Command, Place
-from benchmarks.cluster_load.wire import Address, ask
+from benchmarks.versus.asking import Address, ask
+from benchmarks.versus.cluster import Command, Place
 
 
 class Etcd:

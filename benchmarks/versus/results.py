@@ -57,7 +57,9 @@ class Result:
 
     @property
     def is_kept(self) -> bool:
-        """True if the ratio meets the target."""
+        """True if the ratio meets the target, or the row has none."""
+        if self.row.target is None:
+            return True
         return self.ratio <= self.row.target if self.row.ours.is_time else self.ratio >= self.row.target
 
     def shown(self) -> list[str]:
@@ -71,9 +73,12 @@ class Result:
         costs = (
             [one.microseconds for one in side if one.microseconds is not None] for side in (self.ours, self.theirs)
         )
+        verdict = ("", "")
+        if self.row.target is not None:
+            verdict = (f"{bound} {self.row.target:.2f}", "kept" if self.is_kept else "MISSED")
         return [
             *(self.row.label, unit, *self.shown(), f"{self.ratio:.2f}", " ".join(f"{one:.2f}" for one in rounds)),
-            *(f"{bound} {self.row.target:.2f}", "kept" if self.is_kept else "MISSED"),
+            *verdict,
             *(f"{median(side):,.0f}" if side else "" for side in costs),
         ]
 

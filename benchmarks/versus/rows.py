@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 TAIL: Final = "tail"
 """A kind of load: writes among many keys. Its figure is their p99.9."""
 FAILOVER: Final = "failover"
 """A kind of load: the leader is killed. Its figure is the time until a write is acknowledged."""
+BEFORE: Final = " before"
+"""Ends the name of a side of ours that runs another checkout."""
 _KEYS: Final = 100_000
 
 
@@ -44,7 +46,8 @@ class Row:
 
     ours: Load
     theirs: Load
-    target: float
+    target: float | None
+    """None in a comparison of two checkouts, which is only shown."""
 
     @property
     def label(self) -> str:
@@ -68,3 +71,9 @@ ROWS: Final = (
     *_rows("host", "hashicorp", "propose", {1: 1.4, 16: 3.0, 256: 1.7, 1024: 1.2}),
     Row(Load("host", "propose_all", 1024), Load("dragonboat", "propose", 1024), 1.1),
 )
+
+
+def rows_beside_before() -> list[Row]:
+    """Return a row for each load of ours, beside the same load on another checkout."""
+    loads = dict.fromkeys(row.ours for row in ROWS)
+    return [Row(load, replace(load, side=load.side + BEFORE), None) for load in loads]

@@ -7,14 +7,13 @@ import re
 import subprocess
 from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass
-from pathlib import Path
 from typing import Any, Final, cast
 
 from benchmarks import builds
-from benchmarks.cluster_load.systems.base import ClusterError, Command, Nodes, Place
-from benchmarks.cluster_load.systems.raftexample import Raftexample
-from benchmarks.cluster_load.wire import ask
+from benchmarks.versus.asking import ask
+from benchmarks.versus.cluster import ClusterError, Command, Nodes, Place
 from benchmarks.versus.etcd import Etcd
+from benchmarks.versus.ours import Build, Raftexample
 
 _PATIENCE_SECONDS: Final = 90.0
 _HOST: Final = "pyraft.host, built as raftexample, with tune_garbage_collector()"
@@ -50,6 +49,16 @@ class Side:
     """Asks a node how many it has made."""
     make_snapshot: Callable[[Place], object] | None = None
     """For a side whose snapshots are too rare to be sure to fall into a measurement."""
+    figures: Callable[[Place], Mapping[str, int]] | None = None
+    """Asks a node of ours for its `Host.figures`."""
+    client: str = ""
+    """The Go module in `benchmarks/peers` that `load` runs, if any."""
+
+    def build(self) -> None:
+        """Build its client and its nodes. Raises NotBuiltError."""
+        if self.client:
+            builds.go_peer(self.client)
+        self.nodes.build()
 
 
 class Library:
@@ -95,9 +104,13 @@ def _within(place: Place, job: Job) -> Answer:
     return cast(Answer, ask(place.client, "/load", asdict(job), seconds=job.seconds + _PATIENCE_SECONDS))
 
 
-def _by_go_client(protocol: str) -> Callable[[Place, Job], Answer]:
+def _figures(place: Place) -> Mapping[str, int]:
+    return cast(Mapping[str, int], ask(place.client, "/figures"))
+
+
+def _by_go_client(module: str) -> Callable[[Place, Job], Answer]:
     def load(place: Place, job: Job) -> Answer:
-        command = [str(builds.go_peer("etcd")), protocol, client_address(place), json.dumps(asdict(job))]
+        command = [str(builds.go_peer(module)), client_address(place), json.dumps(asdict(job))]
         try:
             done = subprocess.run(command, capture_output=True, timeout=job.seconds + _PATIENCE_SECONDS, check=True)
         except subprocess.SubprocessError as error:
@@ -111,17 +124,22 @@ def _go_library(name: str, title: str) -> Side:
     return Side(Library(title, lambda: Command((str(builds.go_peer(name)),))), _within)
 
 
-def sides(store: Raftexample) -> dict[str, Side]:
-    """Return all sides by name; ours run the build of `store`."""
-
-    def library_node() -> Command:
-        store.build()
-        return store.python(str(Path(__file__).with_name("library_node.py")))
-
+def our_sides(build: Build) -> dict[str, Side]:
+    """Return our sides on a build, by name."""
+    store = Raftexample(build)
+    host = Library(_HOST, lambda: build.command("library_node.py"))
     return {
-        "raftexample": Side(store, _by_go_client("http"), _snapshots_made, _make_snapshot),
-        "etcd": Side(Etcd(), _by_go_client("grpc")),
-        "host": Side(Library(_HOST, library_node), _within),
+        "raftexample": Side(
+            store, _by_go_client("http_client"), _snapshots_made, _make_snapshot, store.figures, client="http_client"
+        ),
+        "host": Side(host, _within, figures=_figures),
+    }
+
+
+def peers() -> dict[str, Side]:
+    """Return the other projects' sides by name."""
+    return {
+        "etcd": Side(Etcd(), _by_go_client("etcd")),
         "dragonboat": _go_library("dragonboat", "dragonboat 3.3.8, without sessions and snapshots"),
         "hashicorp": _go_library("hashicorp", "hashicorp/raft 1.7.2 on BoltDB"),
     }

@@ -1,5 +1,6 @@
-"""The comparison with the Go peers: its table, and our side of it. Only the benchmark builds the Go programs."""
+"""The benchmark of clusters: its table, and our side of it. Only the benchmark builds the Go programs."""
 
+import re
 import sys
 from dataclasses import replace
 from pathlib import Path
@@ -9,13 +10,16 @@ import pytest
 
 from benchmarks import builds
 from benchmarks.builds import ROOT
-from benchmarks.cluster_load.systems.base import ClusterError
-from benchmarks.cluster_load.systems.raftexample import Raftexample
 from benchmarks.versus import __main__ as versus
-from benchmarks.versus.__main__ import by_cluster, main, measure
+from benchmarks.versus import many_groups
+from benchmarks.versus.__main__ import main
+from benchmarks.versus.cluster import ClusterError
+from benchmarks.versus.measuring import by_cluster, measure
+from benchmarks.versus.ours import Build
+from benchmarks.versus.profile import package_shares, read_stacks, shares
 from benchmarks.versus.results import Result, Run, Sample
 from benchmarks.versus.rows import FAILOVER, ROWS, TAIL, Load
-from benchmarks.versus.sides import Side, client_address, sides
+from benchmarks.versus.sides import Side, client_address, our_sides
 from pyraft import COMPILED
 
 needs_nodes = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
@@ -25,10 +29,25 @@ def row_of(text):
     return next(row for row in ROWS if row.label.endswith(text))
 
 
+def imported_build(sampled=False):
+    return Build(compiled=COMPILED, find=lambda: (ROOT,), sampled=sampled)
+
+
 def as_imported_here(name):
-    side = sides(Raftexample("P", "as imported here", compiled=COMPILED, find=lambda: (ROOT,)))[name]
-    side.nodes.build()
-    return side
+    return our_sides(imported_build())[name]
+
+
+@pytest.fixture
+def checkouts(monkeypatch):
+    """The checkouts that the command asks for. Each gets the build that these tests run on."""
+    asked = []
+
+    def build_of(checkout, *, interpreted, sampled):
+        asked.append(checkout)
+        return imported_build(sampled)
+
+    monkeypatch.setattr(versus, "build_of", build_of)
+    return asked
 
 
 @pytest.fixture
@@ -85,10 +104,67 @@ def test_without_results_nothing_is_drawn(results, capsys, text):
     assert not results.with_suffix(".svg").exists()
 
 
-def test_a_match_of_no_row_is_refused(capsys):
+@pytest.mark.parametrize(
+    ("arguments", "complaint"),
+    [
+        (["--match", "zookeeper"], "nothing is left"),
+        (["--profile", "--match", "kill -9"], "nothing is left"),
+        (["--before", str(ROOT / "docs")], "is not a checkout"),
+    ],
+)
+def test_a_run_that_would_measure_nothing_or_the_wrong_code_is_refused(capsys, arguments, complaint):
     with pytest.raises(SystemExit):
-        main(["--match", "zookeeper"])
-    assert "nothing is left" in capsys.readouterr().err
+        main(arguments)
+    assert complaint in capsys.readouterr().err
+
+
+def test_two_checkouts_take_turns_and_are_neither_judged_nor_stored(results, checkouts, tmp_path, monkeypatch, capsys):
+    (tmp_path / "pyraft").mkdir()
+    (tmp_path / "pyraft" / "__init__.py").touch()
+    order = []
+
+    def measure(side, loads, seconds, step):
+        order.append(loads[0].side)
+        return {load: Sample(200 if load.side.endswith("before") else 100) for load in loads}
+
+    monkeypatch.setattr(versus, "measure", measure)
+    monkeypatch.setattr(Side, "build", lambda _: None)
+    assert main(["--before", str(tmp_path)]) == 0
+    assert checkouts == [ROOT, tmp_path]
+    assert order[:4] == ["raftexample", "raftexample before", "host", "host before"]
+    assert order[6:12] == order[5::-1]
+    assert re.search(r"host / host before: propose 16 \W+s\W+100\W+200\W+0\.50", capsys.readouterr().out)
+    assert not results.exists()
+
+
+def test_a_profile_adds_up_stacks():
+    stacks = read_stacks("main.run;pyraft.host.driver.run 1\nmain.run;pyraft.host.driver.run;json.dumps 3\n")
+    assert [(one.name, one.own, one.total) for one in shares(stacks)] == [
+        ("json.dumps", 0.75, 0.75),
+        ("pyraft.host.driver.run", 0.25, 1.0),
+        ("main.run", 0.0, 1.0),
+    ]
+    assert package_shares(stacks) == [("json", 0.75), ("pyraft.host", 0.25)]
+
+
+@pytest.mark.long
+@needs_nodes
+def test_a_profile_has_the_functions_of_the_host_and_the_syncs_of_a_write(checkouts, capsys):
+    assert main(["--profile", "--match", "dragonboat: propose 16", "--seconds", "0.3"]) == 0
+    shown = capsys.readouterr().out
+    assert 0 < float(re.search(r"([\d.]+) syncs", shown)[1]) <= 3
+    assert re.search(r"propose 16, leader: .* pyraft\.host \d+%", shown)
+    assert re.search(r"propose 16, follower: .* pyraft\.host \d+%", shown)
+
+
+@pytest.mark.long
+@pytest.mark.extended
+@needs_nodes
+def test_many_groups_serve_after_each_step(monkeypatch, capsys):
+    monkeypatch.setattr(many_groups, "_IDLE_SECONDS", 2.0)
+    result = many_groups.measure(imported_build(), 6, patience=60)
+    assert list(result.steps) == ["start", "kill", "return", "restart"]
+    assert 0 < int(re.search(r"(\d+) frames a second", capsys.readouterr().out)[1]) <= 40
 
 
 @pytest.mark.long

@@ -1,5 +1,5 @@
 // Package load is the closed loop that all Go peers are measured with, and the port by which the benchmark asks a node
-// to run it. benchmarks/versus/library_node.py does the same for this library.
+// to run it. benchmarks/versus/nodes/library_node.py does the same for this library.
 package load
 
 import (

@@ -12,7 +12,6 @@ import asyncio
 import json
 import logging
 import sys
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -71,10 +70,9 @@ async def run(arguments: Sequence[str]) -> None:
         while not host.failure.done():
             figures["leads"] = sum(group.leader == host.node for group in groups)
             figures["awake"] = sum(not group.driver.is_resting for group in groups)
-            figures["led"] = sum(group.leader != 0 for group in groups)
-            times = {"seconds": asyncio.get_running_loop().time(), "cpu_seconds": time.process_time()}
+            clock = {"seconds": asyncio.get_running_loop().time()}
             part = Path("figures.part")
-            part.write_text(json.dumps(host.figures() | figures | times), encoding="utf-8")
+            part.write_text(json.dumps(host.figures() | figures | clock), encoding="utf-8")
             part.replace("figures.json")
             await asyncio.sleep(_PERIOD_SECONDS)
         raise host.failure.result()

@@ -1,4 +1,4 @@
-package main
+package stores
 
 import (
 	"bytes"
@@ -22,13 +22,13 @@ func manyKey(number int) string { return fmt.Sprintf("many-%d", number) }
 func milliseconds(duration time.Duration) float64 { return duration.Seconds() * 1000 }
 
 // fill writes each of the job's keys once.
-func fill(s store, job load.Job) load.Result {
+func fill(s Store, job load.Job) load.Result {
 	value := bytes.Repeat([]byte("v"), job.ValueBytes)
 	var clients sync.WaitGroup
 	for client := range job.Clients {
 		clients.Go(func() {
 			for number := client; number < job.Keys; number += job.Clients {
-				load.Check(s.put(manyKey(number), value))
+				load.Check(s.Put(manyKey(number), value))
 			}
 		})
 	}
@@ -38,7 +38,7 @@ func fill(s store, job load.Job) load.Result {
 
 // tail times the writes that begin after the warm-up. Each client writes at random to its own share of the keys, and
 // reads back what it wrote last.
-func tail(s store, job load.Job) load.Result {
+func tail(s Store, job load.Job) load.Result {
 	keys, values := make([]string, job.Clients), make([][]byte, job.Clients)
 	times := make([][]time.Duration, job.Clients)
 	for client := range values {
@@ -49,7 +49,7 @@ func tail(s store, job load.Job) load.Result {
 		keys[client] = manyKey(rand.IntN(job.Keys/job.Clients)*job.Clients + client)
 		copy(values[client], fmt.Sprintf("%016x", rand.Uint64()))
 		begin := time.Now()
-		err := s.put(keys[client], values[client])
+		err := s.Put(keys[client], values[client])
 		if begin.After(warm) {
 			times[client] = append(times[client], time.Since(begin))
 		}
@@ -72,25 +72,25 @@ func tail(s store, job load.Job) load.Result {
 
 // failover kills the leader, and times the first write that is acknowledged afterwards. It tries the other nodes in
 // turn, and does not wait for a try before it begins the next: so no timeout of the client is part of the result.
-func failover(protocol string, job load.Job) load.Result {
+func failover(connect Connect, job load.Job) load.Result {
 	if job.Process <= 0 || len(job.Followers) == 0 {
 		return load.Result{Error: "expected the leader's process and the addresses of its followers"}
 	}
-	var followers []store
+	var followers []Store
 	for _, address := range job.Followers {
-		followers = append(followers, connect(protocol, address, 1))
+		followers = append(followers, connect(address, 1))
 	}
 	before, after := bytes.Repeat([]byte("b"), job.ValueBytes), bytes.Repeat([]byte("a"), job.ValueBytes)
 	for warm := time.Now().Add(load.Duration(job.WarmUp)); time.Now().Before(warm); {
 		for _, follower := range followers {
-			load.Check(follower.put(failoverKey, before))
+			load.Check(follower.Put(failoverKey, before))
 		}
 	}
 	load.Check(syscall.Kill(job.Process, syscall.SIGKILL))
-	killed, acknowledged, next := time.Now(), make(chan store), time.Tick(betweenTries)
-	for try := 0; time.Since(killed) < patience; try++ {
+	killed, acknowledged, next := time.Now(), make(chan Store), time.Tick(betweenTries)
+	for try := 0; time.Since(killed) < Patience; try++ {
 		go func() {
-			if follower := followers[try%len(followers)]; follower.put(failoverKey, after) == nil {
+			if follower := followers[try%len(followers)]; follower.Put(failoverKey, after) == nil {
 				acknowledged <- follower
 			}
 		}()
@@ -102,5 +102,5 @@ func failover(protocol string, job load.Job) load.Result {
 		case <-next:
 		}
 	}
-	return load.Result{Error: fmt.Sprintf("no write was acknowledged within %v of the kill", patience)}
+	return load.Result{Error: fmt.Sprintf("no write was acknowledged within %v of the kill", Patience)}
 }

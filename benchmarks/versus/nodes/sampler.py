@@ -1,29 +1,22 @@
-"""A node of raftexample that can be looked into.
+"""Runs a program, and samples where its time goes between SIGUSR1 and SIGUSR2; then writes `profile.txt`.
 
-It takes the example's options, and its own:
-
-    --profile FILE        samples where the time goes between SIGUSR1 and SIGUSR2, then writes FILE
-    --slow-sync-ms N      takes N ms longer for each durable commit of the log
+    sampler.py PROGRAM ARGUMENT...
 
 Imports nothing of `benchmarks`: the modules that it runs may be those of another checkout.
 """
 
 from __future__ import annotations
 
-import argparse
 import runpy
 import signal
 import sys
 import threading
-import time
 from collections import Counter
-from collections.abc import Sequence
-from importlib import import_module
-from importlib.util import find_spec
 from pathlib import Path
 from types import FrameType
-from typing import Any, Final
+from typing import Final
 
+FILE: Final = "profile.txt"
 PERIOD_SECONDS: Final = 0.002
 """Of processor time, between two samples."""
 
@@ -78,46 +71,7 @@ def _name(frame: FrameType) -> str:
     return f"{frame.f_globals.get('__name__', '?')}.{frame.f_code.co_qualname}"
 
 
-class SlowStore:
-    """A log store whose durable commits take longer."""
-
-    def __init__(self, store: Any, seconds: float) -> None:
-        self._store = store
-        self._seconds = seconds
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._store, name)
-
-    def commit(self, records: Sequence[Any]) -> None:
-        """See LogStore."""
-        from pyraft.host.log.transaction import needs_sync
-
-        self._store.commit(records)
-        if any(needs_sync(record) for record in records):
-            time.sleep(self._seconds)
-
-
-def slow_down(seconds: float) -> None:
-    """Have every log writer of this process use a SlowStore."""
-    host: Any = import_module("pyraft.host.host")
-    writer = host.LogWriter
-    host.LogWriter = lambda store, *arguments, **more: writer(SlowStore(store, seconds), *arguments, **more)
-
-
-def main() -> None:
-    """Run the example as a node, with what was asked for."""
-    parser = argparse.ArgumentParser(allow_abbrev=False, add_help=False)
-    parser.add_argument("--profile", type=Path)
-    parser.add_argument("--slow-sync-ms", type=float, default=0.0)
-    own, rest = parser.parse_known_args()
-    sys.argv[1:] = rest
-    if own.profile is not None:
-        Sampler(own.profile).install()
-    if own.slow_sync_ms:
-        slow_down(own.slow_sync_ms / 1000)
-    installed = "pyraft.examples.raftexample"  # a build has its compiled modules there
-    runpy.run_module(installed if find_spec(installed) else "examples.raftexample", run_name="__main__", alter_sys=True)
-
-
 if __name__ == "__main__":
-    main()
+    Sampler(Path(FILE)).install()
+    del sys.argv[0]
+    runpy.run_path(sys.argv[0], run_name="__main__")

@@ -73,7 +73,7 @@ async def run(group: Group, counter: Counter, job: dict[str, Any]) -> dict[str, 
 
 
 async def serve(options: argparse.Namespace) -> None:
-    """Answer GET /leader and POST /load until the host fails."""
+    """Answer GET /leader, GET /figures and POST /load until the host fails."""
     founders = dict(enumerate(options.peers.split(","), 1))
     host = await Host.open(HostOptions(cluster="versus", node=options.id, founders=founders, data_dir=options.data_dir))
     counter = Counter()
@@ -83,11 +83,14 @@ async def serve(options: argparse.Namespace) -> None:
     async def leader(_: web.Request) -> web.Response:
         return web.json_response(group.leader)
 
+    async def figures(_: web.Request) -> web.Response:
+        return web.json_response(host.figures())
+
     async def load(request: web.Request) -> web.Response:
         return web.json_response(await run(group, counter, await request.json()))
 
     application = web.Application()
-    application.add_routes([web.get("/leader", leader), web.post("/load", load)])
+    application.add_routes([web.get("/leader", leader), web.get("/figures", figures), web.post("/load", load)])
     runner = web.AppRunner(application)
     await runner.setup()
     address, _, port = options.control.rpartition(":")

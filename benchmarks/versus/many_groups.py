@@ -1,6 +1,6 @@
 """Many groups: what it takes three hosts with default options to serve thousands of groups.
 
-    python -m benchmarks.cluster_load.many_groups [--groups 10000] [--interpreted]
+    python -m benchmarks.versus.many_groups [--groups 10000] [--interpreted]
 
 Each step lasts until a write to every group is applied: the first start, a kill of one host, its return, and a kill and
 restart of all. It runs with a tenth of the groups first, to compare with. The exit code is 1 if a target is missed.
@@ -9,20 +9,18 @@ restart of all. It runs with a tenth of the groups first, to compare with. The e
 from __future__ import annotations
 
 import argparse
+import json
 import sys
 import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, cast
+from typing import Final
 
-from benchmarks.builds import NotBuiltError
-from benchmarks.cluster_load.idle_groups import IdleHosts
-from benchmarks.cluster_load.systems import SYSTEMS
-from benchmarks.cluster_load.systems.base import Cluster, ClusterError
-from benchmarks.cluster_load.systems.raftexample import Raftexample
-from benchmarks.cluster_load.usage import of_process
+from benchmarks.builds import ROOT, NotBuiltError
+from benchmarks.versus.cluster import Cluster, ClusterError, Command, Place
+from benchmarks.versus.ours import Build, build_of, frames_sent
 
 _MOST_SECONDS: Final = 120.0
 _MOST_TIMES: Final = 15.0
@@ -53,7 +51,7 @@ class Result:
 class Run:
     """Three hosts with so many groups, on their way through the steps."""
 
-    def __init__(self, cluster: Cluster[IdleHosts], groups: int, patience: float) -> None:
+    def __init__(self, cluster: Cluster, groups: int, patience: float) -> None:
         self._cluster = cluster
         self._groups = groups
         self._patience = patience
@@ -74,13 +72,26 @@ class Run:
         for id in cluster.nodes:
             cluster.kill(id)
         steps["restart"] = self._step("restart", (1, 2, 3))
-        used = self._cpu_seconds()
-        time.sleep(_IDLE_SECONDS)
-        cores = max(now - used[id] for id, now in self._cpu_seconds().items()) / _IDLE_SECONDS
+        cores, frames = self._idle_cost()
         logs = (place.directory / "log" for place in cluster.places.values())
         warnings = sum(log.read_text(encoding="utf-8").count(" WARNING ") for log in logs)
-        self._say(f"at rest {cores:.3f} processors a host; {warnings} warnings in all")
+        self._say(f"at rest {cores:.3f} processors and {frames:.0f} frames a second a host; {warnings} warnings in all")
         return Result(steps, share, self._resident_bytes)
+
+    def _idle_cost(self) -> tuple[float, float]:
+        """Return the most processors and the most frames a second that a host takes while nobody asks it."""
+        used = self._cpu_seconds()
+        before = {id: self._figures(id) for id in used}
+        time.sleep(_IDLE_SECONDS)
+        cores = max(now - used[id] for id, now in self._cpu_seconds().items()) / _IDLE_SECONDS
+        rates = []
+        for id, earlier in before.items():
+            later = self._figures(id)
+            seconds = later["seconds"] - earlier["seconds"]
+            if seconds <= 0:
+                raise ClusterError(f"host {id} has reported nothing for {_IDLE_SECONDS:.0f} s")
+            rates.append((frames_sent(later) - frames_sent(earlier)) / seconds)
+        return cores, max(rates)
 
     def _step(self, name: str, writers: Sequence[int], dead: int = 0) -> Step:
         """Start the hosts that do not run, except `dead`, and have `writers` share the writes to all groups."""
@@ -97,7 +108,7 @@ class Run:
         seconds = time.monotonic() - began
         self._until(f"{name}, served", began, lambda one: self._figure(one, "awake") == 0)
         cpu_seconds = sum(now - used.get(id, 0.0) for id, now in self._cpu_seconds().items())
-        resident = max(of_process(self._cluster.process(id))[1] for id in self._cluster.running())
+        resident = max(self._cluster.usage(id).resident_bytes for id in self._cluster.running())
         self._resident_bytes = max(self._resident_bytes, resident)
         self._say(f"{name}: served after {seconds:.1f} s; {cpu_seconds:.1f} s of processor, {resident >> 20} MiB")
         return Step(seconds, cpu_seconds)
@@ -118,21 +129,32 @@ class Run:
     def _figure(self, id: int, name: str) -> int:
         """Return a figure of a host; -1 while it opens its groups."""
         try:
-            return int(self._cluster.system.figures(self._cluster.places[id])[name])
+            return int(self._figures(id)[name])
         except FileNotFoundError:
             return -1
 
+    def _figures(self, id: int) -> dict[str, float]:
+        path = self._cluster.places[id].directory / "figures.json"
+        return dict(json.loads(path.read_text(encoding="utf-8")))
+
     def _cpu_seconds(self) -> dict[int, float]:
-        return {id: of_process(self._cluster.process(id))[0] for id in self._cluster.running()}
+        return {id: self._cluster.usage(id).cpu_seconds for id in self._cluster.running()}
 
     def _say(self, text: str) -> None:
         print(f"{self._groups:>6,} groups  {text}", flush=True)
 
 
-def measure(modules: Raftexample, groups: int, patience: float) -> Result:
+def measure(build: Build, groups: int, patience: float) -> Result:
     """Start three hosts, and go through the steps. Raises ClusterError, OSError."""
-    system = IdleHosts(modules, groups)
-    with tempfile.TemporaryDirectory(prefix="many_groups-") as folder, Cluster(system, Path(folder)) as cluster:
+
+    def command(place: Place) -> Command:
+        peers = [f"{host}:{port}" for host, port in place.peers.values()]
+        return build.command("many_node.py", str(place.id), str(groups), *peers)
+
+    with (
+        tempfile.TemporaryDirectory(prefix="many_groups-") as folder,
+        Cluster(f"{groups:,} groups", command, Path(folder)) as cluster,
+    ):
         return Run(cluster, groups, patience).measure()
 
 
@@ -161,10 +183,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     if options.groups < 100:
         parser.error("expected at least 100 groups")
-    modules = cast(Raftexample, SYSTEMS["P" if options.interpreted else "I"])
+    build = build_of(ROOT, interpreted=options.interpreted)
     try:
-        modules.build()
-        few, many = (measure(modules, groups, options.patience) for groups in (options.groups // 10, options.groups))
+        build.make()
+        few, many = (measure(build, groups, options.patience) for groups in (options.groups // 10, options.groups))
     except (NotBuiltError, ClusterError, OSError) as error:
         print(error, file=sys.stderr)
         return 2
