@@ -8,16 +8,15 @@ is no deadlock. Tasks of their own hold the places: the loss of a lock interrupt
 from __future__ import annotations
 
 import asyncio
-import os
-from collections.abc import AsyncIterator, Iterable
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
-from dataclasses import dataclass, field
+from collections.abc import Iterable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from typing import Final
 
 from pyraft.host import HostError, NotServedError
 from pyraft.service.parts.attempt import Attempt, Rerun, find
 from pyraft.service.parts.commits import HOT
 from pyraft.service.parts.errors import ContentionError, LocksFullError
+from pyraft.service.parts.keyed_lock import KeyedLock
 from pyraft.service.parts.locks import Locks
 
 LOCK_TTL: Final = 2.0
@@ -28,20 +27,13 @@ _MOST_NAMES: Final = 4
 _MOST_TABLES: Final = 32
 
 
-@dataclass(slots=True)
-class _Queue:
-    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
-    users: int = 0
-
-
 class Queues:
     """What the transactions of one node or client share."""
 
     def __init__(self, locks: Locks) -> None:
         self.locks = locks
         self.caller = locks.caller
-        self._queues: dict[tuple[int, asyncio.AbstractEventLoop, str], _Queue] = {}
-        """By process, loop and name, as the gates of `Locks`."""
+        self._queues = KeyedLock()
         self._has_level = False
 
     async def check_level(self) -> None:
@@ -55,20 +47,11 @@ class Queues:
 
     def has_queue(self, name: str) -> bool:
         """Return True if a transaction of this loop has its turn at `name`."""
-        return (os.getpid(), asyncio.get_running_loop(), name) in self._queues
+        return bool(self._queues.users(name))
 
-    @asynccontextmanager
-    async def turn(self, name: str) -> AsyncIterator[None]:
+    def turn(self, name: str) -> AbstractAsyncContextManager[None]:
         """Have the turn at a name for a block, after those who came earlier."""
-        queue = self._queues.setdefault(key := (os.getpid(), asyncio.get_running_loop(), name), _Queue())
-        queue.users += 1
-        try:
-            async with queue.lock:
-                yield
-        finally:
-            queue.users -= 1
-            if not queue.users:
-                del self._queues[key]
+        return self._queues.hold(name, user=object())
 
 
 class _Places:

@@ -7,16 +7,16 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, Final, Generic, TypeVar
 
 from pyraft.blocks import Held, LockLostError, keep_renewed, now, suspended
 from pyraft.host import HostError, NotServedError
 from pyraft.service.callers import Caller
 from pyraft.service.parts.errors import LockTimeoutError
+from pyraft.service.parts.keyed_lock import KeyedLock
 from pyraft.service.parts.noting import NotingCalls, Outcome
 from pyraft.service.parts.state import PartsState, Place
 from pyraft.service.parts.timing import milliseconds
@@ -33,14 +33,6 @@ _RELEASE_SECONDS: Final = 1.0
 """How long the end of a block, or a waiter that gives up, waits for the release. It goes on afterwards."""
 _CLOSE_SECONDS: Final = 2.0
 _CLOSED: Final = "the client is closed, or the node is stopping"
-
-
-@dataclass(slots=True)
-class _Gate:
-    """The callers in this process that want one lock."""
-
-    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
-    callers: set[object] = field(default_factory=set)
 
 
 @dataclass(slots=True)
@@ -74,8 +66,7 @@ class Locks:
     def __init__(self, caller: Caller) -> None:
         self.caller = caller
         self.calls = NotingCalls(caller)
-        self._gates: dict[tuple[int, asyncio.AbstractEventLoop, str], _Gate] = {}
-        """By process, loop and name: a client may be forked, or used by several loops."""
+        self._gates = KeyedLock()
         self._tasks: set[asyncio.Task[Any]] = set()
         self._unfinished: dict[asyncio.Future[Any], _Use | None] = {}
         """What closing waits for: the end of each use, and the tasks that release tokens."""
@@ -155,23 +146,14 @@ class Locks:
         if patience > 0:
             await asyncio.wait([release], timeout=patience)
 
-    @asynccontextmanager
-    async def _pass_gate(self, name: str, owner: object, waits: bool) -> AsyncIterator[None]:
+    def _pass_gate(self, name: str, owner: object, waits: bool) -> AbstractAsyncContextManager[None]:
         """Keep the other callers of this process away from the lock. Raises TimeoutError unless it `waits`."""
-        key = (os.getpid(), asyncio.get_running_loop(), name)
-        gate = self._gates.setdefault(key, _Gate())
-        if gate.callers and not waits:
+        callers = self._gates.users(name)
+        if callers and not waits:
             raise TimeoutError
-        if owner in gate.callers:
+        if owner in callers:
             raise RuntimeError(f"this caller has the lock {name!r} already, and would wait for itself")
-        gate.callers.add(owner)
-        try:
-            async with gate.lock:
-                yield
-        finally:
-            gate.callers.remove(owner)
-            if not gate.callers:
-                del self._gates[key]
+        return self._gates.hold(name, owner)
 
     async def _acquire(self, name: str, ttl: float, waits: bool) -> tuple[Held, asyncio.Task[None]]:
         """Return the lock, and the task that renews it. Raises TimeoutError unless it `waits`."""

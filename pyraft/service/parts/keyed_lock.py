@@ -1,0 +1,52 @@
+"""KeyedLock: an `asyncio.Lock` for each name, which exists only while somebody holds it or waits for it."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncIterator, Collection
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+
+_Key = tuple[int, asyncio.AbstractEventLoop, str]
+
+
+@dataclass(slots=True)
+class _Queue:
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    users: set[object] = field(default_factory=set)
+
+
+class KeyedLock:
+    """Lets the tasks of one event loop have a name one after the other, in the order in which they came."""
+
+    def __init__(self) -> None:
+        self._queues: dict[_Key, _Queue] = {}
+
+    def __bool__(self) -> bool:
+        """Return True if any name is in use."""
+        return bool(self._queues)
+
+    def users(self, name: str) -> Collection[object]:
+        """Return those in the running loop who hold `name` or wait for it."""
+        queue = self._queues.get(_key(name))
+        return () if queue is None else queue.users
+
+    @asynccontextmanager
+    async def hold(self, name: str, user: object) -> AsyncIterator[None]:
+        """Hold `name` for a block. `user` stands for the caller, and must not be among the name's `users` yet."""
+        key = _key(name)
+        queue = self._queues.setdefault(key, _Queue())
+        queue.users.add(user)
+        try:
+            async with queue.lock:
+                yield
+        finally:
+            queue.users.remove(user)
+            if not queue.users:
+                del self._queues[key]
+
+
+def _key(name: str) -> _Key:
+    # A client may be forked, or used by several loops, and an `asyncio.Lock` works within one loop only.
+    return os.getpid(), asyncio.get_running_loop(), name
