@@ -33,7 +33,7 @@ from pyraft.host.log.directory import DataDirectoryError, holds_data, sync_direc
 from pyraft.host.log.watch import FileWatch
 from pyraft.host.machine import Request
 from pyraft.host.snapshots.store import SnapshotReader, SnapshotWriter
-from pyraft.host.state_directory import StateDirectory, state_error
+from pyraft.host.state_directory import ReplacedStates, StateDirectory, state_error
 from pyraft.user_input import StrPath, as_path
 
 logger = logging.getLogger("pyraft.host")
@@ -88,30 +88,25 @@ class SqliteStateMachine(ABC):
         Raises DataDirectoryError if another process has it, or if it is incomplete or damaged.
         """
         self._directory = directory = as_path(directory, "directory")
-        self._place = StateDirectory(directory)
+        self._place = StateDirectory(directory, ".db")
         forks.own(self)
         self._numbers = count(1)
         self._is_long = False
         """The write-ahead log is long enough to begin anew."""
         self._is_too_long = False
         """It has to, whatever that takes."""
-        self._replaced: list[_Database] = []
-        """States that a snapshot has replaced. The event loop may still read them, until the next `save`."""
-        self._unused: list[_Database] = []
-        """Those that nobody reads any more."""
+        self._replaced = ReplacedStates(_close_and_remove)
         try:
-            self._generation, self._database = self._open()
+            self._database = self._open()
         except BaseException:
             self._place.close()
             raise
         self.connection: sqlite3.Connection = self._database.connection
         """For reading, on the event loop. What it shows is applied, and may not be on the disk yet."""
 
-    def _open(self) -> tuple[int, _Database]:
-        """Open the state that counts, and return it with its number; then remove what is left over."""
-        found = [(int(match[1]), match[0]) for match in map(_NAME.fullmatch, _names(self._directory)) if match]
-        generation = max(found)[0] if found else 0
-        path = self._directory / f"state-{generation}.db"
+    def _open(self) -> _Database:
+        """Open the state that counts; then remove what is left over."""
+        path = self._place.find_state(_NAME)
         if holds_data(path.with_name(f"{path.name}-wal")) and not holds_data(path):  # SQLite would delete it
             raise state_error(path, "is missing or empty, but its write-ahead log is there")
         try:
@@ -125,7 +120,7 @@ class SqliteStateMachine(ABC):
                 (self._directory / name).unlink()
         if database.has_stopped_erasing:
             logger.warning(_NOT_ERASED, path)
-        return generation, database
+        return database
 
     def set_up_connection(self, connection: sqlite3.Connection) -> None:  # noqa: B027
         """Set pragmas, functions, collations and the like. Called for each new connection, before `schema` is run:
@@ -148,7 +143,7 @@ class SqliteStateMachine(ABC):
         """As in StateMachine."""
         self._database.check_files()
         connection = self._database.connection
-        for replaced in self._replaced:  # its transaction may lock an attached database
+        for replaced in self._replaced.readable:  # its transaction may lock an attached database
             sqlite3.Connection.rollback(replaced.connection)
         if self._database.is_read:
             self._database.is_read = False
@@ -165,8 +160,7 @@ class SqliteStateMachine(ABC):
     def save(self, saved: bytes) -> None:
         """As in DurableStateMachine."""
         self._database.save(saved)
-        while self._replaced:
-            self._unused.append(self._replaced.pop())
+        self._replaced.note_save()
         if self._is_long and (self._is_too_long or self._database.pages_left() <= _FEW_PAGES):
             # SQLite begins the write-ahead log anew only if a transaction finds all of it in the database. While
             # requests come without a pause, that can be between two transactions alone, which is here.
@@ -177,8 +171,7 @@ class SqliteStateMachine(ABC):
     def reclaim_space(self) -> bool:
         """As in DurableStateMachine."""
         forks.check(self)
-        self._close(self._unused)
-        self._close(self._replaced)
+        self._replaced.remove_all()
         has_more = True
         with _unless_in_use():
             has_more = self._database.reclaim_space()
@@ -191,7 +184,7 @@ class SqliteStateMachine(ABC):
     def sync(self) -> None:
         """As in DurableStateMachine."""
         forks.check(self)
-        self._close(self._unused)
+        self._replaced.remove_unused()
         database = self._database
         path = database.path
         database.check_files()
@@ -231,15 +224,8 @@ class SqliteStateMachine(ABC):
         self, copy: Callable[[Path], None], fill: Callable[[sqlite3.Connection], object], saved: bytes
     ) -> None:
         """Make the next database: `copy` may bring its file, and `fill` may write to it."""
-        self._unused += self._replaced[:-1]  # the last one may still be read: several come one after the other
-        del self._replaced[:-1]
-        self._close(self._unused)
-        arriving = self._directory / "arriving.db"
-        path = self._directory / f"state-{self._generation + 1}.db"
-        self._database.check_files()
-        self._place.begin()
-        _remove(arriving)
-        try:
+
+        def make(arriving: Path) -> None:
             copy(arriving)
             with closing(_Database(arriving, self)) as database:
                 database.connection.execute("BEGIN")
@@ -247,32 +233,21 @@ class SqliteStateMachine(ABC):
                 database.save(saved)
                 database.connection.query("PRAGMA synchronous=FULL")
                 database.connection.query("PRAGMA wal_checkpoint(TRUNCATE)")
-            self._place.rename(arriving, path)
-        except BaseException:  # perhaps there is no space: it must not be in the way of the log as well
-            _remove(arriving)
-            raise
-        self._generation += 1
-        sync_directory(self._directory)
+
+        self._replaced.remove_all_but_last()
+        self._database.check_files()
+        path = self._place.replace_state(make, _remove)
         replaced, self._database = self._database, _Database(path, self, self._database.connection)
         self.connection = self._database.connection
-        self._replaced.append(replaced)
+        self._replaced.readable.append(replaced)
 
     def close(self) -> None:
         """Close the files; call it when the group is closed. In a forked child it does nothing."""
         if forks.is_inherited(self):
             return
         self._place.close()
-        self._close(self._unused)
-        self._close(self._replaced)
+        self._replaced.remove_all()
         self._database.close()
-
-    def _close(self, states: list[_Database]) -> None:
-        """Close and remove states: it takes long if they are large. Two threads may do that at a time."""
-        with suppress(IndexError):
-            while True:
-                state = states.pop()
-                if state.close():
-                    _remove(state.path)
 
 
 class _Database:
@@ -492,6 +467,11 @@ def _connect(path: Path, mode: str, kind: type[C]) -> C:
 
 def _names(directory: Path) -> list[str]:
     return sorted(path.name for path in directory.iterdir())
+
+
+def _close_and_remove(database: _Database) -> None:
+    if database.close():
+        _remove(database.path)
 
 
 def _remove(path: Path) -> None:

@@ -34,7 +34,7 @@ from pyraft.host.log.directory import DataDirectoryError, sync_directory
 from pyraft.host.log.rocks_files import RocksFiles, has_records
 from pyraft.host.machine import Request
 from pyraft.host.snapshots.store import SnapshotReader, SnapshotWriter
-from pyraft.host.state_directory import StateDirectory, state_error
+from pyraft.host.state_directory import ReplacedStates, StateDirectory, state_error
 from pyraft.user_input import StrPath, as_path
 
 try:
@@ -68,27 +68,23 @@ class RocksStateMachine(ABC):
         self._place = StateDirectory(directory)
         forks.own(self)
         self._numbers = count(1)
-        self._replaced: list[Pairs] = []
-        """States that a snapshot has replaced. The event loop may still read them, until the next `save`."""
-        self._unused: list[Pairs] = []
-        """Those that nobody reads any more."""
+        self._replaced = ReplacedStates(_close_and_remove)
         try:
-            self._generation, self.pairs = self._open()
+            self.pairs = self._open()
         except BaseException:
             self._place.close()
             raise
         """For reading, on the event loop. What it shows is applied, and may not be on the disk yet."""
         sync_directory(directory)
 
-    def _open(self) -> tuple[int, Pairs]:
-        """Open the state that counts, and return it with its number; then remove what is left over."""
+    def _open(self) -> Pairs:
+        """Open the state that counts; then remove what is left over."""
         names = [path.name for path in self._directory.iterdir()]
-        generation = max((int(match[1]) for match in map(_NAME.fullmatch, names) if match), default=0)
-        pairs = Pairs(self._directory / f"state-{generation}")
+        pairs = Pairs(self._place.find_state(_NAME))
         for name in names:
-            if _OWN.fullmatch(name) and name != f"state-{generation}":
+            if _OWN.fullmatch(name) and name != pairs.path.name:
                 shutil.rmtree(self._directory / name)
-        return generation, pairs
+        return pairs
 
     @abstractmethod
     def apply_request(self, pairs: Pairs, request: Request) -> bytes:
@@ -109,20 +105,18 @@ class RocksStateMachine(ABC):
     def save(self, saved: bytes) -> None:
         """As in DurableStateMachine."""
         self.pairs.save(saved)
-        while self._replaced:
-            self._unused.append(self._replaced.pop())
+        self._replaced.note_save()
 
     def reclaim_space(self) -> bool:
         """As in DurableStateMachine."""
         forks.check(self)
-        self._remove(self._unused)
-        self._remove(self._replaced)
+        self._replaced.remove_all()
         return self.pairs.reclaim_space()
 
     def sync(self) -> None:
         """As in DurableStateMachine."""
         forks.check(self)
-        self._remove(self._unused)
+        self._replaced.remove_unused()
         self.pairs.sync()
 
     def capture(self) -> _Capture:
@@ -143,16 +137,9 @@ class RocksStateMachine(ABC):
 
     def _replace(self, reader: SnapshotReader, names: list[str], items: Iterable[tuple[bytes, bytes]]) -> None:
         """Make the next database, of the files `names` and of `items`."""
-        self._unused += self._replaced[:-1]  # the last one may still be read: several come one after the other
-        del self._replaced[:-1]
-        self._remove(self._unused)
-        arriving = self._directory / "arriving"
-        path = self._directory / f"state-{self._generation + 1}"
-        self.pairs.check_files()
-        self._place.begin()
-        shutil.rmtree(arriving, ignore_errors=True)
-        arriving.mkdir(mode=0o700)
-        try:
+
+        def make(arriving: Path) -> None:
+            arriving.mkdir(mode=0o700)
             for name in names:
                 reader.copy(name, arriving / name)
             sync_directory(arriving)
@@ -160,32 +147,21 @@ class RocksStateMachine(ABC):
                 _fill(pairs, items)
                 pairs.save(reader.saved)
                 pairs.sync()
-            self._place.rename(arriving, path)
-        except BaseException:  # perhaps there is no space: it must not be in the way of the log as well
-            shutil.rmtree(arriving, ignore_errors=True)
-            raise
-        self._generation += 1
-        sync_directory(self._directory)
+
+        self._replaced.remove_all_but_last()
+        self.pairs.check_files()
+        path = self._place.replace_state(make, lambda arriving: shutil.rmtree(arriving, ignore_errors=True))
         replaced, self.pairs = self.pairs, Pairs(path)
         replaced.next = self.pairs
-        self._replaced.append(replaced)
+        self._replaced.readable.append(replaced)
 
     def close(self) -> None:
         """Close the files; call it when the group is closed. In a forked child it does nothing."""
         if forks.is_inherited(self):
             return
         self._place.close()
-        self._remove(self._unused)
-        self._remove(self._replaced)
+        self._replaced.remove_all()
         self.pairs.close()
-
-    def _remove(self, states: list[Pairs]) -> None:
-        """Close and remove states. Two threads may do that at a time."""
-        with suppress(IndexError):
-            while True:
-                pairs = states.pop()
-                if pairs.close():
-                    shutil.rmtree(pairs.path)
 
 
 class Pairs:
@@ -474,6 +450,11 @@ class _Capture:
     def close(self) -> None:
         """As in Capture."""
         self.is_needed = False
+
+
+def _close_and_remove(pairs: Pairs) -> None:
+    if pairs.close():
+        shutil.rmtree(pairs.path)
 
 
 def _fill(pairs: Pairs, items: Iterable[tuple[bytes, bytes]]) -> None:

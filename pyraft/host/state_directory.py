@@ -1,4 +1,7 @@
-"""StateDirectory: the directory of a durable state machine, and which one has it.
+"""StateDirectory: the directory of a durable state machine, which one has it, and how its state is replaced.
+
+The states are numbered, and the highest number counts. The next one is made under another name and then renamed, so a
+crash leaves the old state or the new one.
 
 A thread may still install a snapshot for a state machine whose group was given up: opening it took too long. What it
 makes must not take the place of the state that the next one uses. Other processes are kept out by a lock.
@@ -8,13 +11,18 @@ from __future__ import annotations
 
 import fcntl
 import os
+import re
 import threading
 from collections import Counter, defaultdict
+from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, Generic, TypeVar
 
 from pyraft.host.base import forks
-from pyraft.host.log.directory import DataDirectoryError, in_use, make_directory, refuse_inherited
+from pyraft.host.log.directory import DataDirectoryError, in_use, make_directory, refuse_inherited, sync_directory
+
+S = TypeVar("S")
 
 _STATE_IS_LOST: Final = (
     "Stop the node. Put the original back, or delete the directory of this state and keep the data directory: the node "
@@ -31,28 +39,57 @@ _TAKEN: Final[Counter[Path]] = Counter()
 class StateDirectory:
     """A directory, as one state machine has it. The next one that is made for it takes it over, until it is closed."""
 
-    def __init__(self, path: Path) -> None:
-        """Take the directory; make it if it is not there. Raises DataDirectoryError if another process has it."""
+    def __init__(self, path: Path, suffix: str = "") -> None:
+        """Take the directory; make it if it is not there. `suffix` ends the name of a state in it.
+
+        Raises DataDirectoryError if another process has it.
+        """
         refuse_inherited(path)
         make_directory(path, 0o700)
         self._path = path.resolve()
-        self._taken = 0
+        self._given_path = path
+        """The path as the application wrote it, which errors show."""
+        self._suffix = suffix
+        self._generation = 0
         with _LOCK:
             self._fd: int = _lock(self._path, _OWNERS[self._path])
             forks.hold_directory(self, self._fd, self._path, ("state-", "snapshot-", "arriving"))
             _OWNERS[self._path].append(self)
             _TAKEN[self._path] += 1
 
-    def begin(self) -> None:
-        """Begin to make what `rename` gives its name."""
-        self._taken = _TAKEN[self._path]
+    def find_state(self, names: re.Pattern[str]) -> Path:
+        """Return the path of the state that counts. `names` matches the files of states, with their number first."""
+        matches = (names.fullmatch(path.name) for path in self._given_path.iterdir())
+        self._generation = max((int(match[1]) for match in matches if match), default=0)
+        return self._state_path(self._generation)
 
-    def rename(self, old: Path, new: Path) -> None:
-        """Give a file or a directory in it another name. Raises RuntimeError if another state machine has it, or had it
-        since `begin`: that has removed what was half made.
+    def replace_state(self, make: Callable[[Path], None], remove: Callable[[Path], None]) -> Path:
+        """Have `make` write the next state, durably, and return its path once it counts. If `make` raises, the state
+        stays as it was. `remove` deletes a state that may be half made or missing.
+        """
+        arriving = self._given_path / f"arriving{self._suffix}"
+        path = self._state_path(self._generation + 1)
+        taken = _TAKEN[self._path]
+        remove(arriving)
+        try:
+            make(arriving)
+            self._rename(arriving, path, taken)
+        except BaseException:  # perhaps there is no space: it must not be in the way of the log as well
+            remove(arriving)
+            raise
+        self._generation += 1
+        sync_directory(self._given_path)
+        return path
+
+    def _state_path(self, generation: int) -> Path:
+        return self._given_path / f"state-{generation}{self._suffix}"
+
+    def _rename(self, old: Path, new: Path, taken: int) -> None:
+        """Raises RuntimeError if another state machine has the directory, or had it since its count was `taken`: that
+        one has removed what was half made.
         """
         with _LOCK:
-            if _OWNERS[self._path][-1:] != [self] or _TAKEN[self._path] != self._taken:
+            if _OWNERS[self._path][-1:] != [self] or _TAKEN[self._path] != taken:
                 raise RuntimeError(f"{self._path} belongs to another state machine of this process by now")
             old.rename(new)
 
@@ -67,6 +104,43 @@ class StateDirectory:
                 os.close(self._fd)
             if not _OWNERS[self._path]:
                 del _OWNERS[self._path]
+
+
+class ReplacedStates(Generic[S]):
+    """The open states that snapshots have replaced. Removing one takes long if it is large, so threads do that."""
+
+    def __init__(self, remove: Callable[[S], None]) -> None:
+        """`remove` closes a state, and deletes its files."""
+        self._remove = remove
+        self.readable: list[S] = []
+        """The event loop may still read these, until the next save."""
+        self._unused: list[S] = []
+
+    def note_save(self) -> None:
+        """Take note that the event loop has gone on to the present state."""
+        while self.readable:
+            self._unused.append(self.readable.pop())
+
+    def remove_unused(self) -> None:
+        """Remove the states that nobody reads any more."""
+        self._drain(self._unused)
+
+    def remove_all_but_last(self) -> None:
+        """Make room for another snapshot. When several come in a row, only the last replaced state may be read."""
+        self._unused += self.readable[:-1]
+        del self.readable[:-1]
+        self._drain(self._unused)
+
+    def remove_all(self) -> None:
+        """Remove all of them."""
+        self._drain(self._unused)
+        self._drain(self.readable)
+
+    def _drain(self, states: list[S]) -> None:
+        # Two threads may be here at a time, so a list that was not empty a moment ago can be empty at the `pop`.
+        with suppress(IndexError):
+            while True:
+                self._remove(states.pop())
 
 
 def state_error(path: Path, problem: str) -> DataDirectoryError:
