@@ -670,34 +670,28 @@ class Host:
             self._fail(f"this node has failed: {failure}", failure.error)
 
     # -- released names of what `pyraft.host.runtime.network` does; no application needs them
+    # They are described there. Without docstrings here, the API pages leave them out.
 
     def send(self, group: int, message: Message) -> None:
-        """Send, or lose, a message."""
         check_type("message", message, Message)
         self._network.send(as_int("group", group), message)
 
     def set_peer(self, group: int, id: int, address: str) -> None:
-        """Take note that node `id`, at `address` when it joined, is a member of `group`."""
         self._network.set_peer(group, as_int("id", id), address)
 
     def forget_peer(self, group: int, id: int) -> None:
-        """Forget that node `id` was a member of `group`."""
         self._network.forget_peer(group, id)
 
     def wake_group(self, group: int) -> None:
-        """Let the time of a group that rests go on."""
         self._network.wake_group(group)
 
     def announce(self, group: int, levels: Levels) -> None:
-        """Tell the other members what this one supports and promises."""
         self._network.announce(group, levels)
 
     def announced(self, group: int, id: int) -> Levels:
-        """Return what member `id` has announced."""
         return self._network.announced(group, id)
 
     def send_digest(self, group: int, members: frozenset[int], index: int, digest: bytes) -> None:
-        """Send the digest of this node's state to `members`, or lose it."""
         check_type("digest", digest, bytes | bytearray | memoryview, "bytes")
         ids = frozenset(as_int("a member", id) for id in members)
         self._network.send_digest(as_int("group", group), ids, as_int("index", index), bytes(digest))
