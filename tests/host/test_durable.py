@@ -363,6 +363,7 @@ def test_a_replaced_state_can_be_read_until_the_event_loop_goes_on(tmp_path: Pat
         sums.install_files(reader)
     sums.sync()
     assert reader_before.sum("a") == 1
+    assert any((tmp_path / "sums").glob("state-0*")), "a cursor may still read it"
     sums.save(b"two")
     sums.sync()
     (left,) = (path.name for path in (tmp_path / "sums").iterdir() if not path.name.endswith(("-wal", "-shm")))

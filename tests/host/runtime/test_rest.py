@@ -286,3 +286,19 @@ def test_a_client_that_is_sent_to_the_leader_wakes_the_group() -> None:
         await hosts.until(lambda: hosts.group(2).leader in (2, 3))
 
     play(scenario)
+
+
+def test_members_wake_up_as_soon_as_their_leader_closes_a_group_at_rest():
+    """The checksum in the beats would wake them too, but only after several ticks."""
+
+    async def scenario(hosts):
+        await hosts.start_all("main", "other")
+        for name in ("main", "other"):
+            await hosts.lead(1, name)
+        groups = [hosts.group(id, name) for id in (1, 2, 3) for name in ("main", "other")]
+        await hosts.until(lambda: all(group.status().is_resting for group in groups))
+        await hosts.on(1, hosts.hosts[1].close_group("main"))
+        await asyncio.sleep(5 * hosts.latency)
+        assert [hosts.group(id).status().is_resting for id in (2, 3)] == [False, False]
+
+    play(scenario)
