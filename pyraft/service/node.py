@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import time
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AsyncExitStack, suppress
 from contextvars import ContextVar, copy_context
@@ -39,15 +38,13 @@ from pyraft.service.parts.waiters import Waiters
 from pyraft.service.port import OF_TABLES, Port
 from pyraft.service.schema import GROUP
 from pyraft.service.settings import Settings
+from pyraft.service.surroundings import WALL_CLOCK
 from pyraft.service.template import Template
 
 logger = logging.getLogger(__name__)
 
 CURRENT: Final[ContextVar[Node | None]] = ContextVar("pyraft.service.node", default=None)
 """The node whose task is running. A test runs several nodes of one `Service` in one process."""
-
-WALL_CLOCK: Final[ContextVar[Callable[[], float]]] = ContextVar("pyraft.service.clock", default=lambda: time.time())  # noqa: PLW0108
-"""The clock that epochs are read from. A virtual cluster has its own."""
 
 ONE_PROCESS: Final = (
     "A node is one process. With several workers (uvicorn --workers, gunicorn, Celery), run `pyraft serve module:app` "

@@ -55,10 +55,6 @@ class Simulation:
         """The options that any process has had."""
         self.election_seconds = 0.0
         """The longest election timeout of a process with workable options."""
-        self.far: dict[int, float] = {}
-        """By machine, the seconds that its data takes besides, each way."""
-        self.late_until = 0.0
-        """Until then data, a write or a job that a fault has delayed may be under way."""
         self.members = Members()
         """The members of the main group, as the node knows that has applied most."""
         self.is_calm = False
@@ -90,16 +86,12 @@ class Simulation:
         if sender == to:
             return 0.0
         options = self.options
-        seconds = options.latency * (1.0 + options.jitter * self._delays.random())
-        if self.far and (more := max(self.far.get(sender, 0.0), self.far.get(to, 0.0))):
-            seconds += more
-            self.note_delay(seconds)
-        return seconds
+        return options.latency * (1.0 + options.jitter * self._delays.random())
 
     def _thread_seconds(self) -> float:
         if "threads" in self.options.faults and not self.is_calm and self._delays.random() < 0.02:
             self.count("jobs of threads that took long")
-            self.note_delay(_LONG_JOB_SECONDS)
+            self.loop.note_delay(_LONG_JOB_SECONDS)
             return _LONG_JOB_SECONDS * self._delays.random()
         return self.options.thread_seconds * self._delays.random()
 
@@ -123,10 +115,6 @@ class Simulation:
     def meet(self, kind: str, group: str) -> None:
         """Take note that something of `meetings.KINDS` happens in a group."""
         self.meetings.note(kind, group, self.loop.now)
-
-    def note_delay(self, seconds: float) -> None:
-        """Take note that a fault delays something by up to so long."""
-        self.late_until = max(self.late_until, self.loop.now + seconds)
 
     def report(self, law: str, detail: str) -> None:
         """End the run: a law is broken."""

@@ -71,7 +71,7 @@ class SimulatedCluster(Cluster):
     def undisturbed_leader(self) -> ClusterNode | None:
         """Return the leader if all members run and follow it, and no fault delays a message; otherwise None."""
         leader = None if self.is_changing or self.late or self.network.cut else self._leader()
-        if leader is None or any(not node.is_up or node._process.is_paused for node in self.members):
+        if leader is None or any(not node.is_up or node._vm.is_paused for node in self.members):
             return None
         group = leader.node.group
         is_followed = all(
@@ -114,16 +114,16 @@ class SimulatedCluster(Cluster):
 
     def _fill_disk(self, node: ClusterNode, path: Path) -> None:
         """Run the real `restore`, with a virtual disk for the log and the snapshots of its directory."""
-        files = node._disk.files
+        files = node._vm.disk.files
 
         def open_log(directory: Path, **identity: Any) -> LogStore:
             directory.mkdir()
             (directory / "raft.mark").touch()  # a restore ends by moving it
             number = self._loop.random.getrandbits(61)
             make_log = partial(MemoryLog, random=lambda _: number, **identity)
-            node._disk = VirtualDisk(node.id, self._loop.random, self._loop.spend, make_log)
-            node._disk.files = files
-            return node._disk.open()
+            node._vm.disk = VirtualDisk(node.id, self._loop.random, self._loop.spend, make_log)
+            node._vm.disk.files = files
+            return node._vm.disk.open()
 
         settings, directory = node.settings, path.with_name(f"node-{node.id}")
         with (
@@ -144,7 +144,7 @@ class SimulatedCluster(Cluster):
                     self._judge.report("P14", f"node {node.id} reports: {problem}")
 
     def _check_snapshots_of(self, node: ClusterNode) -> None:
-        node._disk.wrote = partial(self._check_snapshots, node)
+        node._vm.disk.wrote = partial(self._check_snapshots, node)
 
     def _check_snapshots(self, node: ClusterNode, records: Sequence[Record]) -> None:
         """Compare each snapshot that the log names with the state that the entries up to its index give."""
@@ -176,7 +176,7 @@ class SimulatedCluster(Cluster):
 
 
 def _snapshots_of(node: ClusterNode) -> SnapshotStore:
-    return SnapshotStore(cast(Files, node._disk.files))
+    return SnapshotStore(cast(Files, node._vm.disk.files))
 
 
 def _parts_of(machine: Machine) -> PartsState:

@@ -13,9 +13,10 @@ import msgspec
 from pyraft.service import ChangeRefusedError, HostError, Node
 from pyraft.service.levels import LEVELS
 from pyraft.service.parts.state import PartsState
+from rafttest.host_sim.system.machine import VirtualMachine
 from rafttest.host_sim.system.process import Process
 from rafttest.parts_sim.cluster import SimulatedCluster
-from rafttest.parts_sim.laws import Judge, virtual_loop
+from rafttest.parts_sim.laws import Judge
 from rafttest.parts_sim.options import Options
 from rafttest.parts_sim.workload import Workload
 from rafttest.service import ClusterNode
@@ -40,7 +41,7 @@ class Nemesis:
         self._random = random
         self._options = options
         self._faults = options.faults
-        self._clients: dict[int, Process] = {}
+        self._clients: dict[int, VirtualMachine] = {}
         self._busy: set[int] = set()
         """Nodes that are being stopped, started or paused."""
         self._tasks: list[asyncio.Task[None]] = []
@@ -53,8 +54,9 @@ class Nemesis:
         await cluster.start()
         level = 1 if "level" in self._faults else LEVELS.newest
         await self._until(lambda: all(node.node.machine.cluster and node.node.level == level for node in cluster))
-        for machine in range(_FIRST_CLIENT, _FIRST_CLIENT + self._options.clients):
-            self._start_client(machine)
+        for number in range(_FIRST_CLIENT, _FIRST_CLIENT + self._options.clients):
+            self._clients[number] = VirtualMachine(cluster.network, number)
+            self._start_client(self._clients[number])
         causes = {
             "crash": self._crash,
             "stop": self._stop,
@@ -267,8 +269,8 @@ class Nemesis:
         self._check(node)
         node.kill()
         cluster.members.remove(node)
-        for process in list(self._clients.values()):  # they are given the new addresses
-            self._restart_client(process)
+        for client in self._clients.values():  # they are given the new addresses
+            self._start_client(client)
 
     async def _restore(self) -> None:
         """Take a backup, lose the cluster a little later, and found another at the same addresses."""
@@ -301,31 +303,25 @@ class Nemesis:
 
     # -- clients
 
-    def _start_client(self, machine: int) -> None:
-        process = self._clients[machine] = Process(machine, self._draw_rate())
+    def _start_client(self, machine: VirtualMachine) -> None:
+        """Start a client, in place of the one that runs there."""
+        machine.clock_rate = self._draw_rate()
+        machine.start()
         client = self._cluster.client(self._workload.services[1], seconds=3.0 * self._options.pace)
-        process.context.copy().run(asyncio.create_task, self._workload.use(client))
+        machine.run(self._workload.use(client))
 
     async def _disturb_client(self) -> None:
         if not self._clients:
             return
-        clients = list(self._clients.values())
-        loop, process = (
-            virtual_loop(),
-            self._random.choice([one for one in self._holders() if one in clients] or clients),
-        )
-        self._judge.note(f"disturb {process.machine}")
+        holding = [self._clients[one.machine] for one in self._holders() if one.machine in self._clients]
+        machine = self._random.choice(holding or list(self._clients.values()))
+        self._judge.note(f"disturb {machine.number}")
         if self._random.random() < 0.5:
-            process.is_paused = True
+            machine.pause()
             await self._wait(1.5)
-            loop.resume(process)
+            machine.resume()
         else:
-            self._restart_client(process)
-
-    def _restart_client(self, process: Process) -> None:
-        process.die()
-        self._cluster.network.end_process(process, False)
-        self._start_client(process.machine)
+            self._start_client(machine)
 
 
 async def _back_up(node: Node) -> bytes:

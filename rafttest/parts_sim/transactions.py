@@ -25,7 +25,7 @@ from pyraft.service import (
     VersionError,
 )
 from pyraft.service.parts import AsyncParts
-from rafttest.host_sim.system.process import Process
+from rafttest.host_sim.system.machine import VirtualMachine
 from rafttest.parts_sim.cluster import SimulatedCluster
 from rafttest.parts_sim.laws import TABLES, Judge, running_process, virtual_loop
 from rafttest.parts_sim.options import Options
@@ -277,4 +277,6 @@ class Transactions:
             async with self._cluster.client(self._workload.services[2], seconds=60.0) as client:
                 await work(client)
 
-        return Process(machine).context.copy().run(asyncio.create_task, run())
+        vm = VirtualMachine(self._cluster.network, machine)
+        vm.start()
+        return vm.run(run())

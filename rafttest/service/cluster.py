@@ -5,24 +5,22 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Coroutine, Iterator
 from contextlib import suppress
+from contextvars import copy_context
 from dataclasses import replace
 from itertools import permutations
 from random import Random
 from typing import Any, Concatenate, Final, cast
 
-from pyraft.host import GroupOptions, Host, MemoryLog, NotServedError, SnapshotStore, cluster_id
-from pyraft.host.base.system import System
-from pyraft.host.snapshots.files import Files
+from pyraft.host import GroupOptions, Host, NotServedError
 from pyraft.service import AsyncClient, Node, Service, Settings
 from pyraft.service.callers import P, R, S
 from pyraft.service.levels import LEVELS
-from pyraft.service.node import CURRENT, WALL_CLOCK
+from pyraft.service.node import CURRENT
 from pyraft.service.parts import AsyncParts
-from rafttest.host_sim.system.disk import VirtualDisk
-from rafttest.host_sim.system.files import FilesOfProcess
+from pyraft.service.surroundings import CLIENT_NAME, WALL_CLOCK
+from rafttest.host_sim.system.host_machine import HostMachine, make_disk
 from rafttest.host_sim.system.loop import VirtualLoop
 from rafttest.host_sim.system.network import VirtualNetwork
-from rafttest.host_sim.system.process import Process
 from rafttest.service.replay import History
 
 _LATENCY_SECONDS: Final = 0.001
@@ -46,6 +44,19 @@ class _Loop(VirtualLoop):
 
     def _latency_now(self, sender: int, to: int) -> float:
         return self.latency(sender, to)
+
+    def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
+        """As asyncio. Each task gets the virtual wall clock and a fixed client name, so that a seed decides all."""
+        context = options.pop("context", None)
+        if context is None:
+            context = copy_context()
+        if context.get(WALL_CLOCK) != self._read_wall_clock:
+            context.run(WALL_CLOCK.set, self._read_wall_clock)
+            context.run(CLIENT_NAME.set, lambda: "a client")
+        return super().create_task(coro, context=context, **options)
+
+    def _read_wall_clock(self) -> float:
+        return self.now
 
 
 def run(
@@ -118,19 +129,11 @@ class ClusterNode(AsyncParts):
         """The seconds of its clock in a second, from its next start on."""
         self._cluster = cluster
         self._loop = loop = cluster._loop
-        self._machine = cluster._first_machine + self.id
-        self._process = Process(self._machine)
-        self._process.die()
         self._node: Node | None = None
         self._waiting: dict[asyncio.Future[Any], None] = {}
-        founders = settings.host_options().founders
-        founded = cluster_id(settings.cluster, founders) if founders else ""
-        directory = loop.random.getrandbits(61)
-
-        def make_log() -> MemoryLog:
-            return MemoryLog(cluster=settings.cluster, cluster_id=founded, node=self.id, random=lambda _: directory)
-
-        self._disk = VirtualDisk(self.id, loop.random, loop.spend, make_log)
+        disk = make_disk(loop, loop.random, settings.cluster, self.id, settings.host_options().founders)
+        self._vm = HostMachine(loop.net, cluster._first_machine + self.id, disk, loop.random)
+        self._vm.on_death = self._after_death
 
     def __repr__(self) -> str:
         return f"<node {self.id}, {'up' if self.is_up else 'down'}>"
@@ -182,7 +185,7 @@ class ClusterNode(AsyncParts):
         return self.node.state(cls)
 
     async def _in_process(self, work: Coroutine[Any, Any, R], node: Node | None = None) -> R:
-        context = self._process.context.copy()
+        context = self._vm.process.context.copy()
         context.run(CURRENT.set, node)
         task: asyncio.Task[R] = context.run(self._loop.create_task, work)
         killed = self._loop.create_future()
@@ -204,11 +207,10 @@ class ClusterNode(AsyncParts):
         """End its process at once, as SIGKILL does. `loses_power`: its connections fall silent instead of breaking, and
         its disk loses what was not synced.
         """
+        self._vm.kill(loses_power=loses_power)
+
+    def _after_death(self) -> None:
         self._node = None
-        self._process.die()
-        self._loop.net.end_process(self._process, loses_power)
-        if loses_power:
-            self._disk.lose_power()
         for killed in self._waiting:
             if not killed.done():
                 killed.set_result(None)
@@ -226,9 +228,8 @@ class ClusterNode(AsyncParts):
         """
         self.kill()
         self.service = service or self.service
-        self._process = Process(self._machine, self.clock_rate)
-        self._process.context.run(WALL_CLOCK.set, lambda: self._loop.now)
-        self._loop.net.light(self._machine)
+        self._vm.clock_rate = self.clock_rate
+        self._vm.start()
         try:
             self._node = await self._in_process(self._start())
         except BaseException:
@@ -236,19 +237,17 @@ class ClusterNode(AsyncParts):
             raise
 
     async def _start(self) -> Node:
-        snapshots = SnapshotStore(cast(Files, FilesOfProcess(self._disk.files, self._process)))
-        system = System(Random(self._loop.random.getrandbits(64)), self._loop.net.make_socket)
         options = replace(self.settings.host_options(), node=self.id, data_dir=None)
-        host = await Host.open(options, store=self._disk.open(), snapshots=snapshots, system=system)
+        host = await Host.open(options, **self._vm.host_arguments())
         return await self.service.attach(host, self.settings, self._cluster._history.machine(self.service.schema))
 
     def pause(self) -> None:
         """Hold its process up, as SIGSTOP or a long garbage collection does. Its clock goes on."""
-        self._process.is_paused = True
+        self._vm.pause()
 
     def resume(self) -> None:
         """End a `pause`."""
-        self._loop.resume(self._process)
+        self._vm.resume()
 
 
 class Cluster:
@@ -290,10 +289,10 @@ class Cluster:
         return cast(ClusterNode, self._leader())
 
     def _leader(self) -> ClusterNode | None:
-        awake = [one for one in self if one.is_up and not one._process.is_paused and not one.node.group.closed]
+        awake = [one for one in self if one.is_up and not one._vm.is_paused and not one.node.group.closed]
         for one in awake:
             group = one.node.group
-            reached = [other for other in awake if (one._machine, other._machine) not in self._cut]
+            reached = [other for other in awake if (one._vm.number, other._vm.number) not in self._cut]
             following = {
                 other.id
                 for other in reached
@@ -343,8 +342,8 @@ class Cluster:
         """Let nothing pass between the sides, in place of an earlier partition. The nodes that are not named are one
         more side: `partition([leader])` cuts the leader off.
         """
-        named = [{self._find(one)._machine for one in side} for side in sides]
-        rest = {one._machine for one in self}.difference(*named)
+        named = [{self._find(one)._vm.number for one in side} for side in sides]
+        rest = {one._vm.number for one in self}.difference(*named)
         cut = {(a, b) for here, there in permutations([*named, rest], 2) for a in here - there for b in there - here}
         self._loop.net.open(self._cut - cut)
         self._loop.net.cut |= cut

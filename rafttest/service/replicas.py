@@ -31,7 +31,7 @@ class Replica(ClusterNode):
     @property
     def volume(self) -> VirtualDisk:
         """The volume that is mounted; its `node` is its id."""
-        return self._disk
+        return self._vm.disk
 
     @property
     def is_listed(self) -> bool:
@@ -47,13 +47,15 @@ class Replica(ClusterNode):
     def mount(self, volume: VirtualDisk) -> VirtualDisk:
         """Kill it, and mount `volume`. Return the one that it had."""
         self.kill()
-        before, self._disk, self.id = self._disk, volume, volume.node
+        before = self._vm.disk
+        self._vm.disk = volume
+        self.id = volume.node
         volume.wrote = lambda records: self._replicas.wrote(self, records)
         return before
 
     async def is_ready(self) -> bool:
         """Return what `/-/ready` would say."""
-        if not self.is_up or self._process.is_paused or self.node.why_not_ready:
+        if not self.is_up or self._vm.is_paused or self.node.why_not_ready:
             return False
         try:
             async with asyncio.timeout(1.0):
@@ -106,7 +108,7 @@ class Replicas(Cluster):
 
     async def are_ready(self, replicas: Sequence[Replica]) -> bool:
         """Return True if all pass the probe, and none was killed meanwhile."""
-        processes = [one._process for one in replicas]
+        processes = [one._vm.process for one in replicas]
         answers = await asyncio.gather(*(one.is_ready() for one in replicas))
         return all(answers) and all(process.is_alive for process in processes)
 

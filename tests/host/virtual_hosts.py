@@ -5,17 +5,15 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Coroutine
 from random import Random
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 
 from host_cluster import Notebook
 
-from pyraft.host import Group, GroupOptions, Host, HostError, HostOptions, MemoryLog, SnapshotStore, cluster_id
-from pyraft.host.base.system import System
-from pyraft.host.snapshots.files import Files
+from pyraft.host import Group, GroupOptions, Host, HostError, HostOptions, SnapshotStore
 from rafttest.host_sim.system.disk import VirtualDisk
-from rafttest.host_sim.system.files import FilesOfProcess
+from rafttest.host_sim.system.host_machine import HostMachine, make_disk
 from rafttest.host_sim.system.loop import VirtualLoop
-from rafttest.host_sim.system.network import VirtualNetwork
+from rafttest.host_sim.system.network import VirtualNetwork, directions_between
 from rafttest.host_sim.system.process import Process
 
 T = TypeVar("T")
@@ -37,31 +35,32 @@ class Hosts:
         self.disks: dict[int, VirtualDisk] = {}
         self.snapshots: dict[int, SnapshotStore] = {}
         self.notebooks: dict[tuple[int, str], Notebook] = {}
-        self.processes: dict[int, Process] = {}
+        self.machines: dict[int, HostMachine] = {}
         self._random = Random(size)
+
+    @property
+    def processes(self) -> dict[int, Process]:
+        return {id: machine.process for id, machine in self.machines.items()}
 
     def on(self, id: int, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run `work` in the process of a node."""
-        return self.processes[id].context.copy().run(self.loop.create_task, work)
+        return self.machines[id].run(work)
 
     async def start(self, id: int, *groups: str, options: GroupOptions | None = None, **more: Any) -> Host:
         """Start a founder, or another node as a joiner, or either of them again. Without a disk it gets a new one."""
         founders = self.founders if id in self.founders else {}
         if id not in self.disks:
-            directory, founded = self._random.getrandbits(61), cluster_id("c", founders) if founders else ""
-            self.disks[id] = VirtualDisk(
-                id,
-                self._random,
-                self.loop.spend,
-                lambda: MemoryLog(cluster="c", cluster_id=founded, node=id, random=lambda _: directory),
-            )
-        process = self.processes[id] = Process(id)
-        self.network.light(id)
+            self.disks[id] = make_disk(self.loop, self._random, "c", id, founders)
+        if id not in self.machines:
+            self.machines[id] = HostMachine(self.network, id, self.disks[id], self._random)
+        machine = self.machines[id]
+        machine.start()
+        machine.disk = self.disks[id]  # A test may have put another disk there.
         more = {"join": () if founders else (address(1),), "listen": address(id), **more}
         given = HostOptions(cluster="c", node=id, founders=founders, **more)
-        snapshots = self.snapshots[id] = SnapshotStore(cast(Files, FilesOfProcess(self.disks[id].files, process)))
-        system = System(Random(self._random.getrandbits(64)), self.network.make_socket)
-        host = await self.on(id, Host.open(given, store=self.disks[id].open(), snapshots=snapshots, system=system))
+        arguments = machine.host_arguments()
+        self.snapshots[id] = arguments["snapshots"]
+        host = await machine.run(Host.open(given, **arguments))
         self.hosts[id] = host
         for name in groups:
             await self.open_group(id, name, options=options)
@@ -79,13 +78,10 @@ class Hosts:
 
     def kill(self, id: int, *, loses_power: bool = False) -> None:
         del self.hosts[id]
-        self.processes[id].die()
-        self.network.end_process(self.processes[id], loses_power)
-        if loses_power:
-            self.disks[id].lose_power()
+        self.machines[id].kill(loses_power=loses_power)
 
     def cut_off(self, id: int) -> None:
-        self.network.cut |= {pair for other in range(1, 10) if other != id for pair in ((id, other), (other, id))}
+        self.network.cut |= directions_between([id], range(1, 10))
 
     def group(self, id: int, name: str = "main") -> Group:
         return self.hosts[id].groups[name]

@@ -14,10 +14,11 @@ from unittest.mock import patch
 from manual import copy_now, put_back
 
 from pyraft.host import GroupOptions, Host, HostError, HostOptions, SqliteStateMachine
-from pyraft.host.base.system import System
+from rafttest.host_sim.system.host_machine import make_system
 from rafttest.host_sim.system.loop import VirtualLoop
-from rafttest.host_sim.system.network import VirtualNetwork
-from rafttest.host_sim.system.process import PROCESS, Process
+from rafttest.host_sim.system.machine import VirtualMachine
+from rafttest.host_sim.system.network import VirtualNetwork, directions_between
+from rafttest.host_sim.system.process import PROCESS
 
 PATIENCE = 120
 """Virtual seconds after which something that should happen never will."""
@@ -103,7 +104,7 @@ class Node:
     groups: list
     founders: dict = field(default_factory=dict)
     join: list = field(default_factory=list)
-    process: Process | None = None
+    vm: VirtualMachine | None = None
     host: Host | None = None
     machines: dict = field(default_factory=dict)
 
@@ -161,7 +162,7 @@ class Deployment:
 
     def spawn(self, id, work):
         """Run a coroutine in the process of a node; if that is killed, the task never ends."""
-        return asyncio.get_running_loop().create_task(work, context=self.nodes[id].process.context.copy())
+        return self.nodes[id].vm.run(work)
 
     async def call(self, id, work):
         task = self.spawn(id, work)
@@ -173,7 +174,8 @@ class Deployment:
         for id in ids:
             node = self.nodes[id]
             if node.host is None:
-                node.process = Process(node.machine)
+                node.vm = VirtualMachine(self.network, node.machine)  # The node may have moved.
+                node.vm.start()
                 await self.call(id, self._open(node))
 
     def options_of(self, node, **more):
@@ -190,7 +192,7 @@ class Deployment:
         )
 
     async def open_host(self, node, options):
-        node.host = await Host.open(options, system=System(Random(self.random.random()), self.network.make_socket))
+        node.host = await Host.open(options, system=make_system(node.vm, self.random.random()))
         return node.host
 
     async def _open(self, node):
@@ -205,8 +207,7 @@ class Deployment:
             if node.host is None:
                 continue
             host, node.host = node.host, None
-            node.process.die()
-            self.network.end_process(node.process, is_dark=False)
+            node.vm.kill()
             if keep:
                 copy_now(node.directory, self.root / "image")
             host._store.close()  # the system would release its locks
@@ -220,11 +221,11 @@ class Deployment:
         self.isolated.add(id)
         here = self.nodes[id].machine
         others = {node.machine for node in self.nodes.values()} | {self.subnet * 256 + one for one in range(1, 20)}
-        self.network.cut |= {pair for other in others - {here} for pair in ((here, other), (other, here))}
+        self.network.cut |= directions_between([here], others)
 
     def reconnect(self):
         self.isolated.clear()
-        self.network.open(set(self.network.cut))
+        self.network.heal()
 
     # -- groups
 

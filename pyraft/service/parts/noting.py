@@ -6,11 +6,7 @@ and then keeps to the commands of level 1 for a pause that grows.
 
 from __future__ import annotations
 
-import asyncio
 import math
-import os
-import socket
-import time
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
@@ -19,13 +15,13 @@ from pyraft.host import VersionError
 from pyraft.service.callers import Caller
 from pyraft.service.parts.notes import ERROR_CHARACTERS, Ending
 from pyraft.service.parts.state import PartsState, Place
+from pyraft.service.surroundings import CLIENT_NAME, WALL_CLOCK
 from pyraft.user_input import printable
 
 T = TypeVar("T")
 
 _FIRST_PAUSE: Final = 10.0
 _LONGEST_PAUSE: Final = 600.0
-_HOST_CHARACTERS: Final = 64
 
 
 class Outcome:
@@ -53,13 +49,8 @@ def _text_of(error: Exception) -> str:
     return printable(type(error).__name__ + (text and f": {text}"), ERROR_CHARACTERS)
 
 
-def _is_simulated() -> bool:
-    """Return True on a virtual loop of rafttest, where a run must depend on its seed alone."""
-    return any(cls.__module__.startswith("rafttest.") for cls in type(asyncio.get_running_loop()).__mro__)
-
-
 def _time_of_day() -> int:
-    return max(0, int((now() if _is_simulated() else time.time()) * 1000))
+    return max(0, int(WALL_CLOCK.get()() * 1000))
 
 
 class NotingCalls:
@@ -106,9 +97,7 @@ class NotingCalls:
     def _who(self) -> str:
         if (node := self._caller.local) is not None:
             return f"node {node.id}"
-        return (
-            "a client" if _is_simulated() else f"{printable(socket.gethostname(), _HOST_CHARACTERS)} pid {os.getpid()}"
-        )
+        return CLIENT_NAME.get()()
 
     async def _either(
         self, noted: Callable[[], Awaitable[T]], plain: Callable[[], Awaitable[T]], *, may_try: bool = True

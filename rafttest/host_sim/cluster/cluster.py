@@ -106,7 +106,7 @@ class Cluster(World):
             return
         lacking = target.program.lacking(name)
         # The leader knows what the target has said, which takes time; and what is quickly made up for is no lag.
-        known_since = max(lacking[0], sim.late_until) if lacking else sim.loop.now
+        known_since = max(lacking[0], sim.loop.late_until) if lacking else sim.loop.now
         if min(sim.loop.now - known_since, len(lacking) * target.apply_seconds) > _LAG_TIMEOUTS * sim.election_seconds:
             self.report(
                 "H26",
@@ -120,7 +120,7 @@ class Cluster(World):
         for node in self.up():
             if node.disk.slow_seconds:
                 node.meet("slow disk")
-            if sim.far.get(node.id, 0.0) >= _LONG_SECONDS:
+            if node.vm.link_seconds >= _LONG_SECONDS:
                 node.meet("long latency")
             if node.host is not None and node.host.is_draining:
                 node.meet("drain")

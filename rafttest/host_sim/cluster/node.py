@@ -6,15 +6,13 @@ import asyncio
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, replace
 from random import Random
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 
 from pyraft import Config, NodeProxy
-from pyraft.host import Host, HostOptions, MemoryLog, SnapshotStore, cluster_id
-from pyraft.host.base.system import System
+from pyraft.host import Host, HostOptions
 from pyraft.host.identity import group_number
 from pyraft.host.log.interface import Record
 from pyraft.host.runtime.rest import BEAT, WAKE
-from pyraft.host.snapshots.files import Files
 from raftpb import Message
 from rafttest.host_sim.calls import Settings, SiteEndedError, World
 from rafttest.host_sim.checker.bounds import find_excess, find_long_queue
@@ -27,6 +25,7 @@ from rafttest.host_sim.options import NEWEST_VERSION, settings_of
 from rafttest.host_sim.simulation import GROUP, Simulation
 from rafttest.host_sim.system.disk import VirtualDisk
 from rafttest.host_sim.system.files import FilesOfProcess
+from rafttest.host_sim.system.host_machine import HostMachine, make_disk
 from rafttest.host_sim.system.process import Process
 
 T = TypeVar("T")
@@ -55,11 +54,8 @@ class Node:
         self.sim = sim
         self.id = id
         self.given = start
-        self.process: Process | None = None
         self.host: Host | None = None
         """The host, once it runs."""
-        self.files: FilesOfProcess | None = None
-        """The snapshots, as the process has them."""
         self.program: Program | None = None
         """The application around the host."""
         self.has_workable_options = True
@@ -79,10 +75,26 @@ class Node:
         self._down_seconds = 0.0
         self._random = Random(f"{sim.options.seed} node {id}")
         has_own_clock = "clocks" in sim.options.faults
-        self._clock_rate = Random(f"{sim.options.seed} clock {id}").uniform(0.91, 1.09) if has_own_clock else 1.0
-        self.disk = self.make_disk()
+        clock_rate = Random(f"{sim.options.seed} clock {id}").uniform(0.91, 1.09) if has_own_clock else 1.0
+        self.vm = HostMachine(sim.network, id, self.make_disk(), self._random, clock_rate)
+        self.vm.on_death = self._after_death
         self.backup: VirtualDisk | None = None
         """A copy of the directory from an earlier life."""
+
+    @property
+    def process(self) -> Process | None:
+        """The process that runs, if any."""
+        return self.vm.process if self.vm.is_up else None
+
+    @property
+    def disk(self) -> VirtualDisk:
+        """The data directory."""
+        return self.vm.disk
+
+    @property
+    def files(self) -> FilesOfProcess | None:
+        """The snapshots, as the process has them."""
+        return self.vm.files
 
     @property
     def is_ready(self) -> bool:
@@ -96,14 +108,8 @@ class Node:
 
     def make_disk(self) -> VirtualDisk:
         """Return an empty disk, for what it is given now."""
-        sim, id, founders = self.sim, self.id, self.given.founders
-        directory = self._random.getrandbits(61)
-        founded = cluster_id("sim", founders) if founders else ""
-
-        def make_store() -> MemoryLog:
-            return MemoryLog(cluster="sim", cluster_id=founded, node=id, random=lambda _: directory)
-
-        disk = VirtualDisk(id, self._random, sim.loop.spend, make_store)
+        sim = self.sim
+        disk = make_disk(sim.loop, self._random, "sim", self.id, self.given.founders)
         disk.reads_back = sim.options.reads_back
         disk.wrote = self._note_writes
         disk.reverted = self._note_loss
@@ -129,10 +135,8 @@ class Node:
         self.lives += 1
         if self.lives == 2 and "lose" in self.sim.options.faults:
             self.backup = self.disk.copy()
-        process = self.process = Process(self.id, self._clock_rate)
-        self.sim.network.light(self.id)
+        process = self.vm.start()
         self.sim.note(f"start {self.id}")
-        process.when_dead(lambda: self._die(process))
         settings = settings_of(self.sim.options, self.id, self.lives, must_work=self.sim.is_calm)
         self.has_workable_options = settings.is_workable
         self.sim.used.add(settings.group)
@@ -156,17 +160,17 @@ class Node:
             balance_leaders=settings.balance_leaders,
             limits=settings.limits,
         )
-        system = System(Random(self._random.getrandbits(64)), sim.network.make_socket)
-        self.files = FilesOfProcess(self.disk.files, process)
-        store, snapshots = self.disk.open(), SnapshotStore(cast(Files, self.files))
-        if (problem := find_damage(store, snapshots)) and not self.is_mistaken:
+        arguments = self.vm.host_arguments()
+        problem = find_damage(arguments["store"], arguments["snapshots"])
+        if problem and not self.is_mistaken:
             sim.report("H13", f"node {self.id}: {problem}")
-        host = await Host.open(options, store=store, snapshots=snapshots, make_node=self._make_core, system=system)
+        host = await Host.open(options, make_node=self._make_core, **arguments)
         self.host = host
         if sim.observer is not None:
             self._watch_messages(host, sim.observer)
         if "notes" in sim.options.faults:
             self._lose_notes(host)
+        assert self.files is not None
         self.program = Program(
             sim, self.world, host, settings, process, self.disk, self.files, self.newest, lambda: self.apply_seconds
         )
@@ -220,7 +224,7 @@ class Node:
     def give(self, start: Start) -> None:
         """Let its next life begin with other options and an empty directory."""
         self.given = start
-        self.disk = self.make_disk()
+        self.vm.disk = self.make_disk()
         self.sim.logs.forget(self.id)
 
     def move(self, address: str) -> None:
@@ -231,18 +235,17 @@ class Node:
         """End the process in the midst of whatever it does. `down_seconds`: until the next starts; 0: a drawn time."""
         if self.process is not None:
             self._down_seconds = down_seconds
-            self.process.loses_power = loses_power
-            self.process.die()
+            self.vm.kill(loses_power=loses_power)
 
     def retire(self) -> None:
         """Switch it off for ever."""
         self.is_retired = True
         self.kill()
 
-    def _die(self, process: Process) -> None:
+    def _after_death(self) -> None:
         """Clean up after a life that has ended; the next one begins by itself."""
         sim = self.sim
-        sim.note(f"crash {self.id}{' with the power' if process.loses_power else ''}")
+        sim.note(f"crash {self.id}{' with the power' if self.vm.process.loses_power else ''}")
         sim.count("crashes")
         self.meet("crash")
         sim.count("crashes before the groups were open", int(not self.is_ready))
@@ -254,11 +257,9 @@ class Node:
             sim.count(point)
         if self.host is not None and any(group.driver.is_resting for group in self.host.groups.values()):
             sim.count("crashes beside members at rest")
-        sim.network.end_process(process, process.loses_power)
-        if process.loses_power:
-            sim.count("commits lost with the power", self.disk.lose_power())
+        sim.count("commits lost with the power", self.vm.lost_writes)
         self.check()
-        self.process = self.host = self.program = None
+        self.host = self.program = None
         sim.later(self._down_seconds or (0.05 if sim.is_calm else sim.soon(0.3)), self.start)
         self._down_seconds = 0.0
 

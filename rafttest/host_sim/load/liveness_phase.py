@@ -117,17 +117,15 @@ class LivenessPhase:
 
     def _heal(self) -> None:
         sim = self._sim
-        sim.network.open(set(sim.network.cut))
+        sim.network.heal()
         sim.network.no_descriptors = 0.0
-        sim.far.clear()
+        sim.network.link_seconds.clear()  # for all at once, since the kills below send resets
         for node in self._cluster.nodes.values():
-            node.disk.slow_seconds = 0.0
+            node.vm.heal()
             node.disk.fails_after = None
             node.disk.refuses_state = False
             if node.files is not None:
                 node.files.is_full = False
-            if node.process is not None:
-                sim.loop.resume(node.process)
             node.newest = NEWEST_VERSION
             if not node.has_workable_options or (node.program is not None and node.program.newest < NEWEST_VERSION):
                 node.kill()

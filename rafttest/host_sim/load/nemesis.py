@@ -236,8 +236,8 @@ class Nemesis:
         sim.count("links slowed down")
         for id in ids if self._random.random() < 0.3 else [self._random.choice(ids)]:
             sim.note(f"slow {id} latency={seconds}")
-            sim.far[id] = seconds
-            sim.later(2 * seconds + sim.soon(1.5), partial(sim.far.pop, id, 0.0))
+            sim.network.link_seconds[id] = seconds
+            sim.later(2 * seconds + sim.soon(1.5), partial(sim.network.link_seconds.pop, id, 0.0))
 
     def _break(self) -> None:
         broken = self._sim.network.break_some(self._random.choice((0.2, 1.0)))
@@ -254,7 +254,7 @@ class Nemesis:
             disk.slow_seconds = self._random.choice((0.05, 0.5, 2.0))
             self._sim.count("disks slowed down")
             self._sim.later(seconds := self._sim.soon(1.0), lambda: setattr(disk, "slow_seconds", 0.0))
-            self._sim.note_delay(seconds + disk.slow_seconds)
+            self._sim.loop.note_delay(seconds + disk.slow_seconds)
 
     def _fail_disk(self) -> None:
         """Let one of the next writes of a node fail, of its log or of a durable state machine."""
@@ -325,11 +325,11 @@ class Nemesis:
         self._sim.mistaken.add(node.id)
         known = min(_known(other, node.id)[1] for other in others)
         if node.backup is not None and known > node.backup.opened + 1:
-            node.disk = node.backup
+            node.vm.disk = node.backup
             node.starts_left = known - node.backup.opened - 1
             self._sim.count("old copies of a directory")
         else:
-            node.disk = node.make_disk()
+            node.vm.disk = node.make_disk()
             self._sim.count("directories emptied")
         self._sim.logs.forget(node.id)
         self._cluster.allows_changes = False  # with one node less, the others may be no quorum of other members

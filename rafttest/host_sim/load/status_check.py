@@ -106,7 +106,7 @@ class RollingRestart:
         timeout, served = sim.election_seconds, set[int]()
         trip = 2 * sim.options.latency * (1 + sim.options.jitter) + 4 * sim.options.thread_seconds
         work = _REQUESTS * len(cluster.groups) * max(node.apply_seconds for node in cluster.nodes.values())
-        allowed = _ROUND_TRIPS * trip + work + max(0.0, sim.late_until - sim.loop.now)
+        allowed = _ROUND_TRIPS * trip + work + max(0.0, sim.loop.late_until - sim.loop.now)
         for_leader, for_answers = _ELECTION_TIMEOUTS * timeout + allowed, 2 * timeout + allowed
 
         async def ask(node: Node) -> None:

@@ -25,11 +25,11 @@ from pyraft.host import (
     serve_clients,
 )
 from pyraft.host.base.requests import Batch, decode_entry
-from pyraft.host.base.system import System
 from pyraft.host.log.interface import Record, Write
 from rafttest.host_sim.slow.plan import Plan
 from rafttest.host_sim.slow.system import BusyLoop, ShapedNetwork
-from rafttest.host_sim.system.process import Process
+from rafttest.host_sim.system.host_machine import make_system
+from rafttest.host_sim.system.machine import VirtualMachine
 from rafttest.sim.checker.violation import Violation
 
 T = TypeVar("T")
@@ -114,7 +114,7 @@ class _Run:
         self._random = Random(f"{plan.seed} hosts")
         self._network = self.loop.network = ShapedNetwork(self.loop, self._random, self._random.uniform(0.0002, 0.01))
         self._founders = {id: f"10.0.0.{id}:7000" for id in range(1, plan.nodes + 1)}
-        self._processes = {id: Process(id) for id in (*self._founders, _CLIENT)}
+        self._vms = {id: VirtualMachine(self._network, id) for id in (*self._founders, _CLIENT)}
         self._names = [f"group {number}" for number in range(plan.groups)]
         self._hosts: dict[int, Host] = {}
         self._machines: dict[tuple[int, str], _Names] = {}
@@ -124,6 +124,8 @@ class _Run:
 
     async def play(self) -> None:
         """Raises Violation."""
+        for vm in self._vms.values():
+            vm.start()
         if self.plan.is_slow_from_start:
             self._slow_down()
         await self._on_all(self._start)
@@ -139,7 +141,7 @@ class _Run:
         self._judge()
 
     def _on(self, id: int, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        return self._processes[id].context.copy().run(self.loop.create_task, work)
+        return self._vms[id].run(work)
 
     async def _on_all(self, work: Callable[[int], Coroutine[Any, Any, None]]) -> None:
         await asyncio.gather(*(self._on(id, work(id)) for id in self._founders))
@@ -157,7 +159,7 @@ class _Run:
         await asyncio.sleep(self._random.uniform(0.0, 0.1))
         store = _Log(cluster="c", cluster_id=cluster_id("c", founders), node=id, random=lambda _: id)
         store.watch = partial(self._commit, id)
-        system = System(Random(self._random.getrandbits(64)), self._network.make_socket)
+        system = make_system(self._vms[id], self._random.getrandbits(64))
         given = HostOptions(cluster="c", node=id, founders=founders, client_address=f"10.0.0.{id}:8000")
         host = self._hosts[id] = await Host.open(given, store=store, snapshots=SnapshotStore(), system=system)
         options = GroupOptions(

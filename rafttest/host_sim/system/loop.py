@@ -154,6 +154,8 @@ class VirtualLoop(_Loop):
         self.steps = 0
         self.failures: list[dict[str, Any]] = []
         """What reached the exception handler: bugs."""
+        self.late_until = 0.0
+        """Until then data, a write or a job that a fault has delayed may be in flight."""
         self._thread_seconds = thread_seconds
         self._real_threads: RealThreads[Step] = RealThreads(self)
         self._has_real_threads = False
@@ -175,6 +177,10 @@ class VirtualLoop(_Loop):
     def now(self) -> float:
         """The virtual time in seconds."""
         return self._now
+
+    def note_delay(self, seconds: float) -> None:
+        """Take note that a fault delays something by up to so long."""
+        self.late_until = max(self.late_until, self._now + seconds)
 
     def time(self) -> float:
         """Return the virtual time in seconds, by the clock of the machine whose process asks."""

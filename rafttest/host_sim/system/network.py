@@ -11,7 +11,7 @@ import asyncio
 import errno
 import socket
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextvars import Context, copy_context
 from random import Random
 from typing import Any, Final, cast
@@ -274,6 +274,8 @@ class VirtualNetwork:
         """Directions in which nothing arrives: from, to."""
         self.dark: set[int] = set()
         """Machines without power."""
+        self.link_seconds: dict[int, float] = {}
+        """By machine, the seconds that its data takes besides the latency, each way."""
         self.most_unsent = 1 << 20
         self.split = 0.0
         """The share of writes that arrive in two pieces."""
@@ -388,9 +390,18 @@ class VirtualNetwork:
 
     def _later(self, sender: int, to: int, call: Callable[[], None], at: float = 0.0) -> float:
         """Have `call` called when something from one machine has reached another; return when that is."""
-        moment = max(at, self.loop.now + self._latency(sender, to))
+        moment = max(at, self.loop.now + self._seconds_between(sender, to))
         self.loop.call_at(moment, self._pass, sender, to, call, context=self._outside)
         return moment
+
+    def _seconds_between(self, sender: int, to: int) -> float:
+        seconds = self._latency(sender, to)
+        if self.link_seconds and sender != to:
+            delay = max(self.link_seconds.get(sender, 0.0), self.link_seconds.get(to, 0.0))
+            if delay:
+                seconds += delay
+                self.loop.note_delay(seconds)
+        return seconds
 
     def _pass(self, sender: int, to: int, call: Callable[[], None]) -> None:
         if (sender, to) in self.cut:
@@ -429,6 +440,10 @@ class VirtualNetwork:
             else:
                 self._waiting.append((sender, to, call))
 
+    def heal(self) -> None:
+        """End all cuts."""
+        self.open(set(self.cut))
+
     def end_process(self, process: Process, is_dark: bool) -> None:
         """Break the connections of a process that has died. `is_dark`: its machine has no power, and cannot say so."""
         if is_dark:
@@ -460,6 +475,12 @@ class VirtualNetwork:
                 end.lose(_reset_by_peer())
                 end.other.lose(_reset_by_peer())
         return broken
+
+
+def directions_between(some: Collection[int], others: Collection[int]) -> set[tuple[int, int]]:
+    """Return both directions between each of `some` machines and each of the `others` that is not among them."""
+    outwards = {(one, other) for one in some for other in others if other not in some}
+    return outwards | {(other, one) for one, other in outwards}
 
 
 def _reset_by_peer() -> ConnectionResetError:

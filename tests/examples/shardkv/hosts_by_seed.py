@@ -36,12 +36,10 @@ from examples.shardkv.shard.machine import BaseShard
 from examples.shardkv.shard.records import ALL_BUCKETS
 from examples.shardkv.shard.slot import SlotStatus
 from examples.shardkv.slots import META, slot_of
-from pyraft.host import GroupOptions, Host, HostOptions, Limits, MemoryLog, NotServedError, SnapshotStore, cluster_id
-from pyraft.host.base.system import System
-from rafttest.host_sim.system.disk import VirtualDisk
+from pyraft.host import GroupOptions, Host, HostOptions, Limits, NotServedError
+from rafttest.host_sim.system.host_machine import HostMachine, make_disk
 from rafttest.host_sim.system.loop import VirtualLoop
 from rafttest.host_sim.system.network import VirtualNetwork
-from rafttest.host_sim.system.process import Process
 from rafttest.sim.checker.violation import Violation
 
 SLOTS = 3
@@ -94,30 +92,18 @@ class Machine:
     def __init__(self, run: Run, id: int) -> None:
         self.id = id
         self.node: Node | None = None
-        self.process: Process | None = None
         self._run = run
         self._map = KeptMap(None)
         self._random = Random(f"{run.seed} machine {id}")
-        directory = self._random.getrandbits(61)
-        self.disk = VirtualDisk(
-            id,
-            self._random,
-            run.loop.spend,
-            lambda: MemoryLog(
-                cluster="sim",
-                cluster_id=cluster_id("sim", FOUNDERS) if id in FOUNDERS else "",
-                node=id,
-                random=lambda _: directory,
-            ),
-        )
+        disk = make_disk(run.loop, self._random, "sim", id, FOUNDERS if id in FOUNDERS else {})
+        self.vm = HostMachine(run.network, id, disk, self._random)
+        self.vm.on_death = self._after_death
 
     def start(self) -> None:
         """Begin a life."""
-        process = self.process = Process(self.id)
         self._run.note(f"start {self.id}")
-        self._run.network.light(self.id)
-        process.when_dead(lambda: self._die(process))
-        self._run.begin(self._live(), process)
+        self.vm.start()
+        self.vm.run(self._live())
 
     async def _live(self) -> None:
         options = HostOptions(
@@ -130,8 +116,7 @@ class Machine:
             limits=LIMITS,
             balance_leaders=self._run.seed % 2 == 1,
         )
-        system = System(Random(self._random.getrandbits(64)), self._run.network.make_socket)
-        open_host = partial(Host.open, store=self.disk.open(), snapshots=SnapshotStore(self.disk.files), system=system)
+        open_host = partial(Host.open, **self.vm.host_arguments())
         node = self.node = await Node.open(
             options, SERVERS, OPTIONS, open_host=open_host, slots=SLOTS, map_file=self._map
         )
@@ -150,8 +135,8 @@ class Machine:
 
     def crash(self, most_steps: int = 200) -> bool:
         """Kill the process soon, perhaps with its machine; return False if there is none."""
-        process = self.process
-        if process is None or self.node is None:
+        process = self.vm.process
+        if self.node is None:
             return False
         process.loses_power = self._random.random() < 0.3
         if self._random.random() < 0.5:
@@ -160,14 +145,11 @@ class Machine:
             process.doom_after_calls(self._random.randint(1, 20))
         return True
 
-    def _die(self, process: Process) -> None:
+    def _after_death(self) -> None:
         self._run.seen["crashes"] += 1
         self._run.note_death(self)
-        self._run.note(f"crash {self.id}{' with the power' if process.loses_power else ''}")
-        self.process = self.node = None
-        self._run.network.end_process(process, process.loses_power)
-        if process.loses_power:
-            self.disk.lose_power()
+        self._run.note(f"crash {self.id}{' with the power' if self.vm.process.loses_power else ''}")
+        self.node = None
         self._run.loop.call_later(self._random.uniform(0.05, 0.5), self.start, context=Context())
 
 
@@ -205,10 +187,9 @@ class Run:
         whole = f"{''.join(self.events)}{self.loop.steps} {self.loop.time()}"
         return blake2b(whole.encode(), digest_size=16).hexdigest()
 
-    def begin(self, work: Coroutine[Any, Any, None], process: Process | None = None) -> asyncio.Task[None]:
-        """Let something go on, in a process or beside them all."""
-        context = Context() if process is None else process.context.copy()
-        return context.run(self.loop.create_task, work)
+    def begin(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Let something go on beside all processes."""
+        return Context().run(self.loop.create_task, work)
 
     def play(self) -> None:
         """Run the seed from beginning to end. Raises Violation."""
@@ -320,8 +301,8 @@ class Run:
         self.machines[self.random.choice([*self.machines])].crash()
 
     async def _pause(self, _: Routes) -> None:
-        process = self.machines[self.random.choice([*self.machines])].process
-        if process is not None:
+        process = self.machines[self.random.choice([*self.machines])].vm.process
+        if process.is_alive:
             process.is_paused = True
             self.note(f"pause {process.machine}")
             await asyncio.sleep(3 * self.random.random())

@@ -28,8 +28,7 @@ class Outage(Run):
             await client.add(KEYS[0], 1)
             leader = self._leader("shard-1")
             assert isinstance(leader, Machine)
-            assert leader.process is not None
-            leader.process.die()
+            leader.vm.kill()
             begin = self.loop.time()
             while not self.away:
                 with suppress(NotServedError):

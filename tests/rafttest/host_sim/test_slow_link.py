@@ -8,11 +8,10 @@ from random import Random
 
 import pytest
 
-from pyraft.host import Group, GroupOptions, Host, HostOptions, MemoryLog, Request, SnapshotStore, cluster_id
-from pyraft.host.base.system import System
+from pyraft.host import Group, GroupOptions, Host, HostOptions, Request
+from rafttest.host_sim.system.host_machine import HostMachine, make_disk
 from rafttest.host_sim.system.loop import VirtualLoop
 from rafttest.host_sim.system.network import VirtualNetwork
-from rafttest.host_sim.system.process import Process
 
 FOUNDERS = {id: f"10.0.0.{id}:7000" for id in (1, 2, 3)}
 VALUE_BYTES = 10_000
@@ -43,14 +42,13 @@ class Values:
         self.installed += 1
 
 
-async def start(id: int, loop: VirtualLoop, values: Values) -> Group:
+async def start(machine: HostMachine, values: Values) -> Group:
     """One member, which begins with nothing."""
+    id = machine.number
     options = HostOptions(
         cluster="c", node=id, founders=FOUNDERS, listen=FOUNDERS[id], advertise=FOUNDERS[id], tick_seconds=0.1
     )
-    store = MemoryLog(cluster="c", cluster_id=cluster_id("c", FOUNDERS), node=id, random=lambda _: id)
-    system = System(Random(id), loop.network.make_socket)
-    host = await Host.open(options, store=store, snapshots=SnapshotStore(), system=system)
+    host = await Host.open(options, **machine.host_arguments())
     return await host.open_group("values", values, options=OPTIONS)
 
 
@@ -63,7 +61,10 @@ def test_a_follower_behind_a_slow_link_catches_up_while_writes_go_on() -> None:
     states = {id: Values() for id in FOUNDERS}
 
     def begin(id: int) -> asyncio.Task[Group]:
-        return Process(id).context.run(loop.create_task, start(id, loop, states[id]))
+        random = Random(id)
+        machine = HostMachine(network, id, make_disk(loop, random, "c", id, FOUNDERS), random)
+        machine.start()
+        return machine.run(start(machine, states[id]))
 
     async def scenario() -> None:
         leader, _ = await asyncio.gather(begin(1), begin(2))
