@@ -13,10 +13,11 @@ from typing import Final
 from pyraft.host import GroupOptions, Limits
 from pyraft.host.options import Unset
 from rafttest.host_sim.calls import Choices, Settings, draw_settings
+from rafttest.host_sim.fault_loop import COMMON_FAULTS
 
 TICK_SECONDS: Final = 0.1
 
-FAULTS: Final[Mapping[str, tuple[float, float]]] = {
+_TUNED: Final[Mapping[str, tuple[float, float]]] = {
     "crash": (1.2, 0.9),
     "stop": (2.5, 0.4),
     "power": (3.0, 0.6),
@@ -56,6 +57,15 @@ FAULTS: Final[Mapping[str, tuple[float, float]]] = {
     "balance": (1.0, 0.2),
     "many": (1.0, 0.15),
     "check": (1.0, 0.3),
+}
+"""The faults of this simulator, and the common ones for which it has its own numbers. Seeds depend on the order."""
+FAULTS: Final[Mapping[str, tuple[float, float]]] = {
+    **_TUNED,
+    **{
+        name: (fault.mean_seconds, fault.share)
+        for name, fault in COMMON_FAULTS.items()
+        if name not in _TUNED and name != "slow-link"  # `--without` knows that one as "latency".
+    },
 }
 """By name: seconds between two of a kind, on average, and the share of the seeds that have them.
 

@@ -139,7 +139,7 @@ async def _play(cluster: Cluster) -> None:
     clients.begin()
     sim.begin(_look_on(cluster))
     sim.begin(_note_states(cluster))
-    Nemesis(cluster, operator, clients).begin()
+    Nemesis(cluster, operator, clients).start()
     await asyncio.sleep(sim.options.seconds)
     await LivenessPhase(cluster, clients, operator).run()
     for node in cluster.nodes.values():

@@ -159,11 +159,12 @@ class Simulation:
         """Call something after a while, on behalf of nobody."""
         self.loop.call_later(seconds, call, context=self._outside.copy())
 
-    def begin(self, work: Coroutine[Any, Any, None], process: Process | None = None) -> None:
+    def begin(self, work: Coroutine[Any, Any, None], process: Process | None = None) -> asyncio.Task[None]:
         """Let something go on beside, or in a process; what it raises ends the run."""
         context = self._outside if process is None else process.context
         task = context.copy().run(self.loop.create_task, work, name=OWN_TASK)
         task.add_done_callback(self._note_end, context=context.copy())
+        return task
 
     def _note_end(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None and not self.ended.done():

@@ -69,8 +69,9 @@ class SimulatedCluster(Cluster):
         await asyncio.gather(*(node.restart() for node in self.members))
 
     def undisturbed_leader(self) -> ClusterNode | None:
-        """Return the leader if all members run and follow it, and no fault delays a message; otherwise None."""
-        leader = None if self.is_changing or self.late or self.network.cut else self._leader()
+        """Return the leader if all members run and follow it, and no fault delays a message or a write."""
+        is_delayed = self.late or self.network.cut or self._loop.now < self._loop.late_until
+        leader = None if self.is_changing or is_delayed else self._leader()
         if leader is None or any(not node.is_up or node._vm.is_paused for node in self.members):
             return None
         group = leader.node.group

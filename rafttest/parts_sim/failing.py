@@ -1,6 +1,6 @@
 """Failing: commands that raise on one, some or all members, in a second cluster of the seed.
 
-Here nodes do stop, and an operator corrects their programs, so this cluster has its own faults and laws.
+Here nodes do stop, and an operator corrects their programs, so this cluster has its own laws and further faults.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from pyraft.service.parts import AsyncParts
 from rafttest.parts_sim.laws import Judge, virtual_loop
 from rafttest.parts_sim.options import Options
 from rafttest.service.cluster import Cluster, ClusterNode, _Loop
+from rafttest.service.faults import NodeFaults
 
 _EVERYWHERE: Final = 1
 _KINDS: Final = (_EVERYWHERE, 2, 3)
@@ -27,6 +28,8 @@ _KINDS: Final = (_EVERYWHERE, 2, 3)
 _CORRECT: Final[frozenset[int]] = frozenset()
 _SECONDS: Final = 6.0
 _SKIP_SECONDS: Final = 1.0
+_MEAN_SECONDS: Final = 0.7
+"""The time between two faults of a kind, on average."""
 _HEALING_SECONDS: Final = 60.0
 
 
@@ -59,32 +62,43 @@ def _ledger(service: Service) -> Any:
     return service.schema.classes[""]
 
 
-class FailingRun:
+def _awaits_verdict(node: ClusterNode) -> bool:
+    return bool(node.node.group.driver.applier.why_waiting)
+
+
+async def play_failing(judge: Judge, random: Random, options: Options) -> None:
+    """Run the cluster to its end."""
+    loop = virtual_loop()
+    assert isinstance(loop, _Loop)
+    loop.thread_seconds = lambda: random.random() * options.thread_seconds
+    group = GroupOptions(
+        election_ticks=5,
+        request_seconds=2.0,
+        snapshot_entries=options.snapshot_entries,
+        catch_up_entries=3,
+        slow_follower_bytes=random.choice((0, 1 << 20)),
+    )
+    cluster = Cluster(loop, _program(frozenset({_EVERYWHERE})), options.nodes, group, replay=False)
+    async with asyncio.TaskGroup() as tasks:
+        await _FailingRun(cluster, judge, tasks, random, options).play()
+
+
+class _FailingRun(NodeFaults[ClusterNode]):
     """Calls, faults and deploys for some seconds; then all programs are corrected, and the members compared."""
 
-    def __init__(self, judge: Judge, random: Random, options: Options) -> None:
-        loop = virtual_loop()
-        assert isinstance(loop, _Loop)
-        loop.thread_seconds = lambda: random.random() * options.thread_seconds
+    def __init__(
+        self, cluster: Cluster, judge: Judge, tasks: asyncio.TaskGroup, random: Random, options: Options
+    ) -> None:
+        super().__init__(cluster, judge, tasks, random)
+        self._cluster = cluster
         self._judge = judge
-        self._random = random
         self._faults = options.faults
         self._numbers = count(1)
         self._applied: set[int] = set()
         """The calls that were acknowledged, or that a query has shown."""
         self._skipped: set[int] = set()
-        self._is_calm = False
         self._is_mixed = random.random() < 0.5
         """Programs differ, and deploys change them."""
-        group = GroupOptions(
-            election_ticks=5,
-            request_seconds=2.0,
-            snapshot_entries=options.snapshot_entries,
-            catch_up_entries=3,
-            slow_follower_bytes=random.choice((0, 1 << 20)),
-        )
-        self._cluster = Cluster(loop, _program(frozenset({_EVERYWHERE})), options.nodes, group, replay=False)
-        self._busy: set[int] = set()
 
     async def play(self) -> None:
         """Run it to its end."""
@@ -95,15 +109,19 @@ class FailingRun:
         level = 1 if "level" in self._faults else LEVELS.newest
         await cluster.until(lambda: all(one.node.machine.cluster and one.node.level == level for one in cluster))
         await self._skip_in_peace()
-        causes = {"crash": self._crash, "stop": self._deploy, "pause": self._pause, "cut": self._cut}
-        causes |= {"snapshot": self._snapshot, "members": self._join, "level": self._raise_level}
-        async with asyncio.TaskGroup() as tasks:
-            for work in (*(causes[name] for name in self._faults if name in causes), self._revive, self._revive):
-                tasks.create_task(self._repeat(work, 0.7))
-            for _ in range(3):
-                tasks.create_task(self._repeat(self._call, 0.15))
-            await asyncio.sleep(_SECONDS)
-            self._is_calm = True
+        self.add("stop", self._deploy, _MEAN_SECONDS)
+        self.add("snapshot", self._snapshot, _MEAN_SECONDS)
+        self.add("members", self._join, _MEAN_SECONDS)
+        self.add("level", self._raise_level, _MEAN_SECONDS)
+        self.begin(self._faults, mean_seconds={"pause": 1.0, "cut": 1.5})
+        if "crash" in self._faults:
+            self.repeat(self._crash_during_a_skip, _MEAN_SECONDS)
+        for _ in range(2):
+            self.repeat(self._revive, _MEAN_SECONDS)
+        for _ in range(3):
+            self.repeat(self._call, 0.15)
+        await asyncio.sleep(_SECONDS)
+        await self.end()
         await self._check_the_end()
 
     def _draw_program(self, *, always_fails: bool = False) -> Service:
@@ -111,11 +129,6 @@ class FailingRun:
             return _program(frozenset({_EVERYWHERE}))
         failing = {kind for kind in _KINDS if self._random.random() < (0.8 if kind == _EVERYWHERE else 0.4)}
         return _program(frozenset(failing | ({_EVERYWHERE} if always_fails else set())))
-
-    async def _repeat(self, work: Callable[[], Awaitable[None]], mean: float) -> None:
-        while not self._is_calm:
-            await asyncio.sleep(min(self._random.expovariate(1 / mean), 3 * mean))
-            await work()
 
     # -- calls
 
@@ -161,15 +174,32 @@ class FailingRun:
 
     # -- faults
 
+    def nodes(self) -> list[ClusterNode]:
+        """As NodeFaults."""
+        return list(self._cluster)
+
+    def weight(self, node: ClusterNode) -> int:
+        """As NodeFaults: a node is preferred while a command waits there for its verdict."""
+        return 4 if _awaits_verdict(node) else 1
+
+    def check(self, node: ClusterNode) -> None:
+        """As NodeFaults, but a planted error may stop a node."""
+        if not isinstance(node.failure, PlantedError):
+            super().check(node)
+
+    async def restart(self, node: ClusterNode) -> None:
+        """As NodeFaults; half of the time with another program."""
+        await self.wait(0.5)
+        await self._start(node, self._draw_program() if self._random.random() < 0.5 else node.service)
+
     async def _with_some_node(self, what: str, work: Callable[[ClusterNode], Awaitable[object]]) -> None:
-        if free := [node for node in self._cluster if node.is_up and node.id not in self._busy]:
-            node = self._random.choice(free + [one for one in free if one.node.group.driver.applier.why_waiting] * 3)
-            waits = bool(node.node.group.driver.applier.why_waiting)
-            self._judge.note(f"{what} {node.id}", "faults while a command waits for its verdict" if waits else "")
-            self._busy.add(node.id)
+        if not self.free_nodes():  # All may have stopped for good, so do not wait for one.
+            return
+        async with self.take() as node:
+            point = "faults while a command waits for its verdict" if _awaits_verdict(node) else ""
+            self._judge.note(f"{what} {node.id}", point)
             with suppress(HostError):
                 await work(node)
-            self._busy.remove(node.id)
 
     async def _start(self, node: ClusterNode, service: Service) -> None:
         try:
@@ -177,16 +207,17 @@ class FailingRun:
         except PlantedError:
             self._judge.note(f"no start {node.id}")
 
-    async def _crash(self) -> None:
+    async def _crash_during_a_skip(self) -> None:
+        """Kill a node at one of the steps of a skip, which a crash at a random time seldom hits."""
+
         async def crash(node: ClusterNode) -> None:
-            for _ in range(self._random.choice((0, 500))):  # at one of the steps of a skip
-                if self._is_calm or not node.is_up or node.node.group.driver.applier.why_waiting:
+            for _ in range(500):
+                if self.is_over() or _awaits_verdict(node):
                     break
                 await asyncio.sleep(0.002)
             await asyncio.sleep(self._random.choice((0.0, 0.002, 0.02, 0.06)) * self._random.random())
             node.kill(loses_power=self._random.random() < 0.6)
-            await asyncio.sleep(self._random.expovariate(2.0))
-            await self._start(node, self._draw_program() if self._random.random() < 0.5 else node.service)
+            await self.restart(node)
 
         await self._with_some_node("crash", crash)
 
@@ -196,19 +227,6 @@ class FailingRun:
             await self._start(node, self._draw_program())
 
         await self._with_some_node("deploy", deploy)
-
-    async def _pause(self) -> None:
-        async def pause(node: ClusterNode) -> None:
-            node.pause()
-            await asyncio.sleep(self._random.expovariate(2.0))
-            node.resume()
-
-        await self._with_some_node("pause", pause)
-
-    async def _cut(self) -> None:
-        self._cluster.partition([self._random.choice(list(self._cluster))])
-        await asyncio.sleep(self._random.expovariate(2.0))
-        self._cluster.heal()
 
     async def _snapshot(self) -> None:
         await self._with_some_node("snapshot", lambda node: node.run(node.node.group.snapshot(seconds=0.5)))
@@ -222,26 +240,25 @@ class FailingRun:
         if len(cluster) in (1, 3):
             id, addresses = len(cluster) + 1, [one.settings.listen for one in cluster]
             node = cluster._nodes[id] = ClusterNode(cluster, _program(_CORRECT), cluster._settings(id, join=addresses))
-            self._busy.add(id)
+            self.reserve(node)
             self._judge.note(f"join {id}")
             await node.restart()
-            self._busy.remove(id)
+            self.release(node)
 
     async def _revive(self) -> None:
         """Start the nodes that have stopped; mostly with a program that has at least this fault no more."""
         for node in self._cluster:
-            if node.id not in self._busy and (not node.is_up or self._has_stopped(node)):
-                self._busy.add(node.id)
+            if not self.is_busy(node) and (not node.is_up or self._has_stopped(node)):
+                self.reserve(node)
                 await self._start(node, node.service if self._random.random() < 0.2 else _program(_CORRECT))
                 if node.is_up and self._random.random() < 0.7:
                     with suppress(HostError):  # once a snapshot is past the fault, the fault may come back
                         await node.run(node.node.group.snapshot(seconds=0.5))
                         await self._start(node, self._draw_program(always_fails=True))
-                self._busy.remove(node.id)
+                self.release(node)
 
     def _has_stopped(self, node: ClusterNode) -> bool:
-        if node.failure is not None and not isinstance(node.failure, PlantedError):
-            raise node.failure
+        self.check(node)
         if node.failure is not None:
             self._judge.note(f"stopped {node.id}", "nodes stopped by a command that could not be skipped")
         return node.failure is not None

@@ -1,9 +1,9 @@
-"""Faults: what happens to the nodes and clients of a run. Each kind comes independently of the others."""
+"""Faults: what happens to the nodes and clients of a run, besides the common faults."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from random import Random
 from typing import Final
@@ -20,8 +20,8 @@ from rafttest.parts_sim.laws import Judge
 from rafttest.parts_sim.options import Options
 from rafttest.parts_sim.workload import Workload
 from rafttest.service import ClusterNode
+from rafttest.service.faults import NodeFaults
 
-_MEAN_SECONDS: Final = 2.0
 _FIRST_CLIENT: Final = 1001
 _MOST_MEMBERS: Final = 4
 _HIGHEST_LATENCY: Final = 1.0
@@ -29,39 +29,41 @@ _LEAST_DOWNTIME: Final = 2.0
 """The seconds that a restore takes. Epochs are whole seconds of the wall clock."""
 
 
-class Nemesis:
-    """Causes the faults until the workload is calm, and runs the processes of the clients."""
+class Nemesis(NodeFaults[ClusterNode]):
+    """Causes the faults, and runs the processes of the clients."""
+
+    pause_seconds = 1.5  # Many pauses are to outlast the lease of a lock.
 
     def __init__(
-        self, cluster: SimulatedCluster, workload: Workload, judge: Judge, random: Random, options: Options
+        self,
+        cluster: SimulatedCluster,
+        workload: Workload,
+        judge: Judge,
+        tasks: asyncio.TaskGroup,
+        random: Random,
+        options: Options,
     ) -> None:
+        super().__init__(cluster, judge, tasks, random, options.pace)
         self._cluster = cluster
         self._workload = workload
         self._judge = judge
-        self._random = random
         self._options = options
         self._faults = options.faults
         self._clients: dict[int, VirtualMachine] = {}
-        self._busy: set[int] = set()
-        """Nodes that are being stopped, started or paused."""
-        self._tasks: list[asyncio.Task[None]] = []
 
-    async def begin(self, tasks: asyncio.TaskGroup) -> None:
+    async def start(self) -> None:
         """Start the nodes, each with its clock, then the clients and the faults."""
         cluster = self._cluster
         for node in cluster:
             node.clock_rate = self._draw_rate()
         await cluster.start()
         level = 1 if "level" in self._faults else LEVELS.newest
-        await self._until(lambda: all(node.node.machine.cluster and node.node.level == level for node in cluster))
+        await self.until(lambda: all(node.node.machine.cluster and node.node.level == level for node in cluster))
         for number in range(_FIRST_CLIENT, _FIRST_CLIENT + self._options.clients):
             self._clients[number] = VirtualMachine(cluster.network, number)
             self._start_client(self._clients[number])
         causes = {
-            "crash": self._crash,
             "stop": self._stop,
-            "pause": self._pause,
-            "cut": self._cut,
             "transfer": self._transfer,
             "snapshot": self._snapshot,
             "clients": self._disturb_client,
@@ -72,31 +74,27 @@ class Nemesis:
             "restore": self._restore,
             "level": self._raise_level,
         }
-        self._tasks = [tasks.create_task(self._go_on(causes[name])) for name in self._faults if name in causes]
+        for name, cause in causes.items():
+            self.add(name, cause)
+        self.begin(self._faults)
 
     async def heal(self) -> bool:
         """Return True when the faults have ended, and all members run version 2."""
-        await self._until(lambda: all(task.done() for task in self._tasks))
+        await self.end()
         self._judge.note("heal")
         for node in self._cluster.members:
             if node.service is not self._workload.services[2]:
-                self._check(node)
+                self.check(node)
                 await node.restart(self._workload.services[2])
         return True
 
-    async def _go_on(self, cause: Callable[[], Awaitable[None]]) -> None:
-        while True:
-            await self._wait(_MEAN_SECONDS)
-            if self._workload.is_calm:
-                return
-            await cause()
+    def nodes(self) -> list[ClusterNode]:
+        """As NodeFaults."""
+        return self._cluster.members
 
-    async def _wait(self, mean: float) -> None:
-        await asyncio.sleep(self._options.pace * min(self._random.expovariate(1 / mean), 3 * mean))
-
-    async def _until(self, condition: Callable[[], object]) -> None:
-        while not condition():
-            await asyncio.sleep(self._options.tick)
+    def weight(self, node: ClusterNode) -> int:
+        """As NodeFaults: the leader is chosen twice as often."""
+        return 2 if node.node.group.leader == node.id else 1
 
     def _draw_rate(self) -> float:
         return 1 + self._random.choice((-1, 0, 1)) * self._judge.drift
@@ -104,49 +102,27 @@ class Nemesis:
     def _holders(self) -> list[Process]:
         return [process for held, process in self._judge.holders.values() if held.until and process.is_alive]
 
-    def _free(self) -> list[ClusterNode]:
-        return [node for node in self._cluster.members if node.id not in self._busy]
-
     @asynccontextmanager
     async def _some_node(self, what: str) -> AsyncIterator[ClusterNode]:
-        """Take a node that no other fault has; often the leader."""
-        await self._until(self._free)
-        free = self._free()
-        node = self._random.choice(free + [node for node in free if node.node.group.leader == node.id])
-        self._judge.note(f"{what} {node.id}", what)
-        self._busy.add(node.id)
-        yield node
-        self._busy.remove(node.id)
+        """Take a node that no other fault has, and count `what`."""
+        async with self.take() as node:
+            self._judge.note(f"{what} {node.id}", what)
+            yield node
 
-    async def _take(self, nodes: Iterable[ClusterNode]) -> None:
-        """Keep other faults away from these nodes, once each is free."""
-        wanted = {node.id for node in nodes}
-        while True:
-            wanted, self._busy = wanted & self._busy, wanted | self._busy
-            if not wanted:
-                return
-            await asyncio.sleep(self._options.tick)
+    async def _reserve_when_free(self, node: ClusterNode) -> None:
+        await self.until(lambda: not self.is_busy(node))
+        self.reserve(node)
 
     # -- nodes
 
-    async def _crash(self) -> None:
-        async with self._some_node("crashes") as node:
-            self._check(node)
-            node.kill(loses_power=self._random.random() < 0.5)
-            await self._restart(node)
-
     async def _stop(self) -> None:
         async with self._some_node("stops") as node:
-            self._check(node)
             await node.stop()
-            await self._restart(node)
+            await self.restart(node)
 
-    def _check(self, node: ClusterNode) -> None:
-        if node.failure is not None:
-            raise node.failure
-
-    async def _restart(self, node: ClusterNode) -> None:
-        await self._wait(0.5)
+    async def restart(self, node: ClusterNode) -> None:
+        """As NodeFaults; the node may get another version."""
+        await self.wait(0.5)
         services, service = self._workload.services, node.service
         if "rollback" in self._faults:
             service = services[self._random.choice((1, 2))]
@@ -154,18 +130,6 @@ class Nemesis:
         elif "upgrade" in self._faults:
             service = services[2]
         await node.restart(service)
-
-    async def _pause(self) -> None:
-        async with self._some_node("pauses") as node:
-            node.pause()
-            await self._wait(1.5)
-            node.resume()
-
-    async def _cut(self) -> None:
-        async with self._some_node("cuts") as node:
-            self._cluster.partition([node])
-        await self._wait(2.0)
-        self._cluster.heal()
 
     async def _transfer(self) -> None:
         async with self._some_node("transfers") as node:
@@ -206,7 +170,7 @@ class Nemesis:
         usual = self._options.latency
         self._cluster.latency = min(max(usual, 0.03) * 10 ** self._random.uniform(-0.5, 1.2), _HIGHEST_LATENCY)
         self._judge.note(f"latency {self._cluster.latency:.3f}", "changes of latency")
-        await self._wait(1.5)
+        await self.wait(1.5)
         self._cluster.latency = usual
 
     async def _delay_answers(self) -> None:
@@ -250,10 +214,10 @@ class Nemesis:
         node = self._cluster.new_joiner(self._workload.services[2])
         self._judge.note(f"join {node.id}")
         node.clock_rate = self._draw_rate()
-        self._busy.add(node.id)
+        self.reserve(node)
         await node.restart()
-        self._busy.remove(node.id)
-        await self._until(lambda: node.is_up and node.id in (now := node.node.group.members).voters and not now.goal)
+        self.release(node)
+        await self.until(lambda: node.is_up and node.id in (now := node.node.group.members).voters and not now.goal)
 
     async def _remove(self, node: ClusterNode) -> None:
         cluster = self._cluster
@@ -264,9 +228,9 @@ class Nemesis:
             with suppress(HostError):
                 await asked.run(asked.node.group.change(remove=[node.id]))
                 break
-            await self._wait(0.3)
-        await self._take([node])
-        self._check(node)
+            await self.wait(0.3)
+        await self._reserve_when_free(node)
+        self.check(node)
         node.kill()
         cluster.members.remove(node)
         for client in self._clients.values():  # they are given the new addresses
@@ -278,26 +242,28 @@ class Nemesis:
         async with self._some_node("backups") as node:
             with suppress(HostError):
                 archive = await node.run(_back_up(node.node))
-        await self._wait(1.0)
+        await self.wait(1.0)
         if not archive or cluster.is_changing:
             return
         cluster.is_changing = True
-        await self._take(cluster.members)
         for node in cluster.members:
-            self._check(node)
+            await self._reserve_when_free(node)
+        for node in cluster.members:
+            self.check(node)
             node.kill()
         await asyncio.sleep(max(self._options.ttl, _LEAST_DOWNTIME))  # two clusters do not exclude each other's holders
         self._judge.end_cluster()
         saved = cluster.restore(archive)
         values = {key.decode(): msgspec.msgpack.decode(pair[0]) for key, pair in saved.keys.pairs.items()}
         await cluster.start()
-        self._busy -= {node.id for node in cluster.members}
+        for node in cluster.members:
+            self.release(node)
 
         def begun() -> list[PartsState]:
             states = [node.state(PartsState) for node in cluster.members if node.is_up]
             return [state for state in states if state.epoch > saved.epoch]
 
-        await self._until(begun)
+        await self.until(begun)
         self._judge.begin_cluster(begun()[0].keys.history.oldest - 1, values)
         cluster.is_changing = False
 
@@ -318,7 +284,7 @@ class Nemesis:
         self._judge.note(f"disturb {machine.number}")
         if self._random.random() < 0.5:
             machine.pause()
-            await self._wait(1.5)
+            await self.wait(self.pause_seconds)
             machine.resume()
         else:
             self._start_client(machine)

@@ -2,9 +2,10 @@
 
     allowed = the length, by the slowest clock + half a second + some ways through the network + excused time
 
-Time is excused at level 1, without a leader, and while a member is down, paused, cut off or changed; so are the next
-few ticks and ways, in which the members find each other again. Nothing depends on the number of writes. If all
-members are gone at once, as in a restore, nobody knows the time since the last step, and leases are timed anew.
+Time is excused at level 1, without a leader, and while a member is down, paused, cut off, changed, or has a slow link
+or disk; so are the next few ticks and ways, in which the members find each other again. Nothing depends on the number
+of writes. If all members are gone at once, as in a restore, nobody knows the time since the last step, and leases are
+timed anew.
 """
 
 from __future__ import annotations

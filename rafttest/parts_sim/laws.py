@@ -79,7 +79,7 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "commits with an unknown outcome": "transact raised an error with may_still_happen",
     "commits fenced off": "a transaction whose lock was released raised LockLostError",
     "commands skipped": "one has failed on every member, and its caller got CommandError",
-    "faults while a command waits for its verdict": "a node was killed, paused or deployed then",
+    "faults while a command waits for its verdict": "a node was killed or deployed then",
     "nodes stopped by a command that could not be skipped": "another member had run it, or may have",
     "records expired": "a key that a transaction had written with a ttl has expired",
     "slow transactions on a hot key": "one has committed beside a quick writer in another process",

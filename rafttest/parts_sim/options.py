@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from random import Random
 from typing import Final
 
+from rafttest.host_sim.fault_loop import COMMON_SHARES
+
 FAULTS: Final[Mapping[str, float]] = {
-    "crash": 0.6,
+    **COMMON_SHARES,
     "stop": 0.6,
-    "pause": 0.6,
-    "cut": 0.6,
     "transfer": 0.6,
     "snapshot": 0.6,
     "clients": 0.6,  # they are paused and killed
@@ -25,7 +25,7 @@ FAULTS: Final[Mapping[str, float]] = {
     "level": 0.25,  # the cluster begins at level 1, and an operator raises it
 }
 """Each kind, and the share of the seeds that have it."""
-_INTERRUPTING: Final = ("crash", "stop", "pause", "cut", "transfer", "late", "members", "restore")
+_INTERRUPTING: Final = (*COMMON_SHARES, "stop", "transfer", "late", "members", "restore")
 """They excuse lateness. Some seeds leave them out, so that long leases are timed from beginning to end."""
 
 

@@ -15,7 +15,7 @@ from unittest.mock import AsyncMock, patch
 from pyraft.service import HostError, LockLostError, NewerVersionError
 from pyraft.service.levels import LEVELS
 from rafttest.parts_sim.cluster import SimulatedCluster
-from rafttest.parts_sim.failing import FailingRun
+from rafttest.parts_sim.failing import play_failing
 from rafttest.parts_sim.faults import Nemesis
 from rafttest.parts_sim.lateness import Deadlines
 from rafttest.parts_sim.laws import MOST_DRIFT, TABLES, Judge
@@ -45,9 +45,7 @@ def simulate(one: PartsRun, keeps_all: bool = False) -> Result:
     """Run a seed: faults first, then a time without; then its cluster with commands that fail. It stops at the first
     violation.
     """
-    options = one.options()
-    judge = Judge(MOST_DRIFT if "clocks" in options.faults else 0.0)
-    result = _simulate(one, judge, lambda: _play(one.seed, options, judge), keeps_all)
+    result = simulate_parts(one, keeps_all)
     if result.violation is not None:
         return result
     second = simulate_failing(one, keeps_all)
@@ -60,10 +58,17 @@ def simulate(one: PartsRun, keeps_all: bool = False) -> Result:
     )
 
 
+def simulate_parts(one: PartsRun, keeps_all: bool = False) -> Result:
+    """Run only the seed's cluster with keys, locks and jobs."""
+    options = one.options()
+    judge = Judge(MOST_DRIFT if "clocks" in options.faults else 0.0)
+    return _simulate(one, judge, lambda: _play(one.seed, options, judge), keeps_all)
+
+
 def simulate_failing(one: PartsRun, keeps_all: bool = False) -> Result:
     """Run only the seed's cluster with commands that fail."""
     judge, random = Judge(0.0), Random(f"{one.seed} failing")
-    return _simulate(one, judge, lambda: FailingRun(judge, random, one.options()).play(), keeps_all)
+    return _simulate(one, judge, lambda: play_failing(judge, random, one.options()), keeps_all)
 
 
 def _simulate(one: PartsRun, judge: Judge, play: Callable[[], Coroutine[Any, Any, None]], keeps_all: bool) -> Result:
@@ -85,10 +90,10 @@ async def _play(seed: int, options: Options, judge: Judge) -> None:
         cluster[id].service is workload.services[1] for id in node.group.members.ids
     )
     transactions = Transactions(cluster, workload, judge, Random(f"{seed} transactions"), options)
-    nemesis = Nemesis(cluster, workload, judge, Random(f"{seed} faults"), options)
     async with asyncio.TaskGroup() as tasks:
+        nemesis = Nemesis(cluster, workload, judge, tasks, Random(f"{seed} faults"), options)
         checks = [tasks.create_task(one) for one in (deadlines.enforce(cluster), cluster.look_for_snapshot_problems())]
-        await nemesis.begin(tasks)
+        await nemesis.start()
         await asyncio.sleep(options.seconds)
         workload.is_calm = True
         await _check_the_end(cluster, nemesis, transactions, judge, options.pace)

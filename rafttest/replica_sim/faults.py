@@ -3,22 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 from random import Random
 from typing import Final
 
 from pyraft.service import HostError
+from rafttest.host_sim.fault_loop import COMMON_SHARES
 from rafttest.host_sim.system.disk import VirtualDisk
 from rafttest.replica_sim.laws import Judge, has_quorum
+from rafttest.service.faults import NodeFaults
 from rafttest.service.replicas import Replica, Replicas
 
 FAULTS: Final = {
-    "crash": 0.5,  # half of them with a loss of power
+    **COMMON_SHARES,
     "stop": 0.3,
-    "pause": 0.4,
-    "cut": 0.5,
     "empty": 0.9,  # a volume, as soon as all other replicas are ready
     "return": 0.6,  # an earlier volume is mounted again, under the same condition
     "careless": 0.35,  # both happen whether the others are ready or not
@@ -57,105 +56,58 @@ def draw_options(random: Random) -> Options:
     )
 
 
-class Nemesis:
+class Nemesis(NodeFaults[Replica]):
     """Causes the faults, from before the founding on."""
 
-    def __init__(self, cluster: Replicas, judge: Judge, random: Random, options: Options) -> None:
+    pause_seconds = 1.0
+
+    def __init__(
+        self, cluster: Replicas, judge: Judge, tasks: asyncio.TaskGroup, random: Random, options: Options
+    ) -> None:
+        super().__init__(cluster, judge, tasks, random)
         self.is_careless = "careless" in options.faults
         self._cluster = cluster
         self._judge = judge
-        self._random = random
         self._options = options
-        self._is_calm = False
-        self._busy: set[Replica] = set()
         self._operator = asyncio.Lock()
         """Volumes, the number of replicas and the list change one after the other."""
         self._kept: dict[Replica, list[VirtualDisk]] = {}
 
     async def run(self) -> None:
         """Start the replicas, and return when the faults have ended and all run."""
-        causes = {
-            "crash": self._crash,
-            "stop": self._stop,
-            "pause": self._pause,
-            "cut": self._cut,
-            "empty": self._empty,
-            "return": self._return,
-            "scale": self._scale,
-            "list": self._change_list,
-        }
-        async with asyncio.TaskGroup() as tasks:
-            for replica in self._cluster.all:
-                tasks.create_task(self._start(replica))
-            for name in self._options.faults:
-                if name in causes:
-                    tasks.create_task(self._go_on(causes[name], 0.7 if name == "empty" else 2.5))
-            await asyncio.sleep(self._options.seconds)
-            self._is_calm = True
+        self.add("stop", self._stop, 2.5)
+        self.add("empty", self._empty, 0.7)
+        self.add("return", self._return, 2.5)
+        self.add("scale", self._scale, 2.5)
+        self.add("list", self._change_list, 2.5)
+        for replica in self._cluster.all:
+            self.run_beside(self._start(replica))
+        self.begin(self._options.faults)
+        await asyncio.sleep(self._options.seconds)
+        await self.end()
         self._judge.note("heal")
 
-    async def _go_on(self, cause: Callable[[], Awaitable[None]], mean: float) -> None:
-        while True:
-            await self._wait(mean)
-            if self._is_calm:
-                return
-            await cause()
+    # -- processes
 
-    async def _wait(self, mean: float) -> None:
-        await asyncio.sleep(min(self._random.expovariate(1 / mean), 3 * mean))
+    def nodes(self) -> list[Replica]:
+        """As NodeFaults."""
+        return self._cluster.all
 
-    @asynccontextmanager
-    async def _take(self, replica: Replica | None = None) -> AsyncIterator[Replica]:
-        """Take this replica, or any, once no other fault has it."""
-        while not (free := [one for one in self._cluster.all if one not in self._busy and replica in (None, one)]):
-            await asyncio.sleep(TICK_SECONDS)
-        replica = self._random.choice(free)
-        if replica.failure is not None:
-            raise replica.failure
-        self._busy.add(replica)
-        try:
-            yield replica
-        finally:
-            self._busy.remove(replica)
+    async def restart(self, node: Replica) -> None:
+        """As NodeFaults."""
+        await self.wait(self._random.choice((0.05, 0.7)))
+        self._judge.note(f"start {node}")
+        await node.restart()
 
     async def _start(self, replica: Replica) -> None:
-        async with self._take(replica):
-            await self._restart(replica)
-
-    async def _restart(self, replica: Replica) -> None:
-        await self._wait(self._random.choice((0.05, 0.7)))
-        self._judge.note(f"start {replica}")
-        await replica.restart()
-
-    # -- processes and the network
-
-    async def _crash(self) -> None:
-        async with self._take() as replica:
-            self._judge.note(f"crash {replica}", "crashes")
-            replica.kill(loses_power=self._random.random() < 0.5)
-            await self._restart(replica)
+        async with self.take(replica):
+            await self.restart(replica)
 
     async def _stop(self) -> None:
-        async with self._take() as replica:
+        async with self.take() as replica:
             self._judge.note(f"stop {replica}")
             await replica.stop()
-            await self._restart(replica)
-
-    async def _pause(self) -> None:
-        async with self._take() as replica:
-            self._judge.note(f"pause {replica}")
-            replica.pause()
-            await self._wait(1.0)
-            self._judge.note(f"resume {replica}")
-            replica.resume()
-
-    async def _cut(self) -> None:
-        side = self._random.sample(self._cluster.all, min(len(self._cluster), self._random.choice((1, 1, 2))))
-        self._judge.note(f"cut {side}")
-        self._cluster.partition(side)
-        await self._wait(1.5)
-        self._judge.note("end of the cut")
-        self._cluster.heal()
+            await self.restart(replica)
 
     # -- volumes
 
@@ -169,12 +121,12 @@ class Nemesis:
         """Take the volume of a replica that may be spared. Any that is not ready is such a one, if the others are."""
         async with self._operator:
             for _ in range(20):
-                async with self._take() as replica:
+                async with self.take() as replica:
                     kept = self._kept.setdefault(replica, [])
                     if (kept or not returns) and await self._may_take_volume(replica):
                         back = kept.pop(self._random.choice((-1, -1, 0))) if returns else None
                         self._swap(replica, back)
-                        await self._restart(replica)
+                        await self.restart(replica)
                         return
                 await asyncio.sleep(TICK_SECONDS / 4)
 
@@ -223,7 +175,7 @@ class Nemesis:
         async with self._operator:
             last = self._cluster.all[-1]
             if not last.is_listed and self._random.random() < 0.5:
-                async with self._take(last):
+                async with self.take(last):
                     self._judge.note(f"scale down {self._cluster.scale_down()}", "replicas removed")
                 await self._remove(last)
             elif len(self._cluster) < _MOST_REPLICAS:
@@ -247,8 +199,8 @@ class Nemesis:
             if listed > 3 and last.is_listed and not self.is_careless:
                 self._judge.note(f"remove {last}", "lists shortened")
                 while not await self._remove(last):
-                    await self._wait(0.3)
-                async with self._take(last):
+                    await self.wait(0.3)
+                async with self.take(last):
                     cluster.scale_down()
                 listed -= 1
             elif listed < _MOST_REPLICAS:
@@ -256,8 +208,8 @@ class Nemesis:
                 listed += 1
             cluster.set_list(listed)
             for replica in cluster.all:
-                async with self._take(replica):
+                async with self.take(replica):
                     await replica.stop()
-                    await self._restart(replica)
+                    await self.restart(replica)
             if len(cluster) < listed:
                 await self._start(cluster.scale_up())

@@ -73,8 +73,8 @@ async def _play(seed: int, options: Options, judge: Judge) -> None:
     )
     cluster = Replicas(Service(Numbers), options.listed, group, tick_seconds=TICK_SECONDS)
     cluster.wrote = judge.see_write
-    nemesis = Nemesis(cluster, judge, Random(f"{seed} faults"), options)
     async with asyncio.TaskGroup() as tasks:
+        nemesis = Nemesis(cluster, judge, tasks, Random(f"{seed} faults"), options)
         callers = [tasks.create_task(_call(cluster, judge, Random(f"{seed} {n}"), values)) for n in range(_CALLERS)]
         try:
             await asyncio.wait_for(nemesis.run(), options.seconds + _FAULTS_END_SECONDS)

@@ -208,6 +208,7 @@ class ClusterNode(AsyncParts):
         its disk loses what was not synced.
         """
         self._vm.kill(loses_power=loses_power)
+        self._node = None  # A start that ended just before an earlier kill may have set it again.
 
     def _after_death(self) -> None:
         self._node = None

@@ -18,7 +18,7 @@ from pyraft.service.parts.feeds import Feeds
 from pyraft.service.parts.state import PartsState
 from pyraft.service.parts.timing import milliseconds
 from rafttest.parts_sim.laws import LAWS, Judge
-from rafttest.parts_sim.run import PartsRun, simulate
+from rafttest.parts_sim.run import PartsRun, simulate, simulate_parts
 
 
 def holder_relies_on_more_than_its_lease(patch):
@@ -230,9 +230,9 @@ def restores(options):
     return has(options, "restore") and options.clients and not options.long_lease
 
 
-def answers_clients_late(options):
-    is_steady = not {"crash", "cut", "restore"} & set(options.faults)
-    return options.ttl > 2 and options.latency == 0.05 and options.clients and has(options, "late") and is_steady
+def answers_late(options):
+    is_steady = not {"crash", "power", "cut", "slow-link", "slow-disk", "restore"} & set(options.faults)
+    return options.ttl > 2 and options.latency <= 0.005 and options.nodes == 3 and has(options, "late") and is_steady
 
 
 def contends(options):
@@ -245,7 +245,7 @@ def loses_answers(options):
 
 BUGS = [
     ("P1", holder_relies_on_more_than_its_lease, lambda options: options.ttl < 1),
-    ("P1", renewal_counts_from_its_answer, answers_clients_late),
+    ("P1", renewal_counts_from_its_answer, answers_late),
     ("P2", newest_waiter_is_served_first, lambda options: options.nodes + options.clients > 3),
     ("P2", restore_skips_no_tokens, restores),
     ("P3", first_step_after_a_grant_counts, lambda options: options.ttl > 2 and options.every > 1),
@@ -301,7 +301,7 @@ def test_a_law_fails_for_a_planted_bug(law, plant, suits, monkeypatch):
     report = Judge.report  # another law may see the bug sooner
     monkeypatch.setattr(Judge, "report", lambda self, broken, detail: broken == law and report(self, broken, detail))
     runs = islice((one for one in map(PartsRun, count(1)) if suits(one.options())), 40)
-    assert any(found is not None and found.law == law for found in (simulate(one).violation for one in runs))
+    assert any(found is not None and found.law == law for found in (simulate_parts(one).violation for one in runs))
 
 
 @pytest.mark.long
@@ -329,5 +329,5 @@ def test_a_key_expires_in_time_after_a_question_for_the_time_has_waited_for_a_qu
 
 @pytest.mark.slow
 def test_an_unknown_fault_is_refused():
-    with pytest.raises(ValueError, match="got power"):
-        PartsRun(1, ("crash", "power")).options()
+    with pytest.raises(ValueError, match="got rain"):
+        PartsRun(1, ("crash", "rain")).options()

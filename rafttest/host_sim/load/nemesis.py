@@ -1,21 +1,23 @@
-"""Nemesis: the part of the simulation that causes faults. Each kind happens independently of the others."""
+"""Nemesis: the fault loop of the simulation, with the faults that only hosts can have."""
 
 from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from functools import partial
 from random import Random
-from typing import Final
+from typing import Any, Final
 
 from rafttest.host_sim.calls import GroupFacts
 from rafttest.host_sim.cluster.cluster import Cluster
 from rafttest.host_sim.cluster.node import Node
+from rafttest.host_sim.fault_loop import FaultLoop
 from rafttest.host_sim.load.clients import Clients
 from rafttest.host_sim.load.operator import Operator
 from rafttest.host_sim.simulation import GROUP, SIDE
+from rafttest.host_sim.system.machine import VirtualMachine
 
 _KINDS_OF_CALLS: Final = ("change", "priority", "transfer", "drain", "snapshot", "group", "stop")
 _EVENTS: Final = (
@@ -27,42 +29,39 @@ _AIM_PAUSE_SECONDS: Final = 0.3
 """The least time between two faults that aim at events."""
 
 
-class Nemesis:
+class Nemesis(FaultLoop):
     """See the module."""
 
     def __init__(self, cluster: Cluster, operator: Operator, clients: Clients) -> None:
+        super().__init__(cluster.sim.network, cluster.sim.random)
         self._clients = clients
         self._cluster = cluster
         self._operator = operator
         self._sim = cluster.sim
-        self._random = cluster.sim.random
         self._targets: list[str] = []
         """The events at which faults aim."""
         self._aimed_at = 0.0
         self._is_replaying = False
-        self._causes: dict[str, Callable[[], None]] = {
-            "crash": self._crash,
+        causes: dict[str, Callable[[], object]] = {
             "interrupt": self._interrupt,
-            "power": self._lose_power,
             "blackout": self._black_out,
-            "cut": self._cut,
             "break": self._break,
-            "slow-disk": self._slow_disk,
             "full-disk": self._fail_disk,
             "no-space": self._fill_disk,
-            "pause": self._pause,
             "move": self._move,
             "lose": self._lose,
             "raise": self._raise,
             "slow-apply": self._slow_apply,
-            "latency": self._slow_links,
+            "latency": self.slow_link,
             "burst": lambda: self._sim.begin(self._burst(self._random.choice((15, 40)))),
             "replay": lambda: self._sim.begin(self._replay()),
             "versions": operator.replace_programs,
             **{kind: partial(self._call, kind) for kind in _KINDS_OF_CALLS},
         }
+        for name, cause in causes.items():
+            self.add(name, cause)
 
-    def begin(self) -> None:
+    def start(self) -> None:
         """Cause faults until they are over."""
         if "mistake" in self._sim.options.faults and len(self._cluster.nodes) >= 3:
             self._mistake_founders()
@@ -76,20 +75,41 @@ class Nemesis:
             self._targets = self._random.sample(_EVENTS, self._random.choice((2, 4, len(_EVENTS))))
             self._targets += ["members_changed"] * ("change" in self._sim.options.faults)
             self._sim.on_event = self._aim
-        for name, mean in self._sim.options.faults.items():
-            if name in self._causes:
-                self._sim.begin(self._go_on(name, mean))
+        faults = self._sim.options.faults
+        self.begin(faults.keys(), mean_seconds=faults)
 
-    async def _go_on(self, name: str, mean: float) -> None:
-        while True:
-            await asyncio.sleep(self._sim.soon(mean))
-            if self._sim.is_calm:
-                return
-            self._causes[name]()
+    # -- for the fault loop
+
+    def machines(self) -> list[VirtualMachine]:
+        """As FaultLoop. A node starts again by itself."""
+        return [node.vm for node in self._cluster.nodes.values()]
+
+    def note(self, text: str) -> None:
+        """As FaultLoop."""
+        self._sim.note(text)
+
+    def count(self, point: str) -> None:
+        """As FaultLoop."""
+        self._sim.count(point)
+
+    def create_task(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """As FaultLoop."""
+        return self._sim.begin(work)
+
+    def leader(self) -> VirtualMachine | None:
+        """As FaultLoop: the leader of any group."""
+        node = self._cluster.leader_of(self._random.choice(list(self._cluster.groups)))
+        return None if node is None else node.vm
+
+    def is_over(self) -> bool:
+        """As FaultLoop. The liveness phase ends the faults."""
+        return self._sim.is_calm
 
     def _some_node(self) -> Node | None:
-        up = self._cluster.up()
-        return self._random.choice(up) if up else None
+        machine = self.choose()
+        return None if machine is None else self._cluster.nodes[machine.number]
+
+    # -- calls and events
 
     def _call(self, kind: str) -> None:
         self._cluster.play(kind)
@@ -113,7 +133,7 @@ class Nemesis:
             node.process.loses_power = random.random() < 0.4
             node.process.doom_after_steps(random.randint(1, 8))
         else:
-            sim.later(random.choice((0.0, sim.soon(0.2))), partial(self._cut if what < 0.9 else self._pause, node))
+            sim.later(random.choice((0.0, sim.soon(0.2))), partial(self.cut if what < 0.9 else self.pause, node.vm))
 
     # -- processes
 
@@ -169,20 +189,6 @@ class Nemesis:
             await asyncio.sleep(2.0)
         self._is_replaying = False
 
-    def _crash(self) -> None:
-        """Kill a process: now, between two of its next steps, or in the midst of one."""
-        node = self._some_node()
-        if node is None or node.process is None:
-            return
-        where = self._random.random()
-        if where < 0.2:
-            node.kill()
-        elif where < 0.6:
-            node.process.doom_after_steps(self._random.randint(1, 60))
-        else:
-            node.process.doom_after_calls(self._random.randint(1, 10))
-            self._sim.count("crashes in the midst of a step")
-
     def _interrupt(self) -> None:
         """Kill a process at one of its next steps with the files of a snapshot: it makes, sends or takes one."""
         node = self._some_node()
@@ -190,54 +196,13 @@ class Nemesis:
             node.process.loses_power = self._random.random() < 0.3
             node.files.calls_left = self._random.randint(0, 30)
 
-    def _lose_power(self) -> None:
-        node = self._some_node()
-        if node is not None and node.process is not None:
-            node.process.loses_power = True
-            node.process.doom_after_steps(self._random.randint(1, 60))
-
     def _black_out(self) -> None:
         """Cut the power of all nodes at once."""
         self._sim.count("blackouts")
         for node in self._cluster.up():
             node.kill(loses_power=True)
 
-    def _pause(self, node: Node | None = None) -> None:
-        """Let a process stand still for a while, as a virtual machine that is moved."""
-        node = node or self._some_node()
-        if node is not None and (process := node.process) is not None:
-            self._sim.note(f"pause {node.id}")
-            self._sim.count("processes paused")
-            process.is_paused = True
-            self._sim.later(self._sim.soon(0.5), lambda: self._sim.loop.resume(process))
-
     # -- the network
-
-    def _cut(self, node: Node | None = None) -> None:
-        """Let nothing through in some directions for a while: around `node`, a leader, or any nodes."""
-        sim, random = self._sim, self._random
-        ids = [node.id for node in self._cluster.up()]
-        if len(ids) < 2 or sim.is_calm:
-            return
-        node = node or random.choice((None, self._cluster.leader_of(random.choice(list(self._cluster.groups)))))
-        some = {node.id} if node else set(random.sample(ids, random.randint(1, max(1, len(ids) // 2))))
-        outwards = {(one, other) for one in some for other in ids if other not in some}
-        inwards = {(other, one) for one, other in outwards}
-        directions = random.choice((outwards | inwards, outwards, inwards))
-        sim.count("one-way partitions", int(directions is outwards or directions is inwards))
-        sim.note(f"cut {sorted(directions)}")
-        sim.network.cut |= directions
-        sim.later(sim.soon(random.choice((0.5, 2.0))), lambda: sim.network.open(directions))
-
-    def _slow_links(self) -> None:
-        """Let all data of one node or of all take long for a while."""
-        sim, ids = self._sim, list(self._cluster.nodes)
-        seconds = self._random.choice((0.05, 0.2, 0.5, 1.0, 2.0))
-        sim.count("links slowed down")
-        for id in ids if self._random.random() < 0.3 else [self._random.choice(ids)]:
-            sim.note(f"slow {id} latency={seconds}")
-            sim.network.link_seconds[id] = seconds
-            sim.later(2 * seconds + sim.soon(1.5), partial(sim.network.link_seconds.pop, id, 0.0))
 
     def _break(self) -> None:
         broken = self._sim.network.break_some(self._random.choice((0.2, 1.0)))
@@ -245,16 +210,6 @@ class Nemesis:
         self._sim.count("connections broken", broken)
 
     # -- disks
-
-    def _slow_disk(self) -> None:
-        """Let every write of a node take long for a while."""
-        node = self._some_node()
-        if node is not None:
-            disk = node.disk
-            disk.slow_seconds = self._random.choice((0.05, 0.5, 2.0))
-            self._sim.count("disks slowed down")
-            self._sim.later(seconds := self._sim.soon(1.0), lambda: setattr(disk, "slow_seconds", 0.0))
-            self._sim.loop.note_delay(seconds + disk.slow_seconds)
 
     def _fail_disk(self) -> None:
         """Let one of the next writes of a node fail, of its log or of a durable state machine."""

@@ -2,8 +2,8 @@
 
 The nodes, agents, movers and clients of the example run as they are, on the virtual loop, network and disks of
 `rafttest.host_sim`. Processes are killed between any two steps or in the midst of one, machines lose their power,
-directions of the network are cut, operators move slots and undo it, groups join and leave. In half of the
-seeds there are two more nodes, the meta group gets other members, and nodes are replaced.
+directions of the network are cut, links and disks are slow, operators move slots and undo it, groups join and leave.
+In half of the seeds there are two more nodes, the meta group gets other members, and nodes are replaced.
 
 Clients count (`examples.shardkv.chaos.Counted`), so whatever is lost, done twice or seen too early shows in a sum. Once
 faults have ended all moves have to end, and each slot to be at its owner, on every member, and nowhere else.
@@ -37,8 +37,10 @@ from examples.shardkv.shard.records import ALL_BUCKETS
 from examples.shardkv.shard.slot import SlotStatus
 from examples.shardkv.slots import META, slot_of
 from pyraft.host import GroupOptions, Host, HostOptions, Limits, NotServedError
+from rafttest.host_sim.fault_loop import COMMON_SHARES, FaultLoop
 from rafttest.host_sim.system.host_machine import HostMachine, make_disk
 from rafttest.host_sim.system.loop import VirtualLoop
+from rafttest.host_sim.system.machine import VirtualMachine
 from rafttest.host_sim.system.network import VirtualNetwork
 from rafttest.sim.checker.violation import Violation
 
@@ -60,12 +62,12 @@ LIMITS = Limits(
 )
 FAULTY_SECONDS = 6.0
 REST_SECONDS = 60.0
-FAULTS: Final = ("operate", "crash", "cut", "pause", "ambush", "meta")
-"""What may be left out of a seed: operators who change the map, crashes at any time, partitions, processes that stand
-still for a while and then go on with what they had begun, and crashes of those who have a part in a step of a move;
-more nodes, and changes of the meta group.
+SHARES: Final = {**COMMON_SHARES, "crash": 0.8, "cut": 0.8, "operate": 1.0}
+"""The faults that are repeated, and the share of the seeds that have each."""
+FAULTS: Final = (*SHARES, "ambush", "meta")
+"""What may be left out of a seed: the common faults, operators who change the map, and crashes of those who have a part
+in a step of a move; more nodes, and changes of the meta group.
 """
-Cause = Callable[[Routes], Coroutine[Any, Any, None]]
 ROLES: Final = ("mover", "source", "receiver")
 
 
@@ -133,14 +135,14 @@ class Machine:
         error = await node.host.failure
         self._run.loop.call_exception_handler({"message": f"node {self.id} has failed", "exception": error})
 
-    def crash(self, most_steps: int = 200) -> bool:
-        """Kill the process soon, perhaps with its machine; return False if there is none."""
+    def ambush(self) -> bool:
+        """Kill the process within a few steps, perhaps with its machine; return False if no node runs."""
         process = self.vm.process
         if self.node is None:
             return False
         process.loses_power = self._random.random() < 0.3
         if self._random.random() < 0.5:
-            process.doom_after_steps(self._random.randint(1, most_steps))
+            process.doom_after_steps(self._random.randint(1, 40))
         else:
             process.doom_after_calls(self._random.randint(1, 20))
         return True
@@ -151,6 +153,28 @@ class Machine:
         self._run.note(f"crash {self.id}{' with the power' if self.vm.process.loses_power else ''}")
         self.node = None
         self._run.loop.call_later(self._random.uniform(0.05, 0.5), self.start, context=Context())
+
+
+class Nemesis(FaultLoop):
+    """The fault loop of a run. A machine starts again by itself."""
+
+    pause_seconds = 1.5
+
+    def __init__(self, run: Run) -> None:
+        super().__init__(run.network, run.random)
+        self._run = run
+
+    def machines(self) -> list[VirtualMachine]:
+        return [machine.vm for machine in self._run.machines.values()]
+
+    def note(self, text: str) -> None:
+        self._run.note(text)
+
+    def count(self, point: str) -> None:
+        self._run.seen[point] += 1
+
+    def create_task(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        return self._run.begin(work)
 
 
 class Run:
@@ -172,6 +196,8 @@ class Run:
         """Steps of moves that have been asked for and are not answered: who has asked, who is to die meanwhile, and the
         name under which that counts."""
         self._steps_begun = 0
+        drawn = [name for name, share in SHARES.items() if self.random.random() < share]
+        self.faults = [name for name in drawn if name not in without]
         self._changes_meta = Random(f"{seed} meta").random() < 0.5 and "meta" not in without
         self.machines = {id: Machine(self, id) for id in range(1, HOSTS + SPARES * self._changes_meta + 1)}
 
@@ -209,12 +235,13 @@ class Run:
         async with Routes(SERVERS, 1.0) as routes:
             await self._change(routes, "join 1,2,3 2,3,1", lambda: len(routes.map.groups) > 1)
             clients = [self.begin(self._count(routes, Random(f"{self.seed} {number}"))) for number in range(3)]
-            faults = [self.begin(self._cause(cause, mean, routes)) for cause, mean in self._faults()]
+            nemesis = Nemesis(self)
+            nemesis.add("operate", partial(self._operate, routes), 0.15)
+            nemesis.begin(self.faults, mean_seconds={"crash": 1.5})
             await asyncio.sleep(self._seconds)
-            self.note("heal")
             self.is_calm = True
-            self.network.open(set(self.network.cut))
-            await asyncio.gather(*faults)
+            await nemesis.end()
+            self.note("heal")
             try:
                 async with asyncio.timeout(REST_SECONDS):
                     await asyncio.gather(*clients)
@@ -280,44 +307,6 @@ class Run:
 
     # -- faults
 
-    def _faults(self) -> list[tuple[Cause, float]]:
-        """Return what this seed has, each with the seconds between two of a kind, on average."""
-        known: list[tuple[str, Cause, float, float]] = [
-            ("operate", self._operate, 0.15, 1.0),
-            ("crash", self._crash, 1.5, 0.8),
-            ("cut", self._cut, 2.0, 0.8),
-            ("pause", self._pause, 2.0, 0.5),
-        ]
-        drawn = [(name, cause, mean) for name, cause, mean, likely in known if self.random.random() < likely]
-        return [(cause, mean) for name, cause, mean in drawn if name not in self._without]
-
-    async def _cause(self, cause: Cause, mean: float, routes: Routes) -> None:
-        while not self.is_calm:
-            await asyncio.sleep(min(self.random.expovariate(1 / mean), 4 * mean))
-            if not self.is_calm:
-                await cause(routes)
-
-    async def _crash(self, _: Routes) -> None:
-        self.machines[self.random.choice([*self.machines])].crash()
-
-    async def _pause(self, _: Routes) -> None:
-        process = self.machines[self.random.choice([*self.machines])].vm.process
-        if process.is_alive:
-            process.is_paused = True
-            self.note(f"pause {process.machine}")
-            await asyncio.sleep(3 * self.random.random())
-            self.loop.resume(process)
-
-    async def _cut(self, _: Routes) -> None:
-        one = self.random.choice([*self.machines])
-        directions = {(one, other) for other in self.machines if other != one}
-        if self.random.random() < 0.7:
-            directions |= {(other, one) for one, other in directions}
-        self.network.cut |= directions
-        self.note(f"cut {sorted(directions)}")
-        await asyncio.sleep(self.random.random())
-        self.network.open(directions)
-
     def begin_step(self, mover: Machine, command: bytes) -> int:
         """Note that `mover` asks for a step of a move; at times one of those who have a part in it is to die
         before it has ended. Return the step's number in `steps`, or 0 if nobody is to die.
@@ -333,7 +322,7 @@ class Run:
         role = self.random.choice(ROLES)
         group = found.moves[order.slot].to if role == "receiver" else found.owners[order.slot]
         doomed = mover if role == "mover" else self._leader(group_name(group))
-        if doomed is None or not doomed.crash(most_steps=40):
+        if doomed is None or not doomed.ambush():
             return 0
         self._steps_begun += 1
         self.steps[self._steps_begun] = mover, doomed, crash_point(role, order.step.name)

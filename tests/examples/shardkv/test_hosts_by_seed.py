@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+from itertools import islice
+
 import pytest
-from hosts_by_seed import FAULTS
+from fault_effects import watch_effects
+from hosts_by_seed import FAULTS, Run
 from run_seeds import POINTS, SeededShards, main, simulate
+
+from rafttest.host_sim.fault_loop import COMMON_FAULTS
 
 
 @pytest.mark.long
@@ -34,3 +39,15 @@ def test_a_campaign_counts_crashes_by_step_and_role(capsys: pytest.CaptureFixtur
 def test_what_is_left_out_does_not_happen() -> None:
     counts = simulate(SeededShards(3, FAULTS, until=2)).counts
     assert not counts.keys() - {"additions"}
+
+
+@pytest.mark.long
+def test_each_common_fault_has_an_effect(monkeypatch: pytest.MonkeyPatch) -> None:
+    seen = watch_effects(monkeypatch)
+    own = tuple(name for name in FAULTS if name not in COMMON_FAULTS)
+    with_all = (seed for seed in range(10_000) if set(Run(seed, own).faults) == COMMON_FAULTS.keys())
+    for seed in islice(with_all, 8):
+        assert simulate(SeededShards(seed, own)).violation is None
+        if seen == COMMON_FAULTS.keys():
+            break
+    assert seen == COMMON_FAULTS.keys()

@@ -53,7 +53,7 @@ def a_joiner_cannot_load_a_snapshot(patch):
     patch.setattr(Machine, "install", lambda self, data: 1 // 0)
 
 
-FEW = ("crash", "stop", "scale", "list")
+FEW = ("crash", "power", "slow-link", "slow-disk", "stop", "scale", "list")
 BUGS = [
     ("T1", silence_counts_as_empty, ReplicasRun(1, FEW, 80)),
     ("T2", a_query_does_not_wait_for_the_leader, ReplicasRun(6, FEW, 80)),
