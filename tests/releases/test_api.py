@@ -95,9 +95,14 @@ def test_an_excuse_that_is_not_needed_is_reported():
 
 PLANTED = [
     ("pyraft/__init__.py", "_deprecated.install()", "", f"{FIRST}: pyraft.Config(hold_vote_requests): parameter"),
-    ("pyraft/rawnode.py", "def forget_leader(", "def forget(", f"{SECOND}: pyraft.RawNode.forget_leader: public"),
-    ("pyraft/rawnode.py", "def tick(self, count: int = 1", "def tick(self, count: int", "pyraft.RawNode.tick(count)"),
-    ("pyraft/config.py", "election_tick: int = 10", "election_tick: int = 20", "pyraft.Config(election_tick)"),
+    ("pyraft/core/rawnode.py", "def forget_leader(", "def forget(", f"{SECOND}: pyraft.RawNode.forget_leader: public"),
+    (
+        "pyraft/core/rawnode.py",
+        "def tick(self, count: int = 1",
+        "def tick(self, count: int",
+        "pyraft.RawNode.tick(count)",
+    ),
+    ("pyraft/core/config.py", "election_tick: int = 10", "election_tick: int = 20", "pyraft.Config(election_tick)"),
     ("pyraft/host/__init__.py", '"ClientServer",', "", f"{SECOND}: pyraft.host.ClientServer: not in __all__"),
     ("rafttest/sim/script.py", '"Script":', '"Play":', f"{FIRST}: rafttest.sim.script.Script: removed"),
     ("rafttest/cli/replay.py", '"--until"', '"--stop"', f"{SECOND}: rafttest replay --until: flag removed"),
@@ -113,7 +118,7 @@ PLANTED = [
     ("pyraft/io/storage.py", "every: int = 10_000", "every: int = 9", f"{FOURTH}: pyraft.io.SqliteStorage.needs_snap"),
     ("pyraft/admin/commands.py", '"--stale"', '"--old"', f"{FOURTH}: pyraft backup --stale: flag removed"),
     (
-        "pyraft/config.py",
+        "pyraft/core/config.py",
         "max_inflight_bytes: int | None = None",
         "max_inflight_bytes: int | None = 0",
         f"{FIRST}: pyraft.Config(max_inflight_bytes): needs no excuse",
