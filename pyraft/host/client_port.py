@@ -5,10 +5,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable
-from typing import Final, Protocol
+from typing import Final
 
-from pyraft.host.group import Group
+from pyraft.host.connected_client import ConnectedClient, PortUsage
 from pyraft.host.net.connection import Connection
 from pyraft.host.net.frames import encode_refusal
 from pyraft.host.net.nodes import Refusal
@@ -22,35 +21,28 @@ _REST_SECONDS: Final = 0.005
 """When queries have taken `_READING_SECONDS` in one turn of the loop, the groups get this time for their own work."""
 
 
-class PortClient(Protocol):
-    """A client as its port sees it; `pyraft.host.connected_client` has the methods."""
-
-    group: Group
-
-    def answer_reads(self, clock: Callable[[], float], end: float) -> None:
-        """Answer reads until the time `end` at most."""
-        ...
-
-    def hang_up(self, reason: str) -> None:
-        """Say why it is not served any more, and hang up."""
-        ...
-
-
 class ClientPort:
     """The limits that the clients of a port share, and how much of them is used."""
 
     def __init__(self, limits: ClientLimits) -> None:
         self.limits = limits
-        self.bytes = 0
-        """Bytes of all requests under way."""
-        self.clients: dict[PortClient, None] = {}
-        """Those that are connected, and have said which group they want."""
+        self._usage = PortUsage()
         self.log = QuietLog(logger)
-        self._readers: dict[PortClient, None] = {}
+        self._readers: dict[ConnectedClient, None] = {}
         """Those with reads to answer, in the order in which they are served."""
         self._is_reading_due = False
 
-    def serve_reads(self, client: PortClient) -> None:
+    @property
+    def bytes(self) -> int:
+        """Bytes of all requests under way."""
+        return self._usage.bytes
+
+    @property
+    def clients(self) -> dict[ConnectedClient, None]:
+        """Those that are connected, and have said which group they want."""
+        return self._usage.clients
+
+    def serve_reads(self, client: ConnectedClient) -> None:
         """Have the reads of `client` answered, in turn with those of the others."""
         self._readers[client] = None
         if not self._is_reading_due:

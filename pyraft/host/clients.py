@@ -210,7 +210,7 @@ class ClientServer(ClientPort):
     def _serve_group(self, served: Served, connection: Connection) -> None:
         if isinstance(served.check, CheckByCaller) and self._may_be_node(connection):
             served = served._replace(check=served.check.nodes)
-        ConnectedClient(self, connection, served)
+        ConnectedClient(self, self._usage, connection, served)
 
     def _may_be_node(self, connection: Connection) -> bool:
         pattern = "[0-9]+".join(map(re.escape, self._node_name.split("{id}")))

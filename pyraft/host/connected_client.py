@@ -12,10 +12,9 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from pyraft.host.base.client_number import ClientNumber
-from pyraft.host.client_port import ClientPort
 from pyraft.host.errors import (
     HostError,
     NotLeaderError,
@@ -49,7 +48,9 @@ from pyraft.host.net.frames import (
     encode_frame,
 )
 from pyraft.host.net.nodes import Refusal
+from pyraft.host.net.quiet_log import QuietLog
 from pyraft.host.net.refusals import encode_applied, encode_refused
+from pyraft.host.options import ClientLimits
 from pyraft.host.replica.requests.outbox import Pending
 
 Query = Callable[[bytes], bytes]
@@ -71,6 +72,29 @@ class Served(NamedTuple):
     query: Query | None
     check: Check | None
     hold: Hold | None = None
+
+
+class Port(Protocol):
+    """A port as its clients see it; `pyraft.host.client_port` describes the methods."""
+
+    limits: ClientLimits
+    log: QuietLog
+
+    def serve_reads(self, client: ConnectedClient) -> None:
+        """Have the reads of `client` answered."""
+        ...
+
+    def refuse(self, connection: Connection, code: Refusal, text: str) -> None:
+        """Say why a client is not served, and hang up."""
+        ...
+
+
+class PortUsage:
+    """The clients of one port, and the bytes of their requests. Only ConnectedClient changes it."""
+
+    def __init__(self) -> None:
+        self.clients: dict[ConnectedClient, None] = {}
+        self.bytes = 0
 
 
 class _Request:
@@ -109,9 +133,10 @@ class _Request:
 class ConnectedClient:
     """One client: its requests under way, and the answers that wait to be sent."""
 
-    def __init__(self, port: ClientPort, connection: Connection, served: Served) -> None:
+    def __init__(self, port: Port, usage: PortUsage, connection: Connection, served: Served) -> None:
         """Serve a group to whoever is at the other end, and say so there."""
         self._port = port
+        self._usage = usage
         self._connection = connection
         self.group, node, self._query, self._check, self._hold = served
         self._loop = asyncio.get_running_loop()
@@ -123,7 +148,7 @@ class ConnectedClient:
         self._held = 0
         self._held_bytes = 0
         self._is_due = False
-        port.clients[self] = None
+        usage.clients[self] = None
         limits, longest = port.limits, self.group.options.max_request_bytes
         connection.allow(BATCH_BYTES + longest + FRAME_REQUESTS * REQUEST_OVERHEAD)
         connection.write(encode_welcome(Welcome(node, limits.requests, limits.bytes, longest)))
@@ -161,7 +186,7 @@ class ConnectedClient:
             request = _Request(self, number, data)
             self._requests.add(request)
             self._bytes += request.size
-            self._port.bytes += request.size
+            self._usage.bytes += request.size
             if kind == Ask.READ or (kind == Ask.WAIT and self._admit_wait(request)):
                 reads.append(request)
                 continue
@@ -251,7 +276,7 @@ class ConnectedClient:
 
     def _check_bytes(self, own: int) -> None:
         """Raise NotServedError if the port is full, unless these `own` bytes are all that it has."""
-        if self._port.bytes > self._port.limits.all_bytes and self._port.bytes > own:
+        if self._usage.bytes > self._port.limits.all_bytes and self._usage.bytes > own:
             raise NotServedError("too many bytes are under way here", may_still_happen=False)
 
     def _is_over_window(self) -> bool:
@@ -305,7 +330,7 @@ class ConnectedClient:
                 self._held -= 1
                 self._held_bytes -= request.size
         self._bytes -= freed
-        self._port.bytes -= freed
+        self._usage.bytes -= freed
         return taken
 
     def _look_up(self, query: bytes) -> tuple[Code, bytes]:
@@ -329,8 +354,8 @@ class ConnectedClient:
         """Forget the requests: nobody waits for the answers any more."""
         if isinstance(reason, FrameError):
             self._port.log.warn(0, f"a client was given up: {reason}")
-        self._port.clients.pop(self, None)
-        self._port.bytes -= self._bytes
+        self._usage.clients.pop(self, None)
+        self._usage.bytes -= self._bytes
         self._bytes = 0
         for request in self._requests:
             if request.pending is not None:

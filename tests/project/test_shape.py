@@ -109,7 +109,6 @@ RECORDS: Final = {
     "transaction": "what one commit is to write, filled in by whoever has begun it",
     "contents _contents log segment": "a log's summary, filled in by the code that reads or holds that log",
     "session client": "the replies of a session, which ReplicaState owns; a call for each would slow every request",
-    "port _port": "the clients and bytes of a port, which each client counts itself; a call would slow every request",
     "message item error": "values that are being made",
     "connection.text_factory context info sys": "objects of the standard library",
     "_driven.wants_snapshot": "the core's request, which whoever drives it takes back",
