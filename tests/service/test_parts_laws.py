@@ -5,14 +5,16 @@ import subprocess
 import sys
 from contextlib import nullcontext
 from itertools import count, islice
+from types import SimpleNamespace
 
 import pytest
 import test_failing_laws
+import virtual_time
 
 from pyraft.blocks import History, Keyspace, Leases, now
 from pyraft.service import NotServedError
 from pyraft.service.machine import Machine
-from pyraft.service.parts import contention, jobs, locks
+from pyraft.service.parts import contention, jobs, locks, timing
 from pyraft.service.parts.attempt import Attempt
 from pyraft.service.parts.feeds import Feeds
 from pyraft.service.parts.state import PartsState
@@ -321,10 +323,24 @@ def test_a_run_with_a_restore_keeps_the_laws():
     assert result.violation is None
 
 
-@pytest.mark.long
-def test_a_key_expires_in_time_after_a_question_for_the_time_has_waited_for_a_quorum():
-    """Both members start, one after the other, so neither can answer."""
-    assert simulate(PartsRun(107)).violation is None
+def test_a_question_for_the_time_that_has_waited_for_a_quorum_does_not_lengthen_the_wait():
+    """Both members have just started, so neither can answer. No key expires while a node waits for an answer."""
+    outage, round_trip = 3.0, 0.01
+    delays = [outage, round_trip]
+    state = SimpleNamespace(next_step=lambda: 500, clock=SimpleNamespace(is_asked=True))
+    node = SimpleNamespace(
+        id=1,
+        group=SimpleNamespace(read=lambda: asyncio.sleep(0), members=SimpleNamespace(ids={1, 2})),
+        state=lambda kind: state,
+        call=lambda *arguments: asyncio.sleep(delays.pop(0)),
+        changed=lambda: asyncio.Event().wait(),
+    )
+
+    async def seconds_of_asking():
+        await timing._ask(node)
+        return asyncio.get_running_loop().time()
+
+    assert virtual_time.run(seconds_of_asking()) - outage == pytest.approx(0.1 + 3 * round_trip)
 
 
 @pytest.mark.slow
