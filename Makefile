@@ -6,7 +6,8 @@ PY := $(VENV)/bin/python
 CODE := raftpb pyraft rafttest examples benchmarks tests setup.py
 # What runs on Windows, too; mypy follows its imports.
 PORTABLE := raftpb pyraft/core pyraft/aio pyraft/util pyraft/__main__.py pyraft/pem_files.py rafttest/__main__.py rafttest/cli/replay.py
-CORE := raftpb/*,pyraft/core/*
+# What tests in one process can reach wholly. Tests in other processes reach more of the rest, and are not counted.
+IN_ONE_PROCESS := raftpb/*,pyraft/core/*,pyraft/aio/*,pyraft/util/*,pyraft/moved.py,pyraft/pem_files.py,pyraft/user_input.py
 TRACES ?= tests/traces
 MINUTES ?= 10
 SIM_MINUTES ?= 5
@@ -64,9 +65,8 @@ check: $(VENV)/.ready  ## lint, format and types, in seconds
 
 coverage: $(VENV)/.ready  ## the branches that the quick tests in one process do not reach
 	@$(PY) -m pytest $(PARALLEL) --cov --cov-report= --hypothesis-profile=brief -m 'not long'
-	@$(PY) -m coverage report --include '$(CORE)' --fail-under=98
-	@# Tests in other processes reach more of what has I/O, and are not counted.
-	@$(PY) -m coverage report --omit '$(CORE)' --fail-under=94
+	@$(PY) -m coverage report --include '$(IN_ONE_PROCESS)' --fail-under=98
+	@$(PY) -m coverage report --omit '$(IN_ONE_PROCESS)' --fail-under=94
 
 replay: $(VENV)/.runs  ## traces against the core: make replay TRACES=path
 	@$(PY) -m rafttest replay $(TRACES)
