@@ -111,6 +111,7 @@ REASONS: Final[Mapping[str, str]] = {
     ),
     "Group.begin_request(done data client kind) Group.begin_registration(done) Group.forget_request(pending) "
     "ClientServer.refuse(connection code text)": "the port for clients calls them for each `Client`",
+    "ClientServer.bytes() ClientServer.clients()": "they show the counts that every `Client` of a run changes",
     "Client.wait(query) ClientServer.add(hold) ClientServer.serve_reads(client) Group.level_status()": (
         "a service calls them: `sim-host --parts` draws its watches and levels"
     ),
