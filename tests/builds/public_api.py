@@ -8,12 +8,17 @@ from functools import cache
 from importlib import import_module
 from pathlib import Path
 
+import pyraft
+
 ROOT = Path(__file__).parents[2]
+LIBRARY = Path(pyraft.__file__).parents[1]
 
 
 @cache
-def compiled_modules(which="MODULES"):
-    paths = runpy.run_path(str(ROOT / "setup.py"))[which]
+def compiled_modules():
+    """The core's modules are found where the library is, since an installed build is tested without the source."""
+    setup = runpy.run_path(str(ROOT / "setup.py"))
+    paths = [*setup["core_modules"](LIBRARY), *setup["HOST_MODULES"]]
     return frozenset(path.removesuffix(".py").replace("/", ".") for path in paths)
 
 

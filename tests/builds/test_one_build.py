@@ -8,11 +8,10 @@ import runpy
 import subprocess
 import sys
 from importlib.machinery import EXTENSION_SUFFIXES
-from pathlib import Path
 
 import pytest
 from interpreted import INTERPRETED_PYTHON
-from public_api import ROOT, compiled_modules, public_things
+from public_api import LIBRARY, ROOT, compiled_modules, public_things
 
 import pyraft
 
@@ -36,18 +35,17 @@ def test_each_way_to_ask_for_it_compiles_the_same_modules(choice, monkeypatch):
 
 
 def test_this_build_has_all_of_these_modules_compiled_or_none():
-    installed = Path(pyraft.__file__).parents[1]
     found = {
-        ".".join(path.relative_to(installed).parts).removesuffix(EXTENSION_SUFFIXES[0])
+        ".".join(path.relative_to(LIBRARY).parts).removesuffix(EXTENSION_SUFFIXES[0])
         for package in ("raftpb", "pyraft", "rafttest")
-        for path in (installed / package).rglob(f"*{EXTENSION_SUFFIXES[0]}")
+        for path in (LIBRARY / package).rglob(f"*{EXTENSION_SUFFIXES[0]}")
     }
     assert found == (compiled_modules() if pyraft.COMPILED else set())
 
 
 def test_above_the_core_nothing_public_is_compiled():
     """Users derive from these, patch them, copy them, and pass them whatever Python takes."""
-    above_the_core = compiled_modules() - compiled_modules("CORE_MODULES")
+    above_the_core = {name for name in compiled_modules() if not name.startswith(("raftpb.", "pyraft.core."))}
     assert len(public_things()) > 400
     compiled = [
         f"{path}: {part.__module__}.{part.__qualname__}"
