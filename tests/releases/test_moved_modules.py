@@ -1,18 +1,16 @@
 """Modules that have moved since a release keep their old import paths and logger names, and old pickles load."""
 
 import importlib
-import pickle
 import subprocess
 import sys
-from random import Random
 
 import pytest
+from interpreted import INTERPRETED_PYTHON
 from released_code import FOURTH, run, source_of
 
-from pyraft import Config, MemoryStorage, RawNode
 from pyraft.moved import NEW_PATHS
 
-PICKLE_VALUES = """
+MAKE_VALUES = """
 import pickle, random, sys
 from pyraft import *
 from pyraft.host import ClientNumber
@@ -21,8 +19,20 @@ storage = MemoryStorage()
 node = RawNode(Config(id=1, storage=storage, random=random.Random(1)))
 node.bootstrap([Peer(1), Peer(2)])
 values = [node.export_state(), node.status(), Role.StateLeader, MisuseError("text"), ClientNumber(1, 2), Peer(3)]
+"""
+
+DUMP_VALUES = """
 with open(sys.argv[1], "wb") as file:
     pickle.dump(values, file)
+"""
+
+COMPARE_VALUES = """
+with open(sys.argv[1], "rb") as file:
+    state, status, role, error, *others = pickle.load(file)
+_, new_status, new_role, new_error, *new_others = values
+assert (status, role, others) == (new_status, new_role, new_others)
+assert (type(error), error.args) == (type(new_error), new_error.args)
+assert RawNode.from_state(Config(id=1, storage=MemoryStorage(), random=random.Random(1)), state).status() == status
 """
 
 
@@ -62,11 +72,8 @@ def test_an_old_path_may_be_the_first_import(program, said):
 
 @pytest.mark.slow
 def test_pickles_of_0_4_load(tmp_path):
-    run(FOURTH, "-c", PICKLE_VALUES, tmp_path / "old")
-    subprocess.run([sys.executable, "-c", PICKLE_VALUES, tmp_path / "new"], check=True)
+    """The release runs interpreted here, and a status loads only in the kind of build that has pickled it."""
+    run(FOURTH, "-c", MAKE_VALUES + DUMP_VALUES, tmp_path / "old")
     assert b"pyraft.core_state" in (tmp_path / "old").read_bytes()
-    state, status, role, error, *others = pickle.loads((tmp_path / "old").read_bytes())
-    _, new_status, new_role, new_error, *new_others = pickle.loads((tmp_path / "new").read_bytes())
-    assert (status, role, others) == (new_status, new_role, new_others)
-    assert (type(error), error.args) == (type(new_error), new_error.args)
-    assert RawNode.from_state(Config(id=1, storage=MemoryStorage(), random=Random(1)), state).status() == status
+    (tmp_path / "compare.py").write_text(MAKE_VALUES + COMPARE_VALUES)
+    subprocess.run([*INTERPRETED_PYTHON, "compare", "old"], cwd=tmp_path, check=True)
