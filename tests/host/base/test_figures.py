@@ -19,6 +19,8 @@ def test_every_node_counts_what_a_write_costs_it(tmp_path: Path) -> None:
             before = {id: host.figures() for id, host in nodes.hosts.items()}
             for number in range(10):
                 await nodes.group(1).propose(b"%d" % number)
+                # The followers can commit an entry before the leader has synced it. The next would share that sync.
+                await until(lambda: not any(group.driver.log.is_writing for group in nodes.groups().values()))
             await until(lambda: all(len(notebook.lines) == 11 for notebook in nodes.notebooks.values()))
             for id, host in nodes.hosts.items():
                 grown = {name: count - before[id][name] for name, count in host.figures().items()}
