@@ -15,20 +15,13 @@ from pyraft.host.net.limits import Limits
 from pyraft.host.net.nodes import MAX_NAME_BYTES
 from pyraft.host.net.secret import tls_of_node
 from pyraft.host.net.tls import TlsFiles, check_tls
+from pyraft.host.snapshots.policy import SLOW_FOLLOWER_BYTES, SNAPSHOT_BYTES, SNAPSHOT_ENTRIES
+from pyraft.host.snapshots.policy import Unset as Unset  # noqa: PLC0414 - pickles of GroupOptions name it here
 from pyraft.user_input import StrPath, as_path, typed_list, typed_text
 
 _LONGEST_SECONDS: Final = 365 * 86400
 _SHORTEST_TICK_SECONDS: Final = 1e-6
 
-
-class Unset(int):
-    """The default of a limit. It reads as a number, and is told from the same number that somebody has set."""
-
-    __slots__ = ()
-
-
-_SNAPSHOT_ENTRIES: Final[int] = Unset(10_000)
-_SNAPSHOT_BYTES: Final[int] = Unset(16 << 20)
 
 if TYPE_CHECKING:
 
@@ -209,12 +202,12 @@ class GroupOptions:
     inflight_bytes: int = 16 << 20
     """Bytes of entries that one follower has not acknowledged yet."""
 
-    snapshot_entries: int = _SNAPSHOT_ENTRIES
+    snapshot_entries: int = SNAPSHOT_ENTRIES
     """A snapshot is made after so many applied entries. If it is not set, 10,000 is only a minimum with a log in
     `segments` or `rocksdb`: the snapshot waits until the log has four times the size of the last one, or would take
     five seconds to replay. That of a durable state machine does not wait."""
 
-    snapshot_bytes: int = _SNAPSHOT_BYTES
+    snapshot_bytes: int = SNAPSHOT_BYTES
     """A snapshot is also made after so many bytes of applied entries. If it is not set, 16 MiB is a minimum in the same
     way."""
 
@@ -231,7 +224,7 @@ class GroupOptions:
     catch_up_bytes: int = 4 << 20
     """The maximum size of these entries."""
 
-    slow_follower_bytes: int = 64 << 20
+    slow_follower_bytes: int = SLOW_FOLLOWER_BYTES
     """Bytes of entries that a leader keeps in addition to `catch_up_bytes` for a slow follower that still answers. A
     follower that receives a snapshot needs all entries that are written during the transfer."""
 
@@ -286,12 +279,6 @@ class GroupOptions:
         for name in ("max_request_bytes", "batch_bytes"):
             if getattr(self, name) > most:
                 raise ValueError(f"{name} is {getattr(self, name)}; expected at most {most}, or larger message_bytes")
-
-
-def firm_snapshot_limits(options: GroupOptions) -> tuple[int, int]:
-    """Return `snapshot_entries` and `snapshot_bytes` as far as somebody has set them; 0 for a default."""
-    entries, size = options.snapshot_entries, options.snapshot_bytes
-    return 0 if isinstance(entries, Unset) else entries, 0 if isinstance(size, Unset) else size
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -29,7 +29,7 @@ from pyraft.host.replica.replica import Replica
 from pyraft.host.replica.requests.requests import Requests
 from pyraft.host.replica.skipping.skipper import OvertakenError, Skipper
 from pyraft.host.replica.snapshots.making import Snapshots
-from pyraft.host.replica.steps import needed_from
+from pyraft.host.snapshots.policy import needed_from
 from pyraft.host.snapshots.store import SnapshotStore
 from raftpb import Entry, Message, Snapshot
 from raftpb.errors import with_cause

@@ -16,7 +16,7 @@ Source: thesis §4.2.1, §4.2.2, §4.3; braft change_peer.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
@@ -199,14 +199,3 @@ class Steps:
 
     def _is_near(self, one: Progress, committed: int) -> bool:
         return one.recent_active and one.state is ProgressState.StateReplicate and one.match + self._margin >= committed
-
-
-def needed_from(progress: Mapping[int, Progress], me: int, applied: int) -> int:
-    """Return the lowest index that a follower which answers, or to which something is on its way, has not got."""
-    needed = applied + 1
-    for one in progress.values():
-        # While much is on its way over a slow link, nothing is heard; if the link breaks, the state becomes Probe.
-        if one.id != me and (one.recent_active or one.state is not ProgressState.StateProbe):
-            is_receiving = one.state is ProgressState.StateSnapshot
-            needed = min(needed, (one.pending_snapshot if is_receiving else one.match) + 1)
-    return needed

@@ -16,8 +16,8 @@ from real_hosts import TICK, Cluster, cluster, run, until
 
 from examples.raftexample.settings import parse
 from pyraft.host import Group, GroupOptions, Host, HostOptions, Request
-from pyraft.host.options import Unset, firm_snapshot_limits
-from pyraft.host.replica.snapshots import making
+from pyraft.host.options import Unset
+from pyraft.host.snapshots import policy
 
 ROCKSDB = pytest.param("rocksdb", marks=pytest.mark.skipif(not find_spec("rocksdict"), reason="needs rocksdict"))
 STATE = 100_000
@@ -25,6 +25,10 @@ REQUEST = bytes(10_000)
 """The log has four times the state with the 40th."""
 BY_ENTRIES = GroupOptions(snapshot_entries=Unset(5), catch_up_entries=0, slow_follower_bytes=0)
 BY_BYTES = GroupOptions(snapshot_bytes=Unset(45_000))
+
+
+def are_unset(options):
+    return isinstance(options.snapshot_entries, Unset), isinstance(options.snapshot_bytes, Unset)
 
 
 class Large:
@@ -85,9 +89,9 @@ def test_the_defaults_read_as_numbers_and_are_told_from_the_same_numbers() -> No
     assert (options.snapshot_entries, options.snapshot_bytes) == (10_000, 16 << 20)
     assert "snapshot_entries=10000," in repr(options)
     for same in (options, replace(options, idle_ticks=0), copy.deepcopy(options), pickle.loads(pickle.dumps(options))):
-        assert firm_snapshot_limits(same) == (0, 0)
-    assert firm_snapshot_limits(GroupOptions(snapshot_entries=10_000)) == (10_000, 0)
-    assert firm_snapshot_limits(GroupOptions(snapshot_bytes=16 << 20)) == (0, 16 << 20)
+        assert are_unset(same) == (True, True)
+    assert are_unset(GroupOptions(snapshot_entries=10_000)) == (False, True)
+    assert are_unset(GroupOptions(snapshot_bytes=16 << 20)) == (True, False)
 
 
 def test_raftexample_tells_a_count_that_is_set() -> None:
@@ -140,7 +144,7 @@ def test_a_log_that_is_in_memory_does_not_grow(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_the_log_of_a_durable_state_machine_does_not_grow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(making, "LOG_PER_SNAPSHOT", 1 << 30)
+    monkeypatch.setattr(policy, "LOG_PER_SNAPSHOT", 1 << 30)
 
     async def scenario() -> None:
         async with opened(tmp_path / "node", BY_ENTRIES, machine) as group:
@@ -158,13 +162,13 @@ def test_the_log_of_a_durable_state_machine_does_not_grow(tmp_path: Path, monkey
 def test_a_log_that_takes_long_to_read_ends_earlier(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, value: float
 ) -> None:
-    monkeypatch.setattr(making, name, value)
+    monkeypatch.setattr(policy, name, value)
     assert counts(tmp_path, BY_ENTRIES) == [10, 10]
 
 
 @pytest.mark.slow
 def test_a_log_that_takes_long_to_apply_ends_earlier(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(making, "REPLAY_SECONDS", 0.4)
+    monkeypatch.setattr(policy, "REPLAY_SECONDS", 0.4)
     machine = Large()
     machine.seconds = 0.02
     assert all(count is not None and 5 < count <= 20 for count in counts(tmp_path, BY_ENTRIES, machine))

@@ -19,9 +19,9 @@ from pyraft.host.options import Unset
 from pyraft.host.replica.leadership import Leadership
 from pyraft.host.replica.leading.transfers import Transfers
 from pyraft.host.replica.machine.machine_owner import MachineOwner
-from pyraft.host.replica.snapshots import making
 from pyraft.host.replica.snapshots.making import Snapshots
 from pyraft.host.runtime.network import HostNetwork
+from pyraft.host.snapshots import policy
 from raftpb import Entry, EntryType, HardState, Snapshot, SnapshotMetadata
 from rafttest.host_sim import Application, Call, Ledger, Options, draw, run
 from rafttest.host_sim.checker.history import History, Report
@@ -324,12 +324,12 @@ def no_snapshot_is_ever_due(patch: pytest.MonkeyPatch) -> tuple[Application, Opt
 
 
 def snapshots_ignore_the_size_of_the_state(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
-    patch.setattr(making, "LOG_PER_SNAPSHOT", 0)
+    patch.setattr(policy, "LOG_PER_SNAPSHOT", 0)
     return Ledger(), IN_PROPORTION
 
 
 def the_log_outgrows_the_state(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
-    patch.setattr(making, "LOG_PER_SNAPSHOT", 1000)
+    patch.setattr(policy, "LOG_PER_SNAPSHOT", 1000)
     return Ledger(), IN_PROPORTION
 
 

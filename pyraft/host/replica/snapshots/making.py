@@ -5,12 +5,8 @@
 A durable state machine keeps its state itself: then the log names the host's part alone, once the state machine has
 synced its own, and `state_files` makes files of the whole state when a follower needs them.
 
-A snapshot costs as much as the state is large. So a limit that nobody has set is only a minimum, and the log first
-grows to a multiple of the last snapshot (thesis §5.1.2), as long as a start replays it soon. That is only done where
-a long log costs no memory, and where a snapshot is a copy of the state.
-
-The replay is estimated for each group: the time that `apply` took, plus 25 microseconds for each entry, plus the bytes
-at 200 MB/s.
+`pyraft.host.snapshots.policy` has the rules. The log grows in proportion to the last snapshot only where a long log
+costs no memory, and where a snapshot is a copy of the state.
 """
 
 from __future__ import annotations
@@ -20,37 +16,30 @@ import logging
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from pyraft import NO_LIMIT, WritableStorage
+from pyraft import WritableStorage
 from pyraft.host.base.flag import Flag
 from pyraft.host.base.lifecycle import Lifecycle
 from pyraft.host.base.workers import as_error
 from pyraft.host.log.interface import Record, Write
 from pyraft.host.log.tail import TailStorage
 from pyraft.host.machine import DurableStateMachine
-from pyraft.host.options import GroupOptions, firm_snapshot_limits
+from pyraft.host.options import GroupOptions
 from pyraft.host.replica.machine.capture import Captured
 from pyraft.host.replica.machine.machine_owner import MachineOwner
 from pyraft.host.replica.snapshots.state_files import KEPT_SECONDS, StateFiles
 from pyraft.host.snapshots.manifest import Reference
+from pyraft.host.snapshots.policy import SnapshotPolicy
 from pyraft.host.snapshots.saved import SavedState
 from pyraft.host.snapshots.store import SnapshotStore
 from raftpb import Entry, Snapshot
 
 logger = logging.getLogger("pyraft.host.snapshots.making")
 
-LOG_PER_SNAPSHOT: Final = 4
-"""Times the size of the last snapshot to which the log grows."""
-REPLAY_SECONDS: Final = 5.0
-"""It grows no further once a start would need so long for it: to apply it as it was applied, and to read it."""
-_READ_SECONDS_PER_ENTRY: Final = 25e-6
-_READ_BYTES_PER_SECOND: Final = 200e6
-
 _WRITING: Final = "writing a snapshot"
 _REMOVING: Final = "removing snapshots"
-_LEAST_PAGE: Final = 16
-_MOST_PAGE: Final = 2048
+_PAGE_ENTRIES: Final = 2048
 _PAGE_BYTES: Final = 256 << 10
-"""So much of the log is looked at without a pause, if entries are as long as those before. The disk may have it."""
+"""So much of the log is counted without a pause. The disk may have it."""
 _UNUSED_TICKS: Final = 2
 """A snapshot that has arrived is installed in the next turn, unless a job holds that up. After so many ticks without a
 job it was ignored or lost on its way to the core, and the space that is reserved for its copy is released."""
@@ -117,7 +106,13 @@ class Snapshots:
         self._entries = 0
         self._bytes = 0
         self._apply_seconds = 0.0
-        self._firm_entries, self._firm_bytes = firm_snapshot_limits(options)
+        self._policy = SnapshotPolicy(
+            snapshot_entries=options.snapshot_entries,
+            snapshot_bytes=options.snapshot_bytes,
+            catch_up_entries=options.catch_up_entries,
+            catch_up_bytes=options.catch_up_bytes,
+            slow_follower_bytes=options.slow_follower_bytes,
+        )
         self._is_in_proportion = isinstance(storage, TailStorage) and self._state.durable is None
         self._wake = wake
         self._timer: asyncio.TimerHandle | None = None
@@ -144,7 +139,7 @@ class Snapshots:
     async def _count_earlier(self) -> None:
         """Count the entries that are not applied again, page by page."""
         while (left := self._uncounted) and not (self.is_installing or self.is_due()):
-            entries = self._storage.entries(left.start, min(left.stop, left.start + _MOST_PAGE), _PAGE_BYTES)
+            entries = self._storage.entries(left.start, min(left.stop, left.start + _PAGE_ENTRIES), _PAGE_BYTES)
             for entry in entries:
                 self.note_applied(entry)
             self._uncounted = left[len(entries) :]
@@ -199,14 +194,7 @@ class Snapshots:
 
     def _is_log_long(self) -> bool:
         """Return True if the entries since the last one call for another."""
-        options, entries, size = self._options, self._entries, self._bytes
-        if entries < options.snapshot_entries and size < options.snapshot_bytes:
-            return False
-        if not self._is_in_proportion or 0 < self._firm_entries <= entries or 0 < self._firm_bytes <= size:
-            return True
-        if size >= LOG_PER_SNAPSHOT * self._last_size:
-            return True
-        return self._apply_seconds + entries * _READ_SECONDS_PER_ENTRY + size / _READ_BYTES_PER_SECOND >= REPLAY_SECONDS
+        return self._policy.is_log_long(self._entries, self._bytes, self._last_size, self._apply_seconds)
 
     def _size_of(self, snapshot: Snapshot) -> int:
         """Return the bytes of the files of `snapshot`, if the next one depends on them; 0 otherwise."""
@@ -366,26 +354,13 @@ class Snapshots:
         return self.is_installing or self._storage.snapshot().metadata.index >= index
 
     async def _compact_to(self, index: int) -> int:
-        """Return up to where the log may go once there is a snapshot at `index`; 0 if nothing may.
-
-        A slow follower may need hundreds of thousands of entries: the event loop does other things in between.
-        """
-        options = self._options
-        first, last = self._storage.first_index(), index
-        needed = self._needed_from()
-        count = size = 0
-        page = _LEAST_PAGE
-        while last >= first and not self._is_overtaken(index):
-            entries = self._storage.entries(max(first, last + 1 - page), last + 1, NO_LIMIT)
-            begin = size
-            for entry in reversed(entries):
-                count, size = count + 1, size + entry.encoded_size()
-                is_near = count <= options.catch_up_entries and size <= options.catch_up_bytes
-                if not is_near and (entry.index < needed or size > options.slow_follower_bytes):
-                    return entry.index
-            last -= len(entries)
-            page = max(1, min(_MOST_PAGE, _PAGE_BYTES * len(entries) // (size - begin)))
+        """Return up to where the log may go once there is a snapshot at `index`; 0 if nothing may."""
+        for compact_to in self._policy.search_compaction(self._storage, index, self._needed_from()):
+            if compact_to:
+                return compact_to
             await asyncio.sleep(0)
+            if self._is_overtaken(index):
+                break
         return 0
 
     # -- snapshots of the leader
