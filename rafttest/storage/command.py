@@ -39,6 +39,9 @@ def run(options: argparse.Namespace) -> int:
     except (ImportError, AttributeError, ValueError, KeyError, OSError) as error:
         print(f"expected module:function, got {options.target}: {type(error).__name__}: {error}", file=sys.stderr)
         return 2
+    except RecordingError as error:
+        print(error, file=sys.stderr)
+        return 2
     phases = (Phase.explicit, Phase.generate, Phase.shrink)
     tries = settings(max_examples=options.examples, deadline=None, derandomize=True, database=None, phases=phases)
     try:

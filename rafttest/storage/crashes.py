@@ -4,10 +4,11 @@
                            ▲                              │
                            └──── some go on from here ────┘
 
-If a moment has few unsynced changes, every state is tried. Otherwise the number of states is limited: each change alone
-missing, each change alone present, each prefix, then random choices by seed. Equal states are opened once. Every second
-history begins with a process that is killed while it creates the store. It is killed before the first change, then
-before the second, and so on.
+Each history gets a portion of the states. A missing sync shows best right after an acknowledgement, if nothing unsynced
+has arrived, so those states come first. Then the moments take turns, in random order, with one state each: any state if
+a moment has few, else each change alone missing, each change alone present, each prefix, and random choices by seed.
+Equal states are opened once. Every second history begins with a process that is killed while it creates the store. It
+is killed before the first change, then before the second, and so on.
 """
 
 from __future__ import annotations
@@ -16,20 +17,21 @@ import os
 import random
 import shutil
 import tempfile
-from collections.abc import Callable, Iterator, Mapping
+from collections import deque
+from collections.abc import Callable, Hashable, Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass, field
 from functools import partial, reduce
-from itertools import count, product
+from itertools import count, pairwise, product
 from pathlib import Path
 from typing import Final
 
 from rafttest.storage.as_log_store import batch_for, open_as_log_store
 from rafttest.storage.disk import Change, Tree, write_tree
 from rafttest.storage.laws import BrokenLawError, demand
-from rafttest.storage.life import Life, OpenStore, load, module_path, name_of
+from rafttest.storage.life import Life, OpenStore, is_loading, load, module_path, name_of
 from rafttest.storage.promises import Promises, show
-from rafttest.storage.recording import FULL, KILL, SYNC, Moment, Recorder, Replay, Size
+from rafttest.storage.recording import FULL, KILL, SYNC, Moment, Recorder, RecordingError, Replay, Size
 from rafttest.storage.written_storage import WrittenStorage
 
 Arrived = Mapping[int, int]
@@ -86,7 +88,14 @@ def check_crashes(
     names durable. Raises CrashError for the first state that breaks a law, and RecordingError if the store cannot be
     recorded.
     """
+    if states < 1:
+        raise ValueError(f"expected at least 1 crash state, got states={states}: nothing would be checked")
     target = open_store if isinstance(open_store, str) else name_of(open_store)
+    if is_loading(target):
+        raise RecordingError(
+            f"check_crashes imports the module of {target}, which calls check_crashes again: "
+            'put that call into a test function, or under `if __name__ == "__main__":`'
+        )
     memory = Path("/dev/shm")
     with tempfile.TemporaryDirectory(prefix="crashes-", dir=memory if memory.is_dir() else None) as home:
         explorer = _Explorer(target, Path(home).resolve(), states, progress, has_journal=has_journal)
@@ -123,9 +132,9 @@ class _Explorer:
     ) -> None:
         self._has_journal = has_journal
         self._target = target
-        self._recorder = Recorder.of_process(os.getpid())
         self.report = CrashReport()
         self._open_store = partial(open_as_log_store, load(target))
+        self._recorder = Recorder.of_process(os.getpid())
         self._home = home
         self._wanted = states
         self._progress = progress
@@ -187,20 +196,25 @@ class _Explorer:
     # -- states
 
     def _try_all(self, moments: list[Moment], left: int, chance: random.Random) -> None:
-        """Try so many states of all moments; what those with few states leave of them goes to the others."""
-        by_size = sorted(moments, key=lambda moment: _count(moment.cut.pending()))
-        for position, moment in enumerate(by_size):
-            share = -(-left // (len(by_size) - position))
-            for arrived in _choices(moment.cut.pending(), share, chance):
-                left -= self._try(moment, arrived, chance)
-                if left <= 0:
-                    return
+        """Try so many states, spread over all moments."""
+        for moment in reversed(_after_new_promises(moments)):  # The last ones owe the most.
+            if left <= 0:
+                return
+            left -= self._try(moment, {}, chance)
+        shuffled = chance.sample(moments, len(moments))
+        waiting = deque((moment, _choices(moment.cut.pending(), left, chance)) for moment in shuffled)
+        while waiting and left > 0:
+            moment, choices = waiting.popleft()
+            if any(self._try(moment, arrived, chance) for arrived in choices):  # It stops at the first new state.
+                left -= 1
+                waiting.append((moment, choices))
 
     def _try(self, moment: Moment, arrived: Arrived, chance: random.Random) -> bool:
         """Open one state; return whether it was a new one."""
         tree = moment.cut.tree(arrived)
-        owed = (self.report.histories, len(moment.promises.versions), *moment.promises.owed.items())
-        known = hash((owed, *tree.items()))  # 64 bits; what has not changed is hashed once
+        # The same files may be right before an acknowledgement and wrong after it.
+        demands = (self.report.histories, len(moment.promises.versions), moment.promises.may_refuse, _owed(moment))
+        known = hash((demands, *tree.items()))  # 64 bits; what has not changed is hashed once
         if known in self._seen:
             return False
         self._seen.add(known)
@@ -259,6 +273,17 @@ class _Explorer:
         raise CrashError(broken.law, broken.problem, _story(moment.story, [text for text in lost if text])) from broken
 
 
+def _owed(moment: Moment) -> Hashable:
+    """Return a value that changes whenever an opening or a synced commit has returned."""
+    promises = moment.promises
+    return moment.life, promises.openings, promises.identity, *promises.owed.items()
+
+
+def _after_new_promises(moments: list[Moment]) -> list[Moment]:
+    """Return the first moment after each acknowledgement: the least is durable then, and all of it is owed."""
+    return moments[:1] + [moment for before, moment in pairwise(moments) if _owed(moment) != _owed(before)]
+
+
 def _loss(change: Change, mask: int) -> str:
     if mask == change.whole:
         return ""
@@ -280,10 +305,12 @@ def _count(pending: list[Change]) -> int:
 
 
 def _choices(pending: list[Change], most: int, chance: random.Random) -> Iterator[Arrived]:
-    """Yield all that may have arrived, or typical cases and then chance; never much more than `most`."""
+    """Yield all that may have arrived in random order, or, if that is more than `most`, typical cases and chance."""
     numbers = [change.number for change in pending]
     if _count(pending) <= most:
-        for masks in product(*(change.masks() for change in pending)):
+        everything = list(product(*(change.masks() for change in pending)))
+        chance.shuffle(everything)
+        for masks in everything:
             yield dict(zip(numbers, masks, strict=True))
         return
     whole = {change.number: change.whole for change in pending}
@@ -292,10 +319,10 @@ def _choices(pending: list[Change], most: int, chance: random.Random) -> Iterato
         before = {number: whole[number] for number in numbers[:position]}
         typical += [{**whole, change.number: 0}, {change.number: change.whole}, before]
         typical += [{**others, change.number: mask} for others in (before, whole) for mask in change.masks()[2:]]
-    if len(typical) > most // 2:
-        typical = [{}, whole, *chance.sample(typical, most // 2)]
-    yield from typical
+    chance.shuffle(typical)
     for _ in range(2 * most):
+        if typical:
+            yield typical.pop()
         likely = chance.choice((0.1, 0.5, 0.9))
         yield {change.number: _random_mask(change, likely, chance) for change in pending}
 

@@ -1,7 +1,7 @@
 """Lives of a log store: processes that use the store while `recorder.c` records their changes to files.
 
-`main` reads a line for each life and answers with its exit code. Each life is a fork. It ends like a killed process, or
-closes the store first. Its marks in the record are pickled values of `Mark`.
+`main` reads a line for each life and answers with its exit code, or with the error of the store's import. Each life is a
+fork. It ends like a killed process, or closes the store first. Its marks in the record are pickled values of `Mark`.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import sys
 import traceback
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import ContextVar
 from dataclasses import asdict, dataclass
 from functools import reduce
 from importlib import import_module
@@ -29,6 +30,9 @@ from rafttest.storage.as_log_store import batch_for, open_as_log_store
 from rafttest.storage.model import StoreState, read
 
 OpenStore = Callable[[Path], LogStore]
+
+_loading: ContextVar[tuple[str, ...]] = ContextVar("loading", default=())
+"""The modules that `load` is running at the moment."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,15 +79,26 @@ def load(target: str) -> OpenStore:
     module, _, name = target.rpartition(":")
     if not module:
         raise ValueError("no function is named")
-    if module.endswith(".py"):
-        names = runpy.run_path(module)
-        if name not in names:
-            raise ValueError(f"there is no {name}")
-        found: Any = names[name]
-    else:
-        found = reduce(getattr, name.split("."), import_module(module))
-    opener: OpenStore = found
+    before = _loading.set((*_loading.get(), module))
+    try:
+        opener: OpenStore = _find(module, name)
+    finally:
+        _loading.reset(before)
     return opener
+
+
+def _find(module: str, name: str) -> Any:
+    if not module.endswith(".py"):
+        return reduce(getattr, name.split("."), import_module(module))
+    names = runpy.run_path(module)
+    if name not in names:
+        raise ValueError(f"there is no {name}")
+    return names[name]
+
+
+def is_loading(target: str) -> bool:
+    """Return whether the caller is code that runs because `load` imports the module of `target`."""
+    return target.rpartition(":")[0] in _loading.get()
 
 
 def try_function(make: Callable[..., object], kind: type, *arguments: object) -> None:
@@ -116,7 +131,8 @@ def name_of(open_store: Callable[[Path], object]) -> str:
     module, name = open_store.__module__, getattr(open_store, "__qualname__", "<")
     if "<" in name:
         raise ValueError(f"expected a function of a module, which another process can import, got {open_store!r}")
-    return f"{sys.modules[module].__file__ if module == '__main__' else module}:{name}"
+    is_script = module in ("__main__", "<run_path>")  # The second is a script's name while `load` runs it.
+    return f"{sys.modules[module].__file__ if is_script else module}:{name}"
 
 
 def live(open_store: OpenStore, life: Life, mark: Callable[[Mark], None]) -> None:
@@ -165,12 +181,18 @@ def _live_recorded(open_store: OpenStore, life: Life) -> None:
 
 def main() -> None:
     """Answer lines until there are no more."""
+    answers = os.fdopen(os.dup(1), "w")
+    os.dup2(2, 1)  # What a store or its module prints must not be taken for an answer.
     openers: dict[str, OpenStore] = {}
     for line in iter(sys.stdin.readline, ""):
         life = Life(**json.loads(line))
         sys.path[:] = life.path
         if life.target not in openers:
-            openers[life.target] = load(life.target)
+            try:
+                openers[life.target] = load(life.target)
+            except Exception as error:
+                print(*f"{type(error).__name__}: {error}".splitlines(), file=answers, flush=True)
+                continue
         child = os.fork()
         if child == 0:
             code = 1
@@ -182,7 +204,7 @@ def main() -> None:
             finally:
                 sys.stderr.flush()
                 os._exit(code)
-        print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), flush=True)
+        print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), file=answers, flush=True)
 
 
 def module_path() -> list[str]:

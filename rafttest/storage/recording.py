@@ -120,6 +120,8 @@ class Recorder:
             code = ""
         if not code:
             Recorder.of_process.cache_clear()
+        elif not code.lstrip("-").isdigit():
+            raise RecordingError(f"another process cannot import {life.target}: {code}")
         if code not in ("0", "137"):
             raise RecordingError(f"a process with {life.target} has ended with {code or 'nothing'}; it has said why")
 

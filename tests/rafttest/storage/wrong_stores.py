@@ -175,7 +175,7 @@ WRONG_IN_ORDER: dict[type[OneFileLog], str] = {
 
 WRONG_IN_CRASHES: dict[type[OneFileLog], str] = {
     NamesNotSynced: "identity",
-    SyncedBeforeWritten: "groups",
+    SyncedBeforeWritten: "hard state",
     RenamedBeforeSynced: "identity",
     SyncTriedAgain: "identity",
     GoesOnAfterAnError: "errors",

@@ -1,0 +1,64 @@
+"""`check_crashes` in a user's script, which it has to import again."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from needs import needs_recorder
+
+from examples import one_file_log
+from rafttest.storage import check_crashes
+
+SCRIPT = """
+import os, sys
+depth = int(os.environ.get("DEPTH", "0"))
+os.environ["DEPTH"] = str(depth + 1)
+if depth > 4:
+    sys.exit("imported without end")
+sys.path.append({examples!r})
+from one_file_log import OneFileLog
+from rafttest.storage import check_crashes
+
+def open_store(directory):
+    print("opening", flush=True)
+    return OneFileLog(directory)
+
+{call}
+"""
+
+
+def run_script(folder, call, *arguments):
+    (folder / "mine.py").write_text(SCRIPT.format(examples=str(Path(one_file_log.__file__).parent), call=call))
+    return subprocess.run([sys.executable, *arguments], cwd=folder, capture_output=True, text=True, timeout=60)
+
+
+@pytest.mark.slow
+@needs_recorder
+@pytest.mark.parametrize(
+    ("store", "arguments"),
+    [
+        ("open_store", ["mine.py"]),
+        ("open_store", ["-c", "import mine"]),
+        pytest.param("'mine:open_store'", ["mine.py"], marks=[pytest.mark.long, pytest.mark.extended]),
+        pytest.param("'mine.py:open_store'", ["mine.py"], marks=[pytest.mark.long, pytest.mark.extended]),
+    ],
+)
+def test_a_call_without_a_guard_gets_one_error(tmp_path, store, arguments):
+    ended = run_script(tmp_path, f"check_crashes({store}, states=5)", *arguments)
+    assert ended.returncode == 1
+    assert ended.stderr.count("Traceback") == 1
+    assert ended.stderr.endswith('under `if __name__ == "__main__":`\n')
+
+
+@pytest.mark.slow
+@needs_recorder
+def test_a_script_with_a_guard_is_checked_although_its_store_prints(tmp_path):
+    ended = run_script(tmp_path, "if __name__ == '__main__': print(check_crashes(open_store, states=5))", "mine.py")
+    assert "CrashReport(states=5," in ended.stdout, ended.stderr
+
+
+@pytest.mark.parametrize("states", [0, -1])
+def test_a_check_of_no_states_is_refused(states):
+    with pytest.raises(ValueError, match="nothing would be checked"):
+        check_crashes(one_file_log.OneFileLog, states=states)
