@@ -1,7 +1,7 @@
 """Lives of a log store: processes that use the store while `recorder.c` records their changes to files.
 
-`main` reads a line for each life and answers with its exit code, or with the error of the store's import. Each life is a
-fork. It ends like a killed process, or closes the store first. Its marks in the record are pickled values of `Mark`.
+`main` reads a line for each life and answers with its exit code, or with the error of the store's import. Each life is
+a fork. It ends like a killed process, or closes the store first. Its marks in the record are pickled values of `Mark`.
 """
 
 from __future__ import annotations

@@ -30,7 +30,9 @@ def open_store(directory):
 
 def run_script(folder, call, *arguments):
     (folder / "mine.py").write_text(SCRIPT.format(examples=str(Path(one_file_log.__file__).parent), call=call))
-    return subprocess.run([sys.executable, *arguments], cwd=folder, capture_output=True, text=True, timeout=60)
+    return subprocess.run(
+        [sys.executable, *arguments], cwd=folder, capture_output=True, text=True, timeout=60, check=False
+    )
 
 
 @pytest.mark.slow
