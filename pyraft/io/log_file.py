@@ -1,259 +1,189 @@
-"""LogFile: the SQLite file of a `SqliteStorage`. Its format is in `PRAGMA user_version`.
+"""LogFile: the files of a `SqliteStorage`. The host's `SqliteLog` writes the database, and detects its loss or damage.
 
-    entry (idx, term, type, data, sum)
-    state (name, value, sum)                "hard state", "snapshot", "bounds"
-
-`sum` is the CRC-32 of the rest of the row. Format 0, which the example of releases 0.1 to 0.3 wrote, has neither
-`sum` nor "bounds"; the first opening converts it in one transaction.
-
-SQLite takes damage in its write-ahead log for the end of that log, and silently drops the commits after it. So commits
-are numbered, and a second file, `NAME-synced`, has the number of the last synced one. That file is never synced itself:
-it may be behind, but not ahead. It also carries the lock.
+pyraft.io.lone_file         the names of the files, the lock and the mark
+pyraft.io.file_format       what the database holds, and how an older one is converted
+pyraft.io.snapshot_files    the data of the snapshot
 """
 
 from __future__ import annotations
 
-import fcntl
 import logging
-import os
-import sqlite3
-from collections.abc import Sequence
-from contextlib import ExitStack
+from collections import deque
+from contextlib import ExitStack, suppress
 from pathlib import Path
-from struct import Struct
-from typing import Final, NamedTuple
 
-from pyraft import StorageError
-from pyraft.host.base import forks
-from pyraft.host.base.checksum import crc32
-from pyraft.host.log.directory import make_directory, sync_directory
-from pyraft.host.log.watch import FileWatch
+from pyraft import NO_LIMIT, StorageError
+from pyraft.host.log.directory import MEMBER_IS_LOST, DataDirectoryError, DirectoryLockedError, holds_data
+from pyraft.host.log.interface import Record, Write
+from pyraft.host.log.sqlite import open_in
 from pyraft.io.errors import StorageDamagedError, StorageLockedError
-from raftpb import Entry, EntryType, HardState, Snapshot
-from raftpb.codec import decode_hard_state, decode_snapshot, encode_hard_state, encode_snapshot
+from pyraft.io.file_format import GROUP, IDENTITY, FileReader, Header, prepare
+from pyraft.io.lone_file import LoneFile
+from pyraft.io.old_formats import StoredLog, empty_log
+from pyraft.io.snapshot_files import SnapshotFiles, remove
+from raftpb import Entry, HardState, Snapshot
 
 logger = logging.getLogger("pyraft.io")
 
-FORMAT: Final = 1
-
-_SETTINGS: Final = (
-    "locking_mode=EXCLUSIVE",
-    "fullfsync=ON",  # on macOS a plain fsync stops at the drive's cache
-    "checkpoint_fullfsync=ON",
-    "synchronous=FULL",
-    "wal_autocheckpoint=0",  # SQLite's own does not report errors
-    "journal_size_limit=8388608",
-    "cell_size_check=ON",
-)
-_CHECKPOINT_BYTES: Final = 4 << 20
-_COMMIT_BYTES: Final = 3 * 4096
-"""About what a commit adds to the write-ahead log besides its data."""
-_BOUNDS: Final = Struct("!QQQQ")
-_MARK: Final = Struct("!QI")
-
-
-class Bounds(NamedTuple):
-    """The log has the entries after `compacted` up to `last`."""
-
-    compacted: int = 0
-    compacted_term: int = 0
-    last: int = 0
-
-
-class Contents(NamedTuple):
-    """All that a file holds."""
-
-    bounds: Bounds
-    entries: list[Entry]
-    hard_state: HardState
-    snapshot: Snapshot
-
 
 class LogFile:
-    """Call `open` first. Errors of SQLite and of the system pass through."""
+    """Call `open` first. One thread at a time may write or close; others may call `store` and `remove_unused`.
+
+    A write raises OSError or DataDirectoryError if it fails. Only `close` may be called then.
+    """
 
     def __init__(self, path: Path) -> None:
-        self._path = path
+        self._path = path.resolve()  # as SQLite does; all names of the file lead to one lock
+        self._is_usable = False
         self._resources = ExitStack()
-        self._mark: int | None = None
-        self._watch: FileWatch | None = None
-        self._commits = 0
-        self._unmerged = 0
-        """About the bytes in the write-ahead log."""
+        self._snapshot_path: Path | None = None
+        self._unused: deque[Path] = deque()
+        """Snapshot files that the log does not name. Removing a large one takes long, so no write waits for it."""
 
-    def open(self, create: bool) -> Contents:
-        """Lock the file, check all of it, and make durable what was read. Raises StorageError."""
-        on_disk = str(self._path) != ":memory:"
-        if on_disk:
-            self._path = self._path.resolve()  # as SQLite does; all names of the file lead to one lock
+    def open(self, create: bool) -> StoredLog:
+        """Lock the files, check all that they hold, and make it durable. Raises StorageError."""
+        try:
             if self._path.is_dir():
                 raise StorageError(f"{self._path} is a directory; expected the name of a file")
-            if not (create or (self._path.exists() and self._path.stat().st_size)):
+            if not (create or holds_data(self._path)):
                 raise StorageError(
                     f"{self._path} is missing or empty. Check the path; only a node's first start takes create=True. "
                     "If it is lost, replace this member by one with a new id: under its old one it could vote twice"
                 )
-            make_directory(self._path.parent)
-            self._lock()
-        self._db = db = sqlite3.connect(self._path, timeout=0, isolation_level=None, check_same_thread=False)
-        self._resources.callback(db.close)
-        try:
-            for setting in _SETTINGS:
-                db.execute(f"PRAGMA {setting}")
-            version = self._version()
-            db.execute("PRAGMA journal_mode=WAL")
-            db.execute("BEGIN IMMEDIATE")
-            if on_disk and not Path(f"{self._path}-wal").exists():  # SQLite does not say so if the disk is full
-                raise sqlite3.OperationalError("SQLite did not make a write-ahead log")
-            if version == 0:
-                self._convert()
-            contents = self._read()
-            db.execute("COMMIT")
-        except sqlite3.DatabaseError as error:
-            code = getattr(error, "sqlite_errorcode", 0) & 0xFF
-            if code == sqlite3.SQLITE_BUSY:
-                raise self._locked() from None
-            if code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR):
-                raise self._damaged(str(error)) from error
+            return self._open()
+        except BaseException as error:
+            self.close()
+            if isinstance(error, DataDirectoryError):
+                raise self._refusal(error) from error
+            if isinstance(error, OSError):
+                raise StorageError(f"cannot open {self._path}: {error}") from error
             raise
-        except (ValueError, TypeError, KeyError) as error:
-            raise self._damaged(f"a record is missing or cannot be read ({error})") from error
-        # The last process may have left writes that the system shows and the disk does not have.
-        db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
-        self.write(contents.bounds, sync=True)
-        if on_disk:
-            sync_directory(self._path.parent)
-            self._watch = FileWatch(self._path.parent, lambda path, problem: OSError(f"{path} {problem}"))
-            for suffix in ("", "-wal", "-synced"):
-                self._watch.add(self._path.name + suffix)
-        return contents
+
+    def _open(self) -> StoredLog:
+        self._place = place = LoneFile(self._path)
+        self._resources.callback(place.close)
+        self._snapshots = SnapshotFiles(self._path)
+        prepare(place, self._snapshots)
+        self._log = open_in(place, place.open_mark(), IDENTITY, ExitStack(), FileReader)
+        self._resources.callback(self._log.close)
+
+        log = self._log.load(GROUP)
+        named = log.snapshot()
+        snapshot = Snapshot(self._snapshots.load(named.data), named.metadata)
+        self._watch_snapshot(named)
+        self._unused.extend(path for path in self._snapshots.paths() if path != self._snapshot_path)
+        self.remove_unused()
+
+        header = Header.decode(self._log.nodes, self._path)
+        self._hard_state = header.hard_state
+        if header.is_closed:
+            # From now on commits go to the write-ahead log, and a copy of the database alone must not look complete.
+            self._commit([Header(header.hard_state).record()], sync=True)
+            self._log.merge()
+        self._is_usable = True
+
+        first, last = log.first_index(), log.last_index()
+        entries = log.entries(first, last + 1, NO_LIMIT) if first <= last else []
+        return StoredLog(header.hard_state, snapshot, first - 1, log.term(first - 1), entries)
+
+    def _refusal(self, error: DataDirectoryError) -> StorageError:
+        """Return the error of the host's log as one for the user of a SqliteStorage."""
+        name = self._path.name
+        if isinstance(error, DirectoryLockedError):
+            return StorageLockedError(
+                f"{self._path} is in use; stop the node that has it, or give each node its own file"
+            )
+        if error.way_out == MEMBER_IS_LOST:
+            return StorageDamagedError(
+                f"{error.path} {error.problem}. {name} and {name}-* belong together. If you cannot bring them all "
+                "back, remove this member from its group, delete them, and add the node under a new id"
+            )
+        way_out = error.way_out.partition("; if the file is damaged")[0]
+        return StorageError(f"{error.path} {error.problem}. {way_out}")
 
     def close(self) -> None:
-        """Close the file, and give up the lock."""
-        self._resources.close()
-
-    def write(
-        self,
-        bounds: Bounds,
-        entries: Sequence[Entry] = (),
-        hard_state: HardState | None = None,
-        snapshot: Snapshot | None = None,
-        *,
-        sync: bool,
-    ) -> None:
-        """Write one transaction, after which the log has these `bounds`."""
-        db = self._db
-        if self._watch is not None:
-            self._watch.check()
-        if self._unmerged > _CHECKPOINT_BYTES:
-            db.execute("PRAGMA wal_checkpoint(RESTART)")
-            self._unmerged = 0
-        db.execute("PRAGMA synchronous=FULL" if sync else "PRAGMA synchronous=NORMAL")
-        db.execute("BEGIN IMMEDIATE")
-        if snapshot is not None:
-            db.execute("DELETE FROM entry WHERE idx <= ?", (bounds.compacted,))
-            self._put("snapshot", encode_snapshot(snapshot))
-        db.execute("DELETE FROM entry WHERE idx >= ?", (entries[0].index if entries else bounds.last + 1,))
-        rows = [(entry.index, entry.term, int(entry.type), entry.data) for entry in entries]
-        db.executemany("INSERT INTO entry VALUES (?, ?, ?, ?, ?)", [(*row, _entry_sum(*row)) for row in rows])
-        if hard_state is not None:
-            self._put("hard state", encode_hard_state(hard_state))
-        self._commits += 1
-        self._put("bounds", _BOUNDS.pack(*bounds, self._commits))
-        db.execute("COMMIT")
-        self._unmerged += _COMMIT_BYTES + sum(len(entry.data) for entry in entries)
-        if sync and self._mark is not None:
-            os.pwrite(self._mark, _mark_of(self._commits), 0)
-
-    def _put(self, name: str, value: bytes) -> None:
-        self._db.execute("REPLACE INTO state VALUES (?, ?, ?)", (name, value, _state_sum(name, value)))
-        self._unmerged += len(value)
-
-    # -- the opening
-
-    def _lock(self) -> None:
-        with forks.NO_FORK:
-            self._mark = os.open(f"{self._path}-synced", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
-            forks.hold(self, self._mark)
-        self._resources.callback(os.close, self._mark)
-        self._resources.callback(forks.release, self)
+        """Close the files, and give up the lock. May be repeated."""
+        was_usable, self._is_usable = self._is_usable, False
         try:
-            fcntl.flock(self._mark, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise self._locked() from None
-        self._resources.callback(fcntl.flock, self._mark, fcntl.LOCK_UN)  # a new child may still have a copy
+            with self._resources:
+                if was_usable:
+                    self._commit([Header(self._hard_state, is_closed=True).record()], sync=True)
+        except (OSError, DataDirectoryError) as error:
+            logger.warning("%s was not closed in order; keep its side files: %s", self._path, error)
 
-    def _version(self) -> int:
-        version = int(self._db.execute("PRAGMA user_version").fetchone()[0])
-        tables = {name for (name,) in self._db.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
-        if tables and "entry" not in tables:
-            raise StorageError(f"{self._path} is the database of another program; give the log a file of its own")
-        if version > FORMAT:
-            raise StorageError(f"{self._path} has format {version}, and this release reads {FORMAT}; use a newer one")
-        return version
+    def append(self, hard_state: HardState, entries: list[Entry], *, sync: bool) -> None:
+        """Write `entries`, which replace all from their first index on, and the hard state."""
+        self._write(Write(GROUP, entries, sync=sync), hard_state)
 
-    def _convert(self) -> None:
-        """Bring a new file, or one of format 0, to this format."""
-        db = self._db
-        if db.execute("SELECT 1 FROM sqlite_master WHERE name = 'entry'").fetchone():
-            logger.warning("%s is converted to format %d, which release 0.3 cannot write", self._path, FORMAT)
-        db.execute(
-            "CREATE TABLE IF NOT EXISTS entry "
-            "(idx INTEGER PRIMARY KEY, term INTEGER NOT NULL, type INTEGER NOT NULL, data BLOB)"
-        )
-        db.execute("CREATE TABLE IF NOT EXISTS state (name TEXT PRIMARY KEY, value BLOB NOT NULL)")
-        db.create_function("entry_sum", 4, _entry_sum)
-        db.create_function("state_sum", 2, _state_sum)
-        for table, columns in (("entry", "idx, term, type, data"), ("state", "name, value")):
-            db.execute(f"ALTER TABLE {table} ADD COLUMN sum INTEGER")
-            db.execute(f"UPDATE {table} SET sum = {table}_sum({columns})")
-        saved = db.execute("SELECT value FROM state WHERE name = 'snapshot'").fetchone()
-        base = decode_snapshot(saved[0] if saved else b"").metadata
-        (last,) = db.execute("SELECT MAX(idx) FROM entry").fetchone()
-        self._put("bounds", _BOUNDS.pack(base.index, base.term, last or base.index, 0))
-        db.execute(f"PRAGMA user_version={FORMAT}")
+    def replace(self, hard_state: HardState, snapshot: Snapshot, entries: list[Entry]) -> None:
+        """Replace the whole log by `snapshot` and `entries`, durably."""
+        named = Snapshot(self.store(snapshot.data), snapshot.metadata)
+        self._write(Write(GROUP, entries, snapshot=named), hard_state, clears=True)
 
-    def _read(self) -> Contents:
-        state = {}
-        for name, value, checksum in self._db.execute("SELECT name, value, sum FROM state"):
-            if checksum != _state_sum(name, value):
-                raise self._damaged(f"the checksum of the record {name!a} is wrong")
-            state[name] = value
-        *numbers, self._commits = _BOUNDS.unpack(state["bounds"])
-        bounds = Bounds(*numbers)
-        mark = b"" if self._mark is None else os.pread(self._mark, _MARK.size, 0)
-        synced = _MARK.unpack(mark)[0] if len(mark) == _MARK.size else 0
-        if mark == _mark_of(synced) and synced > self._commits:
-            raise self._damaged(f"it has {self._commits} writes, but {self._path.name}-synced counts {synced}")
-        entries = []
-        for index, term, kind, data, checksum in self._db.execute("SELECT * FROM entry ORDER BY idx"):
-            if checksum != _entry_sum(index, term, kind, data):
-                raise self._damaged(f"the checksum of entry {index} is wrong")
-            entries.append(Entry(EntryType(kind), term, index, data))
-        if [entry.index for entry in entries] != list(range(bounds.compacted + 1, bounds.last + 1)):
-            raise self._damaged(f"it does not have exactly the entries {bounds.compacted + 1} to {bounds.last}")
-        snapshot = decode_snapshot(state.get("snapshot", b""))
-        if snapshot.metadata.index < bounds.compacted:
-            raise self._damaged("its snapshot is missing")
-        return Contents(bounds, entries, decode_hard_state(state.get("hard state", b"")), snapshot)
+    def store(self, data: bytes) -> bytes:
+        """Make the data of a snapshot durable, and return its reference. An OSError leaves the log as it was."""
+        return self._snapshots.store(data)
 
-    def _locked(self) -> StorageLockedError:
-        return StorageLockedError(f"{self._path} is in use; stop the node that has it, or give each node its own file")
+    def name_snapshot(self, hard_state: HardState, named: Snapshot, compact_to: int) -> None:
+        """Keep a snapshot whose data is a reference from `store`, and delete the entries up to `compact_to`."""
+        self._write(Write(GROUP, snapshot=named, compact_to=compact_to), hard_state)
 
-    def _damaged(self, problem: str) -> StorageDamagedError:
-        return StorageDamagedError(
-            f"{self._path} is damaged: {problem}. Remove this member from its group, delete {self._path.name} and "
-            f"{self._path.name}-*, and add the node under a new id"
-        )
+    def compact(self, index: int) -> None:
+        """Delete the entries up to `index`. A power failure may bring them back."""
+        self._write(Write(GROUP, compact_to=index, sync=False), self._hard_state)
+
+    def discard(self, reference: bytes) -> None:
+        """Note that the log will never name what `store` has returned."""
+        if path := self._snapshots.path_of(reference):
+            self._unused.append(path)
+
+    def remove_unused(self) -> None:
+        """Remove the files of snapshots that were replaced or discarded."""
+        while self._unused:
+            with suppress(IndexError):  # another thread has taken the last one
+                remove(self._unused.popleft())
+
+    def _write(self, write: Write, hard_state: HardState, *, clears: bool = False) -> None:
+        records: list[Record] = [write]
+        if hard_state != self._hard_state:
+            records.append(Header(hard_state).record())
+        self._is_usable = False
+        self._log.maintain()
+        self._commit(records, clears=clears, sync=write.sync)
+        self._hard_state = hard_state
+        if write.snapshot is not None:
+            self._watch_snapshot(write.snapshot)
+        self._is_usable = True
+
+    def _commit(self, records: list[Record], *, clears: bool = False, sync: bool) -> None:
+        with self._log.transaction(sync=sync) as transaction:
+            if clears:
+                transaction.clear(GROUP)
+            for record in records:
+                transaction.add(record)
+
+    def _watch_snapshot(self, named: Snapshot) -> None:
+        """Note which snapshot the log names. Later writes fail if its file is lost."""
+        if self._snapshot_path is not None:
+            self._place.watch.forget(self._snapshot_path.name)
+            self._unused.append(self._snapshot_path)
+        self._snapshot_path = self._snapshots.path_of(named.data)
+        if self._snapshot_path is not None:
+            self._place.watch.add(self._snapshot_path.name, grows_to=NO_LIMIT)
 
 
-def _entry_sum(index: int, term: int, kind: int, data: bytes) -> int:
-    return crc32(data, crc32(b"%d %d %d" % (index, term, kind)))
+class NoFile:
+    """Stands for a LogFile where the path is `":memory:"`: it keeps nothing."""
 
+    def open(self, create: bool) -> StoredLog:
+        """Return an empty log."""
+        return empty_log()
 
-def _state_sum(name: str, value: bytes) -> int:
-    return crc32(value, crc32(str(name).encode()))
+    def store(self, data: bytes) -> bytes:
+        """Return a reference to nothing."""
+        return b""
 
+    def _ignore(self, *args: object, **options: object) -> None:
+        pass
 
-def _mark_of(commits: int) -> bytes:
-    return _MARK.pack(commits, crc32(b"%d" % commits))
+    close = append = replace = name_snapshot = compact = discard = remove_unused = _ignore

@@ -3,20 +3,37 @@
 from __future__ import annotations
 
 import math
-import sqlite3
 import weakref
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from itertools import pairwise
 from threading import Lock
-from typing import Self
+from typing import Final, Self
 
-from pyraft import NO_LIMIT, LogWrite, MemoryStorage, MisuseError, Ready, SnapshotOutOfDateError, StorageError
+from pyraft import (
+    NO_LIMIT,
+    CompactedError,
+    LogWrite,
+    MemoryStorage,
+    MisuseError,
+    Ready,
+    SnapshotOutOfDateError,
+    StorageError,
+)
 from pyraft.host.base import forks
 from pyraft.host.base.arguments import check_type
-from pyraft.io.log_file import Bounds, LogFile
-from pyraft.io.nodes import AnyNode, applied_of
+from pyraft.host.log.directory import DataDirectoryError
+from pyraft.host.snapshots.policy import SLOW_FOLLOWER_BYTES, SNAPSHOT_ENTRIES, SnapshotPolicy, Unset
+from pyraft.io.log_file import LogFile, NoFile
+from pyraft.io.nodes import AnyNode, applied_of, needed_by_followers
 from pyraft.user_input import StrPath, as_path
 from raftpb import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
+
+_DEFAULT_POLICY: Final = SnapshotPolicy()
+
+_STEP_ENTRIES: Final = 4096
+_STEP_BYTES: Final = 4 << 20
+"""One transaction deletes at most so much of the log, because `save` waits for it."""
 
 
 class SqliteStorage:
@@ -26,36 +43,40 @@ class SqliteStorage:
     The snapshot and the entries that are not compacted are in memory, too. So any thread may read, and no read waits
     for the disk. After a failed write every call raises StorageError, until the file is opened again.
 
-    Raises StorageLockedError if the file is in use, StorageDamagedError if it has lost or changed data, and
-    StorageError if it cannot be opened for another reason.
+    The file and its side files, whose names begin with its name and a dash, belong together. Raises StorageLockedError
+    if they are in use, StorageDamagedError if they have lost or changed data, and StorageError if they cannot be opened
+    for another reason.
     """
 
     def __init__(self, path: StrPath, *, create: bool = True) -> None:
         self._path = as_path(path, "path")
-        self._file = LogFile(self._path)
+        self._file = NoFile() if str(self._path) == ":memory:" else LogFile(self._path)
+        self._snapshotting = Lock()
+        """Held for all of a `keep_snapshot`; `save` never takes it."""
+        self._next_writer = Lock()
         self._writing = Lock()
+        """Held for one transaction; see `_write_lock`."""
         self._reading = Lock()
         """Guards what is in memory; never held while the disk works."""
         self._problem = ""
         """Why it cannot be used any more."""
-        try:
-            bounds, entries, self._hard_state, self._snapshot = self._file.open(create)
-        except BaseException as error:
-            self._file.close()
-            if isinstance(error, OSError | sqlite3.Error):
-                raise StorageError(f"cannot open {self._path}: {error}") from error
-            raise
-        self._log = _empty_log(bounds)
-        self._log.append(entries)
+        stored = self._file.open(create)
+        self._hard_state = stored.hard_state
+        self._log = _log_after(stored.compacted, stored.compacted_term)
+        self._log.append(stored.entries)
+        self._set_snapshot(stored.snapshot)
+        self._needed_from = NO_LIMIT
+        """The lowest index that a follower lacked when a node was last asked."""
         forks.own(self)
         weakref.finalize(self, self._file.close).atexit = False  # a forked child must not close it at its exit
 
     def close(self) -> None:
-        """Close the file. May be repeated."""
-        if not forks.is_inherited(self):
-            with self._writing:
-                self._problem = "it is closed"
-                self._file.close()
+        """Close the file, after a snapshot that another thread is storing. May be repeated."""
+        if forks.is_inherited(self):
+            return
+        with self._snapshotting, self._write_lock():
+            self._problem = "it is closed"
+            self._file.close()
 
     def __enter__(self) -> Self:
         return self
@@ -76,55 +97,71 @@ class SqliteStorage:
             raise TypeError(f"ready is {ready!r:.60}; expected a Ready or a LogWrite")
         snapshot, entries = ready.snapshot, list(ready.entries)
         self._check()
-        with self._writing:
-            bounds = self._bounds()
-            if snapshot is not None:
-                self._check_not_older(snapshot.metadata.index)
-                bounds = Bounds(snapshot.metadata.index, snapshot.metadata.term, snapshot.metadata.index)
-            elif not entries and ready.hard_state is None:
-                return
-            if entries:
-                _check_entries(entries, max(bounds.compacted, self._snapshot.metadata.index), bounds.last)
-                before = bounds.compacted_term if snapshot is not None else self.term(entries[0].index - 1)
-                if any(a > b for a, b in pairwise([before, *(entry.term for entry in entries)])):
-                    raise ValueError(f"the terms of the entries from {entries[0].index} on go down")
-                bounds = bounds._replace(last=entries[-1].index)
-            hard_state = self._write(bounds, entries, ready.hard_state, snapshot, getattr(ready, "must_sync", True))
+        if snapshot is None and not entries and ready.hard_state is None:
+            return
+        with self._write_lock():
+            self._check_fit(snapshot, entries)
+            hard_state = self._hard_state if ready.hard_state is None else ready.hard_state
+            hard_state = _covering(hard_state, self._snapshot if snapshot is None else snapshot)
+            with self._stopping_on_error():
+                if snapshot is None:
+                    self._file.append(hard_state, entries, sync=getattr(ready, "must_sync", True))
+                else:
+                    self._file.replace(hard_state, snapshot, entries)
             with self._reading:
                 if snapshot is not None:
-                    self._log, self._snapshot = _empty_log(bounds), snapshot
+                    self._log = _log_after(snapshot.metadata.index, snapshot.metadata.term)
+                    self._set_snapshot(snapshot)
                 self._log.append(entries)
                 self._hard_state = hard_state
+        self._file.remove_unused()
 
-    def needs_snapshot(self, node: AnyNode, every: int = 10_000) -> bool:
-        """Tell whether `node` has applied `every` entries since the last snapshot, or a membership change: a new member
-        ignores a snapshot that does not list it. Call it where you may call `make_snapshot`.
+    def needs_snapshot(self, node: AnyNode, every: int = SNAPSHOT_ENTRIES) -> bool:
+        """Tell whether it is time for a snapshot. Call it where you may call `make_snapshot`.
+
+        By default that is after 10,000 applied entries or 16 MiB of them, once they are four times as large as the last
+        snapshot or would take five seconds to replay. With `every`, it is after that many entries, whatever their size.
+        A snapshot is also needed after a membership change, because a new member ignores one that does not list it.
         """
         _check_count("every", every)
         index, conf_state = applied_of(node)
-        last = self.snapshot().metadata
-        return index > last.index and (index - last.index >= every or _sets(conf_state) != _sets(last.conf_state))
+        last = self.snapshot()
+        entries = index - last.metadata.index
+        if entries <= 0:
+            return False
+        if isinstance(every, Unset):
+            is_long = _DEFAULT_POLICY.is_log_long(entries, self._bytes_since_snapshot(index), len(last.data))
+        else:
+            is_long = entries >= every
+        if not is_long and _sets(conf_state) == _sets(last.metadata.conf_state):
+            return False
+        self._needed_from = needed_by_followers(node)  # `keep_snapshot` has no node to ask
+        return True
 
     def make_snapshot(self, node: AnyNode, data: bytes, keep: int = 0) -> None:
         """Store `data`, your state with all that `node` has applied, and compact the log but for the last `keep`
-        entries. The index and the configuration come from the node. Does nothing if nothing was applied since the last
-        snapshot.
+        entries. A leader also keeps the entries that a follower is catching up with. The index and the configuration
+        come from the node. Does nothing if nothing was applied since the last snapshot.
 
         Call it after `advance()`, or after `ReadyLoop.run()` with the DrivenNode. Raises MisuseError at other times,
-        and what `keep_snapshot` raises.
+        and what `keep_snapshot` raises. It returns when the data is on the disk, and your loop sends no heartbeat
+        meanwhile: for a large state, call `keep_snapshot` in a thread.
         """
         index, conf_state = applied_of(node)
         if index > self.last_index():
             raise MisuseError(f"entry {index} is applied, but not in {self._path}; call save(ready) for every Ready")
         if index > self.snapshot().metadata.index:
+            self._needed_from = needed_by_followers(node)
             self.keep_snapshot(index, conf_state, data, keep)
 
     def keep_snapshot(self, index: int, conf_state: ConfState, data: bytes, keep: int = 0) -> None:
         """As `make_snapshot`, for a state that was encoded earlier or in another thread: `index` is its last applied
-        entry, and `conf_state` the configuration at that index.
+        entry, and `conf_state` the configuration at that index. `save` and reads go on while the data is written.
+        Entries are kept for the followers that were behind when `needs_snapshot` last returned True.
 
         Raises UnavailableError if `index` is beyond the log, SnapshotOutOfDateError if there is a newer snapshot, and
-        StorageError if the write fails.
+        StorageError if the write fails. If only the file of a large snapshot could not be written, as on a disk without
+        space for it, the storage keeps the last snapshot and stays usable.
         """
         _check_count("index", index)
         _check_count("keep", keep)
@@ -132,38 +169,126 @@ class SqliteStorage:
         if not isinstance(data, bytes | bytearray | memoryview):
             raise TypeError(f"data is a {type(data).__name__}; expected bytes")
         self._check()
-        with self._writing:
-            self._check_not_older(index)
-            snapshot = Snapshot(bytes(data), SnapshotMetadata(conf_state, index, self.term(index)))
-            before = self._bounds()
-            upto = max(before.compacted, index - keep)
-            hard_state = self._write(Bounds(upto, self.term(upto), before.last), [], None, snapshot, True)
-            with self._reading:
-                if upto > before.compacted:
-                    self._log.create_snapshot(upto, conf_state, b"")
-                    self._log.compact(upto)
-                self._snapshot, self._hard_state = snapshot, hard_state
+        with self._snapshotting:
+            with self._write_lock():
+                self._check_not_older(index)
+                metadata = SnapshotMetadata(conf_state, index, self.term(index))
+            snapshot = Snapshot(bytes(data), metadata)
+            reference = self._store_data(snapshot.data)
+            compact_to = self._compact_to(snapshot, keep)
+            self._name_snapshot(snapshot, reference, compact_to)
+            self._file.remove_unused()
+            while self.first_index() <= compact_to:
+                self._compact_step(compact_to)
 
-    def _write(
-        self, bounds: Bounds, entries: list[Entry], hard_state: HardState | None, snapshot: Snapshot | None, sync: bool
-    ) -> HardState:
-        """Write to the file, and return the hard state that it has then."""
-        state = self._hard_state if hard_state is None else hard_state
-        covered = (self._snapshot if snapshot is None else snapshot).metadata.index
-        if state.commit < covered and not state.is_empty():  # with asynchronous writes, applying may be ahead
-            hard_state = state = HardState(state.term, state.vote, covered)
+    # -- the steps of a snapshot; between any two, `save` may write entries or a newer snapshot
+
+    def _store_data(self, data: bytes) -> bytes:
+        """Make the data of a snapshot durable, and return the reference by which the log names it."""
         try:
-            self._file.write(bounds, entries, hard_state, snapshot, sync=sync)
+            return self._file.store(data)
+        except OSError as error:
+            raise StorageError(f"no snapshot was stored beside {self._path}; the log is unchanged: {error}") from error
+
+    def _compact_to(self, snapshot: Snapshot, keep: int) -> int:
+        """Return up to where the log may go once `snapshot` is stored; 0 if nothing may."""
+        # Entries are cheaper to send than another snapshot as long as they are smaller.
+        slow_follower_bytes = max(SLOW_FOLLOWER_BYTES, len(snapshot.data))
+        policy = SnapshotPolicy(catch_up_entries=keep, slow_follower_bytes=slow_follower_bytes)
+        needed, self._needed_from = self._needed_from, NO_LIMIT
+        try:
+            return max(policy.search_compaction(self, snapshot.metadata.index, needed), default=0)
+        except CompactedError:  # a snapshot of the leader has replaced the log
+            return 0
+
+    def _name_snapshot(self, snapshot: Snapshot, reference: bytes, compact_to: int) -> None:
+        """Make `snapshot` that of the log, and begin to compact."""
+        with self._write_lock():
+            self._check()
+            if snapshot.metadata.index < self._snapshot.metadata.index:
+                self._file.discard(reference)
+                return
+            hard_state = _covering(self._hard_state, snapshot)
+            step = self._end_of_step(compact_to)
+            with self._stopping_on_error():
+                self._file.name_snapshot(hard_state, Snapshot(reference, snapshot.metadata), step)
+            with self._reading:
+                self._hard_state = hard_state
+                self._set_snapshot(snapshot)
+                self._forget(step)
+
+    def _compact_step(self, compact_to: int) -> None:
+        with self._write_lock():
+            step = self._end_of_step(compact_to)
+            with self._stopping_on_error():
+                self._file.compact(step)
+            with self._reading:
+                self._forget(step)
+
+    def _end_of_step(self, compact_to: int) -> int:
+        """Return the last entry that the next transaction deletes on the way to `compact_to`; 0 if none is left."""
+        first = self.first_index()
+        if first > compact_to:
+            return 0
+        return self.entries(first, min(compact_to + 1, first + _STEP_ENTRIES), _STEP_BYTES)[-1].index
+
+    def _forget(self, index: int) -> None:
+        if index >= self._log.first_index():
+            self._log.compact(index)
+
+    def _set_snapshot(self, snapshot: Snapshot) -> None:
+        self._snapshot = snapshot
+        self._counted_to = snapshot.metadata.index
+        self._counted_bytes = 0
+        """The size of the entries after the snapshot, up to `_counted_to`."""
+
+    def _bytes_since_snapshot(self, applied: int) -> int:
+        """Return the size of the entries from the snapshot to `applied`. Each is counted once."""
+        with self._reading:
+            last = min(applied, self._log.last_index())
+            if last > self._counted_to:
+                entries = self._log.entries(self._counted_to + 1, last + 1, NO_LIMIT)
+                self._counted_bytes += sum(entry.encoded_size() for entry in entries)
+                self._counted_to = last
+            return self._counted_bytes
+
+    # -- locks and checks
+
+    @contextmanager
+    def _write_lock(self) -> Iterator[None]:
+        """Hold `_writing`. A thread that waits for it gets it before its last holder can take it again."""
+        with self._next_writer:
+            self._writing.acquire()
+        try:
+            yield
+        finally:
+            self._writing.release()
+
+    @contextmanager
+    def _stopping_on_error(self) -> Iterator[None]:
+        """End all use of the storage if the block fails, because nobody knows then what was written."""
+        try:
+            yield
         except BaseException as error:
-            self._problem = f"a write has failed ({error!r}); stop the node, remove the cause, and start it again"
-            if isinstance(error, OSError | sqlite3.Error):
+            cause = f"{error.path} {error.problem}" if isinstance(error, DataDirectoryError) else repr(error)
+            self._problem = f"a write has failed ({cause}); stop the node, remove the cause, and start it again"
+            if isinstance(error, OSError | DataDirectoryError):
                 raise StorageError(f"{self._path} cannot be used: {self._problem}") from error
             raise
-        return state
 
-    def _bounds(self) -> Bounds:
-        compacted = self.first_index() - 1
-        return Bounds(compacted, self.term(compacted), self.last_index())
+    def _check_fit(self, snapshot: Snapshot | None, entries: list[Entry]) -> None:
+        """Raise unless the log takes `snapshot`, and `entries` after it. The file would stop at such a write."""
+        last = self.last_index()
+        covered = self._snapshot.metadata.index
+        if snapshot is not None:
+            self._check_not_older(snapshot.metadata.index)
+            last = covered = snapshot.metadata.index
+        if not entries:
+            return
+        _check_entries(entries, covered, last)
+        before = self.term(entries[0].index - 1) if snapshot is None else snapshot.metadata.term
+        if any(a > b for a, b in pairwise([before, *(entry.term for entry in entries)])):
+            raise ValueError(f"the terms of the entries from {entries[0].index} on go down")
 
     def _check_not_older(self, index: int) -> None:
         if index < (stored := self._snapshot.metadata.index):
@@ -214,11 +339,17 @@ class SqliteStorage:
             return self._snapshot
 
 
-def _empty_log(bounds: Bounds) -> MemoryStorage:
+def _log_after(index: int, term: int) -> MemoryStorage:
+    """Return a log without entries, which is compacted up to `index`."""
     log = MemoryStorage()
-    if bounds.compacted:
-        log.apply_snapshot(Snapshot(b"", SnapshotMetadata(ConfState(), bounds.compacted, bounds.compacted_term)))
+    log.apply_snapshot(Snapshot(b"", SnapshotMetadata(ConfState(), index, term)))
     return log
+
+
+def _covering(state: HardState, snapshot: Snapshot) -> HardState:
+    """Raise the commit index of `state` to the snapshot's: with asynchronous writes, applying may be ahead of it."""
+    index = snapshot.metadata.index
+    return state if state.commit >= index or state.is_empty() else HardState(state.term, state.vote, index)
 
 
 def _check_entries(entries: Sequence[Entry], covered: int, last: int) -> None:

@@ -8,6 +8,7 @@ import sys
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from threading import Event, Thread
+from unittest.mock import patch
 
 import pytest
 from hypothesis import settings
@@ -25,10 +26,9 @@ from pyraft import (
     StorageError,
     UnavailableError,
 )
-from pyraft.io import SqliteStorage, StorageDamagedError, StorageLockedError
+from pyraft.io import SqliteStorage, StorageDamagedError, StorageLockedError, snapshot_files, storage
 from raftpb import ConfState, Entry, EntryType, HardState, Message, MessageType, Snapshot, SnapshotMetadata
 from raftpb import decode_change as decode
-from raftpb.codec import encode_hard_state, encode_snapshot
 from rafttest.storage import CrashError, check_crashes, check_storage
 
 needs_recorder = pytest.mark.skipif(shutil.which("cc") is None or sys.platform != "linux", reason="needs Linux and cc")
@@ -53,6 +53,22 @@ class NeverSyncs(SqliteStorage):
         super().save(Ready(None, ready.hard_state, ready.entries, ready.snapshot, must_sync=False))
 
 
+class KeepingInFiles(Keeping):
+    """Stores every snapshot in a file, as if it were large."""
+
+    def save(self, ready):
+        with patch.object(snapshot_files, "INLINE_BYTES", 0):
+            super().save(ready)
+
+    def keep_snapshot(self, index, conf_state, data):
+        with patch.object(snapshot_files, "INLINE_BYTES", 0), patch.object(storage, "_STEP_ENTRIES", 2):
+            super().keep_snapshot(index, conf_state, data)
+
+
+def open_keeping_in_files(directory):
+    return KeepingInFiles(directory / "raft.db")
+
+
 def open_keeping(directory):
     return Keeping(directory / "raft.db")
 
@@ -71,16 +87,26 @@ def test_the_core_reads_what_was_written():
 @pytest.mark.long
 @needs_recorder
 def test_it_survives_power_failures_and_a_missing_sync_is_found():
-    assert check_crashes(open_keeping, states=300).states == 300
+    assert check_crashes(open_keeping, states=150).states == 150
+    assert check_crashes(open_keeping_in_files, states=150, seed=1).states == 150
     with pytest.raises(CrashError, match="were not synced, and were lost"):
         check_crashes(open_without_sync, states=300)
+
+
+@pytest.mark.long
+@pytest.mark.extended
+@needs_recorder
+@pytest.mark.parametrize("seed", range(2, 5))
+@pytest.mark.parametrize("open_storage", [open_keeping, open_keeping_in_files])
+def test_it_survives_many_power_failures(open_storage, seed):
+    assert check_crashes(open_storage, states=2000, seed=seed).states == 2000
 
 
 def test_it_syncs_only_when_asked(tmp_path):
     with SqliteStorage(tmp_path / "log") as log:
         for must_sync, level in ((False, 1), (True, 2)):
             log.save(Ready(hard_state=HardState(1, 0, 0), must_sync=must_sync))
-            assert log._file._db.execute("PRAGMA synchronous").fetchone() == (level,)
+            assert log._file._log._connection.execute("PRAGMA synchronous").fetchone() == (level,)
 
 
 @pytest.mark.slow
@@ -91,33 +117,16 @@ def test_the_write_ahead_log_does_not_grow_for_ever(tmp_path):
         assert (tmp_path / "log-wal").stat().st_size < 8 * 2**20
 
 
-def test_a_file_of_the_released_example_opens(tmp_path):
-    snapshot = Snapshot(b"old", SnapshotMetadata(ConfState([1]), 2, 1))
-    with closing(sqlite3.connect(tmp_path / "log")) as db:
-        db.executescript(
-            "PRAGMA journal_mode = WAL; CREATE TABLE state (name TEXT PRIMARY KEY, value BLOB NOT NULL);"
-            "CREATE TABLE entry (idx INTEGER PRIMARY KEY, term INTEGER NOT NULL, type INTEGER NOT NULL, data BLOB);"
-        )
-        db.executemany("INSERT INTO entry VALUES (?, 1, 0, ?)", [(e.index, e.data) for e in entries(3, 4)])
-        state = [("snapshot", encode_snapshot(snapshot)), ("hard state", encode_hard_state(HardState(1, 1, 3)))]
-        db.executemany("INSERT INTO state VALUES (?, ?)", state)
-        db.commit()
-    for _ in range(2):
-        with SqliteStorage(tmp_path / "log") as log:
-            assert (log.snapshot(), log.initial_state()[0]) == (snapshot, HardState(1, 1, 3))
-            assert log.entries(log.first_index(), log.last_index() + 1, NO_LIMIT) == entries(3, 4)
-
-
 @pytest.mark.parametrize(
     ("damage", "error", "text"),
     [
-        ("UPDATE entry SET data = x'00' WHERE idx = 4", StorageDamagedError, "checksum of entry 4"),
-        ("UPDATE entry SET data = NULL WHERE idx = 4", StorageDamagedError, "cannot be read"),
-        ("DELETE FROM entry WHERE idx = 5", StorageDamagedError, "entries 3 to 5"),
-        ("UPDATE state SET value = x'' WHERE name = 'hard state'", StorageDamagedError, "hard state"),
-        ("DELETE FROM state WHERE name = 'snapshot'", StorageDamagedError, "snapshot is missing"),
-        ("PRAGMA user_version = 2", StorageError, "has format 2"),
-        ("DROP TABLE entry", StorageError, "another program"),
+        ("UPDATE entries SET data = x'00' WHERE idx = 4", StorageDamagedError, "entry 4 .* wrong checksum"),
+        ("DELETE FROM entries WHERE idx = 5", StorageDamagedError, "does not end with entry 5"),
+        ("UPDATE nodes SET text = '[]'", StorageDamagedError, "wrong checksum"),
+        ("DELETE FROM nodes", StorageDamagedError, "hard state is missing"),
+        ("DELETE FROM snapshots", StorageDamagedError, "contradicts itself"),
+        ("DROP TABLE entries", StorageDamagedError, "not those of its format"),
+        ("PRAGMA user_version = 3", StorageError, "has format 3"),
     ],
 )
 def test_damage_is_found_at_the_start(damage, error, text, tmp_path):
@@ -136,7 +145,7 @@ def test_damage_in_the_write_ahead_log_is_found(tmp_path):
         shutil.copytree(tmp_path / "a", tmp_path / "b")
     wal = tmp_path / "b" / "log-wal"
     wal.write_bytes(wal.read_bytes().replace(b"value 4", b"value 9"))
-    with pytest.raises(StorageDamagedError, match="log-synced counts"):
+    with pytest.raises(StorageDamagedError, match="log-wal, was cut short"):
         SqliteStorage(tmp_path / "b" / "log")
 
 
@@ -170,7 +179,7 @@ def test_a_forked_child_cannot_use_it(tmp_path):
 def test_a_failed_write_ends_all_use(tmp_path):
     with SqliteStorage(tmp_path / "log") as log:
         fill(log)
-        log._file._db.execute("PRAGMA max_page_count = 1")
+        log._file._log._connection.execute("PRAGMA max_page_count = 1")
         with pytest.raises(StorageError, match="full"):
             log.save(Ready(entries=[Entry(EntryType.EntryNormal, 1, 6, bytes(2**20))], hard_state=HardState(2, 0, 4)))
         for call in (log.last_index, lambda: log.save(Ready(entries=entries(6, 6)))):
@@ -184,7 +193,7 @@ def test_reads_do_not_wait_for_a_write(tmp_path):
     with SqliteStorage(tmp_path / "log") as log:
         fill(log)
         writing, read = Event(), Event()
-        log._file._db.set_trace_callback(lambda sql: sql == "COMMIT" and (writing.set(), read.wait(20)))
+        log._file._log._connection.set_trace_callback(lambda sql: sql == "COMMIT" and (writing.set(), read.wait(20)))
         writer = Thread(target=log.save, args=[Ready(entries=entries(5, 6, term=2))])
         writer.start()
         assert writing.wait(20)
@@ -212,6 +221,49 @@ def test_bad_input_changes_nothing(tmp_path):
             with pytest.raises(error):
                 call()
         assert (log.last_index(), log.snapshot().data) == (5, b"the state")
+
+
+def contents(log):
+    first, last = log.first_index(), log.last_index()
+    held = log.entries(first, last + 1, NO_LIMIT) if first <= last else []
+    return log.initial_state(), log.snapshot(), first, log.term(first - 1), held
+
+
+def received(index, term=1, data=b"received"):
+    return Snapshot(data, SnapshotMetadata(ConfState([1, 2]), index, term))
+
+
+@pytest.mark.parametrize(
+    ("readies", "last", "hard_state"),
+    [
+        ([Ready(hard_state=HardState(2**40, 2**63 - 1, 4))], 5, HardState(2**40, 2**63 - 1, 4)),
+        ([Ready(entries=entries(6, 7), hard_state=HardState(1, 1, 7))] * 2, 7, HardState(1, 1, 7)),
+        ([Ready(hard_state=HardState(1, 1, 1))], 5, HardState(1, 1, 3)),
+        ([Ready(snapshot=received(4))], 4, HardState(1, 1, 4)),
+        ([Ready(snapshot=received(4, term=2))], 4, HardState(1, 1, 4)),
+        ([Ready(snapshot=received(9), entries=entries(10, 11)), Ready(snapshot=received(9))], 9, HardState(1, 1, 9)),
+        ([Ready(entries=[Entry(EntryType.EntryNormal, 1, 6, b"")])], 6, HardState(1, 1, 4)),
+    ],
+    ids=["large id", "twice", "lower commit", "snapshot within", "snapshot of another term", "snapshot twice", "empty"],
+)
+def test_the_next_opening_reads_what_was_saved(readies, last, hard_state, tmp_path):
+    with SqliteStorage(tmp_path / "log") as log:
+        fill(log)
+        for ready in readies:
+            log.save(ready)
+        saved = contents(log)
+    with SqliteStorage(tmp_path / "log") as log:
+        assert contents(log) == saved
+        assert (log.last_index(), log.initial_state()[0]) == (last, hard_state)
+
+
+@pytest.mark.parametrize("index", [0, 1])
+def test_a_first_snapshot_gives_the_members_without_a_hard_state(index, tmp_path):
+    with SqliteStorage(tmp_path / "log") as log:
+        log.save(Ready(snapshot=received(index, term=index)))
+        log.save(Ready(entries=entries(index + 1, 3)))
+    with SqliteStorage(tmp_path / "log") as log:
+        assert (log.initial_state(), log.snapshot().data) == ((HardState(), ConfState([1, 2])), b"received")
 
 
 def test_a_snapshot_has_the_index_and_the_members_that_were_applied():

@@ -126,7 +126,75 @@ def system_errors(path: Path | str) -> Iterator[None]:
         raise
 
 
-class DataDirectory:
+class LogPlace:
+    """The files of a log that this process has locked, and their mark. A subclass says where they lie."""
+
+    def __init__(self, database: Path, mark: Path) -> None:
+        """`database` is the log's file or directory; `mark` lies beside it."""
+        self.path = database.parent
+        self.database = database
+        self.watch = FileWatch(self.path, lost)
+        """The files that lie directly in the directory, and that a start needs."""
+        self._lock_fd = -1
+        self._mark_path = mark
+        self._mark_fd = -1
+        self._marked = b""
+        """The slot of the mark that was written last."""
+        self._marked_at = 0
+
+    def _open_mark(self) -> int:
+        self._mark_fd = os.open(self._mark_path, os.O_RDWR | os.O_CLOEXEC)
+        self.watch.add(self._mark_path.name, fd=self._mark_fd)
+        return self._read_mark()
+
+    def check(self) -> None:
+        """Raise DataDirectoryError if the next start would not find what is written now; call it before each commit."""
+        self.watch.check()
+        try:
+            found = os.pread(self._mark_fd, len(self._marked), self._marked_at)
+        except OSError as error:
+            raise _named(error, self._mark_path) from error
+        if found != self._marked:  # a copy over the directory keeps all names and inodes
+            raise lost(self._mark_path, "was overwritten while it was in use")
+
+    def set_mark(self, sequence: int) -> None:
+        """Remember that transaction `sequence`, and all before it, are durable."""
+        number = struct.pack(">Q", sequence)
+        self._marked, self._marked_at = number + struct.pack(">I", zlib.crc32(number)), sequence % 2 * _SLOT_DISTANCE
+        try:
+            os.pwrite(self._mark_fd, self._marked, self._marked_at)
+        except OSError as error:
+            raise _named(error, self._mark_path) from error
+
+    def sync(self) -> None:
+        """Make the mark itself durable, and the names of all files."""
+        with _naming(self._mark_path):
+            os.fsync(self._mark_fd)
+        with _naming(self.path):
+            sync_directory(self.path)
+
+    def close(self) -> None:
+        """Let another process have the directory."""
+        if self._mark_fd >= 0:
+            os.close(self._mark_fd)
+            self._mark_fd = -1
+        if self._lock_fd >= 0:
+            _unlock(self, self._lock_fd)
+            self._lock_fd = -1
+
+    def _has_data(self) -> bool:
+        return holds_data(self.database)
+
+    def _read_mark(self) -> int:
+        mark = decode_mark(os.pread(self._mark_fd, _SLOT_DISTANCE + _SLOT.size, 0))
+        if mark is None:
+            raise DataDirectoryError(
+                self._mark_path, f"is damaged, so nothing shows that {self.database.name} is complete", MEMBER_IS_LOST
+            )
+        return mark
+
+
+class DataDirectory(LogPlace):
     """A locked directory, and its mark."""
 
     def __init__(self, path: Path, kind: str, *, create: bool = True) -> None:
@@ -134,24 +202,16 @@ class DataDirectory:
 
         Raises DataDirectoryError, also for a directory with a log of another kind.
         """
-        self.path = path
-        self.database = path / DATA[kind]
-        self._mark_path = path / "raft.mark"
-        self._mark_fd = -1
-        self._marked = b""
-        """The slot of the mark that was written last."""
-        self._marked_at = 0
+        super().__init__(path / DATA[kind], path / "raft.mark")
         self._new_kind = ""
         """The kind that the directory gets once it is accepted, if it has another."""
-        self.watch = FileWatch(path, lost)
-        """The files that lie directly in the directory, and that a start needs."""
         try:
             _refuse_format_1(path)
             if not create and not self._has_data():
                 raise DataDirectoryError(path, "holds no data of a node", "Check the path")
             make_directory(path, 0o700)
             refuse_inherited(path)
-            self._lock_fd = _lock(path / "raft.lock")
+            self._lock_fd = lock_file(path / "raft.lock")
             forks.hold_directory(self, self._lock_fd, path, ("raft.mark", "snapshots/", *DATA.values()))
             try:
                 self._take_kind(kind)
@@ -210,62 +270,6 @@ class DataDirectory:
             ) from error
         return mark
 
-    def _open_mark(self) -> int:
-        self._mark_fd = os.open(self._mark_path, os.O_RDWR | os.O_CLOEXEC)
-        self.watch.add(self._mark_path.name, fd=self._mark_fd)
-        return self._read_mark()
-
-    def check(self) -> None:
-        """Raise DataDirectoryError if the next start would not find what is written now; call it before each commit."""
-        self.watch.check()
-        try:
-            found = os.pread(self._mark_fd, len(self._marked), self._marked_at)
-        except OSError as error:
-            raise _named(error, self._mark_path) from error
-        if found != self._marked:  # a copy over the directory keeps all names and inodes
-            raise lost(self._mark_path, "was overwritten while it was in use")
-
-    def set_mark(self, sequence: int) -> None:
-        """Remember that transaction `sequence`, and all before it, are durable."""
-        number = struct.pack(">Q", sequence)
-        self._marked, self._marked_at = number + struct.pack(">I", zlib.crc32(number)), sequence % 2 * _SLOT_DISTANCE
-        try:
-            os.pwrite(self._mark_fd, self._marked, self._marked_at)
-        except OSError as error:
-            raise _named(error, self._mark_path) from error
-
-    def sync(self) -> None:
-        """Make the mark itself durable, and the names of all files."""
-        with _naming(self._mark_path):
-            os.fsync(self._mark_fd)
-        with _naming(self.path):
-            sync_directory(self.path)
-
-    def close(self) -> None:
-        """Let another process have the directory."""
-        if self._mark_fd >= 0:
-            os.close(self._mark_fd)
-            self._mark_fd = -1
-        if self._lock_fd >= 0:
-            _unlock(self, self._lock_fd)
-            self._lock_fd = -1
-
-    def _has_data(self) -> bool:
-        return holds_data(self.database)
-
-    def _read_mark(self) -> int:
-        data = os.pread(self._mark_fd, _SLOT_DISTANCE + _SLOT.size, 0)
-        found = []
-        for start in (0, _SLOT_DISTANCE):
-            slot = data[start : start + _SLOT.size]
-            if len(slot) == _SLOT.size and zlib.crc32(slot[:8]) == _SLOT.unpack(slot)[1]:
-                found.append(int.from_bytes(slot[:8], "big"))
-        if not found:
-            raise DataDirectoryError(
-                self._mark_path, f"is damaged, so nothing shows that {self.database.name} is complete", MEMBER_IS_LOST
-            )
-        return max(found)
-
 
 def _refuse_format_1(path: Path) -> None:
     """Raise DataDirectoryError if `path` is a directory of format 1, converted or not."""
@@ -304,23 +308,34 @@ def set_kind(path: Path, kind: str) -> None:
     sync_directory(path)
 
 
-def reset_mark(path: Path) -> None:
-    """Give the directory `path` a mark that counts nothing.
+def decode_mark(data: bytes) -> int | None:
+    """Return what the mark with these bytes counts; None if both of its slots are damaged."""
+    found = []
+    for start in (0, _SLOT_DISTANCE):
+        slot = data[start : start + _SLOT.size]
+        if len(slot) == _SLOT.size and zlib.crc32(slot[:8]) == _SLOT.unpack(slot)[1]:
+            found.append(int.from_bytes(slot[:8], "big"))
+    return max(found, default=None)
 
-    It gets its name when it is complete: a crash leaves the one before, or this one.
-    """
-    unfinished = path / "raft.new"
+
+def reset_mark(path: Path) -> None:
+    """Give the directory `path` a mark that counts nothing."""
+    write_empty_mark(path / "raft.mark", path / "raft.new", 0o600)
+
+
+def write_empty_mark(mark: Path, unfinished: Path, mode: int) -> None:
+    """Write a mark that counts nothing as `unfinished`, and rename it: a crash leaves the one before, or this one."""
     number = struct.pack(">Q", 0)
     slot = number + struct.pack(">I", zlib.crc32(number))
-    fd = os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+    fd = os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, mode)
     try:
         os.pwrite(fd, slot, 0)
         os.pwrite(fd, slot, _SLOT_DISTANCE)
         os.fsync(fd)
     finally:
         os.close(fd)
-    unfinished.rename(path / "raft.mark")
-    sync_directory(path)
+    unfinished.rename(mark)
+    sync_directory(mark.parent)
 
 
 def holds_data(data: Path) -> bool:
@@ -389,9 +404,9 @@ def _named(error: OSError, path: Path) -> OSError:
     return OSError(error.errno, error.strerror, str(path))
 
 
-def _lock(path: Path) -> int:
+def lock_file(path: Path, mode: int = 0o600) -> int:
     """Lock a file for this process alone, for as long as the file descriptor lives."""
-    fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, mode)
     try:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         os.ftruncate(fd, 0)

@@ -2,6 +2,7 @@
 
     pyraft.host.log.directory      who may use the directory, and how much must be there
     pyraft.host.log.tables         what a row looks like, and how all of them are read and checked
+    pyraft.host.log.sqlite_rows    how rows are written
     pyraft.host.log.transaction    what may be written
 
 There is one connection, which commits and checkpoints in one thread: SQLite's race between the two (see
@@ -27,12 +28,12 @@ from typing import Final
 from pyraft import MemoryStorage
 from pyraft.host.base import forks
 from pyraft.host.identity import Identity
-from pyraft.host.log.directory import DataDirectory, DataDirectoryError, damaged, system_errors
+from pyraft.host.log.directory import DataDirectory, DataDirectoryError, LogPlace, damaged, system_errors
 from pyraft.host.log.owner import check_owner, started
-from pyraft.host.log.tables import FORMAT, TABLES, Found, Reader, cannot_open, checksum
+from pyraft.host.log.sqlite_rows import SqliteRows, create_tables
+from pyraft.host.log.tables import Found, Reader, cannot_open
 from pyraft.host.log.transaction import CheckedStore, Contents, Transaction, View
 from pyraft.user_input import StrPath, as_path
-from raftpb import Entry, Snapshot, encode_conf_state
 
 WAL_LIMIT_BYTES: Final = 4 << 20
 
@@ -81,12 +82,12 @@ def open_offline(directory: Path) -> SqliteLog:
     return _open(directory, None)
 
 
-class SqliteLog(CheckedStore):
+class SqliteLog(SqliteRows, CheckedStore):
     """An open file, as a LogStore: see `open_sqlite`."""
 
     def __init__(
         self,
-        directory: DataDirectory,
+        directory: LogPlace,
         connection: sqlite3.Connection,
         found: Found,
         *,
@@ -97,17 +98,15 @@ class SqliteLog(CheckedStore):
 
         `resources`: what `close` closes.
         """
-        super().__init__(found.contents)
+        SqliteRows.__init__(self, connection)
+        CheckedStore.__init__(self, found.contents)
         forks.own(self)
         self.path = directory.database
         self._directory = directory
-        self._connection = connection
         self._resources = resources
         self._sequence = found.sequence
         self._unread = found.storages
         """The logs as they were at the opening, until they are given away or written to."""
-        self._last: dict[int, tuple[int, int]] = {}
-        """By group, the index and the term of the entry that was added last: each append asks for it."""
         self._is_synced = True
         directory.watch.add(self.path.name, grows_to=1)
         # If the disk is full for a moment when the file is made, SQLite says that it uses a write-ahead log, and does
@@ -138,10 +137,15 @@ class SqliteLog(CheckedStore):
         # The file is overwritten, so its size says nothing. The header and each frame written since begin with, or
         # contain, the same two random numbers (https://sqlite.org/fileformat2.html#the_write_ahead_log).
         if os.pread(self._wal, 8, self._limit_at + 8) == os.pread(self._wal, 8, 16):
-            self._is_usable = False
-            self._directory.check()
-            self._checkpoint("RESTART")
-            self._is_usable = True
+            self.merge()
+
+    def merge(self) -> None:
+        """Bring all commits into the database file, so that it has them without its write-ahead log."""
+        self._check_usable()
+        self._is_usable = False
+        self._directory.check()
+        self._checkpoint("RESTART")
+        self._is_usable = True
 
     def close(self) -> None:
         """Bring everything into `raft.db`, close it and let another process have the directory.
@@ -155,44 +159,6 @@ class SqliteLog(CheckedStore):
                 self._is_usable = False
                 self._checkpoint("TRUNCATE")
 
-    # -- entries and snapshots
-
-    def term_at(self, group: int, index: int) -> int | None:
-        """As in Rows."""
-        last = self._last.get(group)
-        if last is not None and last[0] == index:
-            return last[1]
-        query = "SELECT term FROM entries WHERE group_id = ? AND idx = ?"
-        row = self._connection.execute(query, (group, index)).fetchone()
-        return None if row is None else int(row[0])
-
-    def delete_entries(self, group: int, first: int, last: int) -> None:
-        """As in Rows."""
-        self._last.pop(group, None)
-        query = "DELETE FROM entries WHERE group_id = ? AND idx BETWEEN ? AND ?"
-        self._connection.execute(query, (group, first, last))
-
-    def add_entries(self, group: int, entries: list[Entry]) -> None:
-        """As in Rows."""
-        rows = []
-        for entry in entries:
-            numbers = (group, entry.index, entry.term, int(entry.type))
-            rows.append((*numbers, entry.data, checksum("entries", numbers, entry.data)))
-        self._connection.executemany("INSERT INTO entries VALUES (?, ?, ?, ?, ?, ?)", rows)
-        if entries:
-            self._last[group] = (entries[-1].index, entries[-1].term)
-
-    def put_snapshot(self, group: int, snapshot: Snapshot) -> None:
-        """As in Rows."""
-        numbers = (group, snapshot.metadata.index, snapshot.metadata.term)
-        contents = (encode_conf_state(snapshot.metadata.conf_state), snapshot.data)
-        row = (*numbers, *contents, checksum("snapshots", numbers, *contents))
-        self._connection.execute("REPLACE INTO snapshots VALUES (?, ?, ?, ?, ?, ?)", row)
-
-    def delete_snapshot(self, group: int) -> None:
-        """As in Rows."""
-        self._connection.execute("DELETE FROM snapshots WHERE group_id = ?", (group,))
-
     # -- transactions
 
     def _begin(self, sync: bool) -> Transaction:
@@ -204,27 +170,11 @@ class SqliteLog(CheckedStore):
         return Transaction(self._contents, self)
 
     def _commit(self, transaction: Transaction, sync: bool) -> None:
-        run = self._connection.execute
-        for group, record in transaction.groups.items():
+        for group in (*transaction.groups, *transaction.logs):
             self._unread.pop(group, None)
-            name = record.name.encode()
-            crc = checksum("group_records", (group, record.founding, record.is_destroyed), name)
-            row = (group, record.name, record.founding, record.is_destroyed, crc)
-            run("REPLACE INTO group_records VALUES (?, ?, ?, ?, ?)", row)
-            if record.is_destroyed:
-                run("DELETE FROM logs WHERE group_id = ?", (group,))
-        for group, log in transaction.logs.items():
-            self._unread.pop(group, None)
-            numbers = (group, log.term, log.vote, log.commit, log.offset, log.offset_term, log.last)
-            run("REPLACE INTO logs VALUES (?, ?, ?, ?, ?, ?, ?, ?)", (*numbers, checksum("logs", numbers)))
-        if transaction.nodes != self._contents.nodes:
-            text = transaction.nodes
-            run("REPLACE INTO nodes VALUES (1, ?, ?)", (text, checksum("nodes", (), text.encode())))
-        groups = self._contents.groups
-        group_count = len(groups) + sum(group not in groups for group in transaction.groups)
         self._sequence += 1
-        write_identity(self._connection, transaction.identity, group_count, self._sequence)
-        run("COMMIT")
+        self.write_summaries(transaction, self._contents, self._sequence)
+        self._connection.execute("COMMIT")
         if sync:
             self._directory.set_mark(self._sequence)
 
@@ -240,37 +190,49 @@ class SqliteLog(CheckedStore):
             raise OSError(errno.EBUSY, "the write-ahead log cannot be emptied: the file is in use", str(self.path))
 
 
-def write_identity(connection: sqlite3.Connection, identity: Identity, group_count: int, sequence: int) -> None:
-    """Write the row that changes with every transaction."""
-    numbers = (identity.node, identity.directory, identity.incarnation, group_count, sequence)
-    crc = checksum("identity", (FORMAT, *numbers), identity.cluster.encode(), identity.cluster_id.encode())
-    row = (1, FORMAT, identity.cluster, identity.cluster_id, *numbers, crc)
-    connection.execute("REPLACE INTO identity VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", row)
-
-
 def _open(path: Path, asked: Identity | None) -> SqliteLog:
     """Open a directory for the node that `asked`; for whoever it belongs to if there is none."""
-    resources = ExitStack()
-    try:
+    with ExitStack() as resources:
         directory = DataDirectory(path, "sqlite", create=asked is not None)
         resources.callback(directory.close)
         mark = directory.open_mark()
+        return open_in(directory, mark, asked, resources.pop_all())
+
+
+def open_in(
+    directory: LogPlace, mark: int, asked: Identity | None, resources: ExitStack, reader: type[Reader] = Reader
+) -> SqliteLog:
+    """Open the log of a place that is locked, and whose mark counts `mark` transactions.
+
+    `resources` are closed with the log, or at once if it does not open.
+    """
+    try:
         # A connection that may write deletes the write-ahead log when it is closed, with whatever follows a damaged
         # page. So whatever may refuse the directory comes first.
-        found = _owned(directory.database, _read_only(directory.database, mark), asked) if mark > 0 else None
+        found = _owned(directory.database, _read_only(directory.database, mark, reader), asked) if mark > 0 else None
         with explained(directory.database):
-            connection = sqlite3.connect(directory.database, timeout=0, isolation_level=None, check_same_thread=False)
+            connection = connect(directory.database)
             resources.callback(connection.close)
-            connection.text_factory = bytes
-            for setting in _SETTINGS:
-                connection.execute(f"PRAGMA {setting}")
+            configure(connection)
             if found is None or connection.execute("SELECT sequence FROM identity").fetchone() != (found.sequence,):
                 path = directory.database
-                found = _owned(path, Reader(connection, path).read(mark) or _create(connection, path, asked), asked)
+                found = _owned(path, reader(connection, path).read(mark) or _create(connection, path, asked), asked)
             return SqliteLog(directory, connection, found, asked=asked, resources=resources)
     except BaseException:
         resources.close()
         raise
+
+
+def connect(path: Path) -> sqlite3.Connection:
+    """Return a connection that may write, and has not touched the file yet."""
+    return sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False)
+
+
+def configure(connection: sqlite3.Connection) -> None:
+    """Give a connection the settings of a log, and its file a write-ahead log."""
+    connection.text_factory = bytes
+    for setting in _SETTINGS:
+        connection.execute(f"PRAGMA {setting}")
 
 
 def _owned(path: Path, found: Found, asked: Identity | None) -> Found:
@@ -295,9 +257,7 @@ def _create(connection: sqlite3.Connection, path: Path, asked: Identity | None) 
     if asked is None:
         raise damaged(path, "nothing was ever written to it")
     connection.execute("BEGIN IMMEDIATE")
-    for statement in TABLES.values():
-        connection.execute(statement)
-    write_identity(connection, asked, 0, 1)
+    create_tables(connection, asked)
     connection.execute("COMMIT")
     return Found(Contents(asked), 1, {})
 
@@ -309,7 +269,7 @@ def look(data: DataDirectory) -> Iterator[View]:
     yield View(found.contents, found.storages.__getitem__)
 
 
-def _read_only(path: Path, mark: int) -> Found:
+def _read_only(path: Path, mark: int, reader: type[Reader] = Reader) -> Found:
     """Read and check the database without a write to it, and without the changes that closing it makes.
 
     SQLite needs an index of the write-ahead log for that, in a file of its own: it is removed again.
@@ -322,7 +282,7 @@ def _read_only(path: Path, mark: int) -> Found:
             closing(sqlite3.connect(f"{path.resolve().as_uri()}?mode=ro", uri=True, timeout=0)) as connection,
         ):
             connection.text_factory = bytes
-            found = Reader(connection, path).read(mark)
+            found = reader(connection, path).read(mark)
     finally:
         for helper in made:
             helper.unlink(missing_ok=True)

@@ -30,6 +30,8 @@ from raftpb import DecodeError, Entry, EntryType, Snapshot, SnapshotMetadata, de
 
 FORMAT: Final = 2
 
+_BINARY: Final = (bytes, bytearray, memoryview)
+
 TABLES: Final = {
     "entries": (
         "CREATE TABLE entries (group_id INTEGER NOT NULL, idx INTEGER NOT NULL, term INTEGER NOT NULL, "
@@ -216,7 +218,7 @@ def checksum(table: str, numbers: Sequence[object], *contents: object) -> int:
     try:
         crc = crc32(struct.pack(f">{len(numbers)}q", *numbers), crc32(table.encode()))
         for content in contents:
-            if not isinstance(content, bytes):
+            if not isinstance(content, _BINARY):
                 return -1
             crc = crc32(content, crc32(struct.pack(">q", len(content)), crc))
     except struct.error:

@@ -122,6 +122,12 @@ class Transaction:
         self._log(record.group)
         self.groups[record.group] = record
 
+    def clear(self, group: int) -> None:
+        """Empty the log of a group and forget its hard state, which no record may do."""
+        self._rows.delete_entries(group, 0, self._log(group).last)
+        self._rows.delete_snapshot(group)
+        self.logs[group] = LogSummary(group)
+
     # -- who, and which groups
 
     def _admit(self, cluster_id: str) -> None:
@@ -337,9 +343,8 @@ def restored(log: LogSummary, snapshot: Snapshot, entries: list[Entry]) -> Memor
     """Return the log that has these numbers, this snapshot, and the entries offset+1 .. last."""
     storage = MemoryStorage()
     is_within = log.snapshot > log.offset
-    if log.offset > 0:
-        base = Snapshot(b"", SnapshotMetadata(snapshot.metadata.conf_state, log.offset, log.offset_term))
-        storage.apply_snapshot(base if is_within else snapshot)
+    base = Snapshot(b"", SnapshotMetadata(snapshot.metadata.conf_state, log.offset, log.offset_term))
+    storage.apply_snapshot(base if is_within else snapshot)
     storage.append(entries)
     if is_within:
         storage.create_snapshot(log.snapshot, snapshot.metadata.conf_state, snapshot.data)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable
 from hashlib import blake2b
 from types import TracebackType
@@ -13,6 +14,18 @@ from pyraft.host.snapshots.manifest import BLOCK_BYTES, File
 
 SYNC_BLOCKS: Final = 16
 """A file is synced each time that so many blocks were written: all at once would hold up the log's disk."""
+
+_LEAST_FREE: Final = 32 << 20
+_FREE_SHARE: Final = 32
+"""A snapshot that is made leaves so many bytes free, or this part of its own if that is less: a log that finds the disk
+full ends the node, and a snapshot that does not fit is removed again."""
+
+
+def check_space(left: int, size: int) -> None:
+    """Raise OSError if a snapshot of `size` bytes, after which the disk has `left` bytes, takes the log's space."""
+    least = min(_LEAST_FREE, size // _FREE_SHARE)
+    if left < least:
+        raise OSError(errno.ENOSPC, f"the disk has no space for a snapshot; {least} bytes stay free for the log")
 
 
 class Sums:

@@ -31,7 +31,7 @@ from typing import Final
 from pyraft.host.base.checksum import crc32
 from pyraft.host.membership import Members
 from pyraft.host.snapshots.block_file import BlockFile
-from pyraft.host.snapshots.file_writer import FileWriter, Sums
+from pyraft.host.snapshots.file_writer import FileWriter, Sums, check_space
 from pyraft.host.snapshots.files import DiskFiles, Files, MemoryFiles
 from pyraft.host.snapshots.manifest import (
     BLOCK_BYTES,
@@ -52,11 +52,7 @@ MANIFEST_FILE: Final = "manifest.json"
 FREE_BYTES: Final = 256 << 20
 """Space of the disk that no incoming snapshot may use: the log needs it."""
 
-_LEAST_FREE: Final = 32 << 20
 _PACE_SECONDS: Final = 0.1
-_FREE_SHARE: Final = 32
-"""A snapshot that is made leaves so many bytes free, or this part of its own if that is less: a log that finds the disk
-full ends the node, and a snapshot that does not fit is removed again."""
 
 _NAME: Final = re.compile(r"(incoming-)?([0-9]+)-[0-9]+-[0-9a-f]{32}", re.ASCII)
 
@@ -436,9 +432,7 @@ class SnapshotWriter:
         """
         self._check_wanted()
         self._written += size
-        left, least = self._files.free() - size, min(_LEAST_FREE, self._written // _FREE_SHARE)
-        if left < least:
-            raise OSError(errno.ENOSPC, f"the disk has no space for a snapshot; {least} bytes stay free for the log")
+        check_space(self._files.free() - size, self._written)
         self._store.pace(size, self.is_wanted)
         self._check_wanted()
 

@@ -1,0 +1,97 @@
+"""SqliteRows: writes the rows of a SQLite log, within a transaction that its caller begins and commits."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Sequence
+
+from pyraft.host.identity import Identity
+from pyraft.host.log.interface import Record
+from pyraft.host.log.tables import FORMAT, TABLES, checksum
+from pyraft.host.log.transaction import Contents, Transaction
+from raftpb import Entry, Snapshot, encode_conf_state
+
+
+class SqliteRows:
+    """The `Rows` of a Transaction; `pyraft.host.log.tables` describes the tables."""
+
+    def __init__(self, connection: sqlite3.Connection) -> None:
+        self._connection = connection
+        self._last: dict[int, tuple[int, int]] = {}
+        """By group, the index and the term of the entry that was added last: each append asks for it."""
+
+    def term_at(self, group: int, index: int) -> int | None:
+        """As in Rows."""
+        last = self._last.get(group)
+        if last is not None and last[0] == index:
+            return last[1]
+        query = "SELECT term FROM entries WHERE group_id = ? AND idx = ?"
+        row = self._connection.execute(query, (group, index)).fetchone()
+        return None if row is None else int(row[0])
+
+    def delete_entries(self, group: int, first: int, last: int) -> None:
+        """As in Rows."""
+        self._last.pop(group, None)
+        query = "DELETE FROM entries WHERE group_id = ? AND idx BETWEEN ? AND ?"
+        self._connection.execute(query, (group, first, last))
+
+    def add_entries(self, group: int, entries: list[Entry]) -> None:
+        """As in Rows."""
+        rows = []
+        for entry in entries:
+            numbers = (group, entry.index, entry.term, int(entry.type))
+            rows.append((*numbers, entry.data, checksum("entries", numbers, entry.data)))
+        self._connection.executemany("INSERT INTO entries VALUES (?, ?, ?, ?, ?, ?)", rows)
+        if entries:
+            self._last[group] = (entries[-1].index, entries[-1].term)
+
+    def put_snapshot(self, group: int, snapshot: Snapshot) -> None:
+        """As in Rows."""
+        numbers = (group, snapshot.metadata.index, snapshot.metadata.term)
+        contents = (encode_conf_state(snapshot.metadata.conf_state), snapshot.data)
+        row = (*numbers, *contents, checksum("snapshots", numbers, *contents))
+        self._connection.execute("REPLACE INTO snapshots VALUES (?, ?, ?, ?, ?, ?)", row)
+
+    def delete_snapshot(self, group: int) -> None:
+        """As in Rows."""
+        self._connection.execute("DELETE FROM snapshots WHERE group_id = ?", (group,))
+
+    def write_summaries(self, transaction: Transaction, before: Contents, sequence: int) -> None:
+        """Write all that `transaction` has changed besides entries and snapshots, and its number."""
+        run = self._connection.execute
+        for group, record in transaction.groups.items():
+            name = record.name.encode()
+            crc = checksum("group_records", (group, record.founding, record.is_destroyed), name)
+            row = (group, record.name, record.founding, record.is_destroyed, crc)
+            run("REPLACE INTO group_records VALUES (?, ?, ?, ?, ?)", row)
+            if record.is_destroyed:
+                run("DELETE FROM logs WHERE group_id = ?", (group,))
+        for group, log in transaction.logs.items():
+            numbers = (group, log.term, log.vote, log.commit, log.offset, log.offset_term, log.last)
+            run("REPLACE INTO logs VALUES (?, ?, ?, ?, ?, ?, ?, ?)", (*numbers, checksum("logs", numbers)))
+        if transaction.nodes != before.nodes:
+            text = transaction.nodes
+            run("REPLACE INTO nodes VALUES (1, ?, ?)", (text, checksum("nodes", (), text.encode())))
+        groups = before.groups
+        group_count = len(groups) + sum(group not in groups for group in transaction.groups)
+        write_identity(self._connection, transaction.identity, group_count, sequence)
+
+
+def write_identity(connection: sqlite3.Connection, identity: Identity, group_count: int, sequence: int) -> None:
+    """Write the row that changes with every transaction."""
+    numbers = (identity.node, identity.directory, identity.incarnation, group_count, sequence)
+    crc = checksum("identity", (FORMAT, *numbers), identity.cluster.encode(), identity.cluster_id.encode())
+    row = (1, FORMAT, identity.cluster, identity.cluster_id, *numbers, crc)
+    connection.execute("REPLACE INTO identity VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", row)
+
+
+def create_tables(connection: sqlite3.Connection, identity: Identity, records: Sequence[Record] = ()) -> None:
+    """Make the tables of a new log, which holds `records` as its first transaction."""
+    for statement in TABLES.values():
+        connection.execute(statement)
+    rows = SqliteRows(connection)
+    empty = Contents(identity)
+    transaction = Transaction(empty, rows)
+    for record in records:
+        transaction.add(record)
+    rows.write_summaries(transaction, empty, 1)

@@ -1,0 +1,150 @@
+"""Format 2 of a `SqliteStorage`: a host's SQLite log with one group, and how a file gets this format.
+
+It differs from a host's `raft.db` in four ways:
+
+- `PRAGMA user_version` is 2, and the file may have other tables. One is `entry`, so that older releases refuse it.
+- The data of the snapshot is a reference (`pyraft.io.snapshot_files`).
+- The hard state is in the log's one text record, the `Header`. With a commit index in its own column, the log
+  would stop at harmless writes: a Ready that is saved a second time, or a hard state with a lower commit index.
+- The header says whether the file was closed. Only then is it known to be complete without its mark.
+
+A new file is converted like an old one that is empty. The conversion is one transaction.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from pyraft.host.identity import Identity
+from pyraft.host.log.directory import MEMBER_IS_LOST, DataDirectoryError, damaged, holds_data
+from pyraft.host.log.interface import GroupRecord, NodesRecord, Record, Write
+from pyraft.host.log.sqlite import configure, connect, explained
+from pyraft.host.log.sqlite_rows import create_tables
+from pyraft.host.log.tables import TABLES, Reader
+from pyraft.io.lone_file import LoneFile
+from pyraft.io.old_formats import StoredLog, empty_log, read_old_format, synced_commits
+from pyraft.io.snapshot_files import SnapshotFiles
+from raftpb import ConfState, HardState, Snapshot, SnapshotMetadata
+from raftpb.codec import decode_hard_state, encode_hard_state
+
+logger = logging.getLogger("pyraft.io")
+
+FORMAT: Final = 2
+GROUP: Final = 1
+IDENTITY: Final = Identity(cluster="pyraft.io", cluster_id="", node=1, directory=1, incarnation=0)
+"""The same in every file: a SqliteStorage does not know its node."""
+
+
+class Header(NamedTuple):
+    """What the file holds besides entries and snapshot."""
+
+    hard_state: HardState
+    is_closed: bool = False
+
+    def record(self) -> NodesRecord:
+        """Return the record that stores this header."""
+        return NodesRecord(json.dumps([encode_hard_state(self.hard_state).hex(), self.is_closed]))
+
+    @staticmethod
+    def decode(text: str, path: Path) -> Header:
+        """Return the header in the text record of the database at `path`. Raises DataDirectoryError."""
+        if not text:
+            raise damaged(path, "its hard state is missing")
+        hard_state, is_closed = json.loads(text)
+        return Header(decode_hard_state(bytes.fromhex(hard_state)), is_closed)
+
+
+class FileReader(Reader):
+    """Reads the log's tables, and leaves any others alone."""
+
+    def _check_format(self, tables: dict[str, bytes]) -> None:
+        (format,) = self._run("PRAGMA user_version").fetchone()
+        _check_not_newer(self._path, format)
+        if format != FORMAT or "identity" not in tables:
+            problem = f"is not the file that {self._path.name}-synced belongs to, but an older copy or another file"
+            raise DataDirectoryError(self._path, problem, MEMBER_IS_LOST)
+        super()._check_format({name: sql for name, sql in tables.items() if name in TABLES})
+
+
+def prepare(place: LoneFile, snapshots: SnapshotFiles) -> None:
+    """Give the database this format and a mark, unless it has both. Raises DataDirectoryError, and OSError."""
+    path = place.database
+    if not holds_data(path):
+        # SQLite must not see the file before this: it deletes the write-ahead log of an empty database.
+        _refuse_traces(place, [place.side_file("wal"), *snapshots.paths()])
+    mark = place.peek_mark()
+    if mark:
+        return
+    with explained(path), closing(connect(path)) as connection:
+        connection.execute("PRAGMA locking_mode=EXCLUSIVE")
+        (format,) = connection.execute("PRAGMA user_version").fetchone()
+        tables = {name for (name,) in connection.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
+        if tables and "entry" not in tables:
+            raise DataDirectoryError(path, "is the database of another program", "Give the log a file of its own")
+        _check_not_newer(path, format)
+        configure(connection)
+        if not tables:
+            _refuse_traces(place, snapshots.paths())
+            _convert(connection, place, snapshots, empty_log())
+        elif format < FORMAT:
+            stored = read_old_format(connection, path, format, place.mark_bytes())
+            logger.warning("%s is converted to format %d, which release 0.4 cannot open", path, FORMAT)
+            _convert(connection, place, snapshots, stored)
+        elif mark is None:
+            _check_closed(connection, place)
+            place.reset_mark()
+
+
+def _check_not_newer(path: Path, format: int) -> None:
+    if format > FORMAT:
+        raise DataDirectoryError(path, f"has format {format}, and this release reads {FORMAT}", "Use a newer one")
+
+
+def _refuse_traces(place: LoneFile, side_files: list[Path]) -> None:
+    """Raise DataDirectoryError if the mark or one of `side_files` shows that the empty database has held a log."""
+    traces = [path for path in side_files if holds_data(path)]
+    if place.peek_mark() or synced_commits(place.mark_bytes()):
+        traces.append(place.side_file("synced"))
+    if traces:
+        names = ", ".join(trace.name for trace in traces)
+        raise DataDirectoryError(
+            place.database, f"is missing or empty, but a node has used it: see {names}", MEMBER_IS_LOST
+        )
+
+
+def _check_closed(connection: sqlite3.Connection, place: LoneFile) -> None:
+    """Raise DataDirectoryError unless a database that has no mark was closed, so that it has all its commits."""
+    name = place.database.name
+    found = FileReader(connection, place.database).read(0)
+    if found is None or not Header.decode(found.contents.nodes, place.database).is_closed:
+        problem = f"was not closed, and {name}-synced is missing or damaged, so it may have lost writes with {name}-wal"
+        raise DataDirectoryError(place.database, problem, MEMBER_IS_LOST)
+
+
+def _convert(connection: sqlite3.Connection, place: LoneFile, snapshots: SnapshotFiles, stored: StoredLog) -> None:
+    """Replace the tables of an older format, if there are any, by those of this one."""
+    # The old mark guards the write-ahead log, so it can go only when the database has all commits itself.
+    connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+    place.reset_mark()
+    for unfinished in snapshots.paths():
+        unfinished.unlink()
+    base = Snapshot(b"", SnapshotMetadata(ConfState(), stored.compacted, stored.compacted_term))
+    snapshot = Snapshot(snapshots.store(stored.snapshot.data), stored.snapshot.metadata)
+    records: list[Record] = [
+        GroupRecord(GROUP, "log", 0),
+        Write(GROUP, snapshot=base, entries=stored.entries),
+        Write(GROUP, snapshot=snapshot),
+        Header(stored.hard_state).record(),
+    ]
+    connection.execute("BEGIN IMMEDIATE")
+    connection.execute("DROP TABLE IF EXISTS entry")
+    connection.execute("DROP TABLE IF EXISTS state")
+    connection.execute("CREATE TABLE entry (this_file_needs_a_newer_release)")
+    connection.execute(f"PRAGMA user_version={FORMAT}")
+    create_tables(connection, IDENTITY, records)
+    connection.execute("COMMIT")

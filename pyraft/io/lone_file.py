@@ -1,0 +1,53 @@
+"""LoneFile: the place of a log that has no directory of its own, but shares one with any other files.
+
+NAME, NAME-wal      the database (`pyraft.io.log_file`)
+NAME-snapshot-N     the data of a large snapshot (`pyraft.io.snapshot_files`)
+NAME-synced         the mark, as `pyraft.host.log.directory` describes it
+NAME-lock           locked while a process uses the log
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+from pyraft.host.base import forks
+from pyraft.host.log.directory import LogPlace, decode_mark, lock_file, make_directory, write_empty_mark
+
+_MODE: Final = 0o644
+"""As SQLite creates the database. The mark and the lock hold nothing but numbers."""
+
+
+class LoneFile(LogPlace):
+    """A locked database and its mark."""
+
+    def __init__(self, path: Path) -> None:
+        """Lock the database at `path`, which need not exist. Raises DirectoryLockedError, and OSError."""
+        super().__init__(path, path.with_name(f"{path.name}-synced"))
+        make_directory(self.path)
+        with forks.NO_FORK:
+            self._lock_fd = lock_file(self.side_file("lock"), _MODE)
+            forks.hold(self, self._lock_fd)
+
+    def side_file(self, suffix: str) -> Path:
+        """Return the path of NAME-`suffix`."""
+        return self.database.with_name(f"{self.database.name}-{suffix}")
+
+    def mark_bytes(self) -> bytes:
+        """Return what the mark's file holds, in whatever format; nothing if it is missing."""
+        try:
+            return self._mark_path.read_bytes()
+        except FileNotFoundError:
+            return b""
+
+    def peek_mark(self) -> int | None:
+        """Return what the mark counts; None if it is missing, damaged, or of an older format."""
+        return decode_mark(self.mark_bytes())
+
+    def reset_mark(self) -> None:
+        """Replace the mark by one that counts nothing."""
+        write_empty_mark(self._mark_path, self.side_file("synced-new"), _MODE)
+
+    def open_mark(self) -> int:
+        """Open the mark for writing, and return what it counts. Raises DataDirectoryError, and OSError."""
+        return self._open_mark()

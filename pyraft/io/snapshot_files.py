@@ -1,0 +1,110 @@
+"""SnapshotFiles: where the data of a `SqliteStorage`'s snapshot lies. The log holds only a reference to it.
+
+    0, data                       a small snapshot is its own reference, which saves two syncs
+    1, number, size, CRC-32       the data is in the file NAME-snapshot-NUMBER
+
+A file is durable before the log names it, and is removed after the log has durably named another. So a crash leaves at
+most files that the log does not name, and the next opening removes them.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+import stat
+from itertools import count
+from pathlib import Path
+from struct import Struct
+from typing import Final
+
+from pyraft.host.base.checksum import crc32
+from pyraft.host.log.directory import MEMBER_IS_LOST, DataDirectoryError, damaged, sync_directory
+from pyraft.host.snapshots.file_writer import SYNC_BLOCKS, check_space
+from pyraft.host.snapshots.files import DiskFiles
+from pyraft.host.snapshots.manifest import BLOCK_BYTES
+
+logger = logging.getLogger("pyraft.io")
+
+INLINE_BYTES: Final = 256 << 10
+"""Up to this size the data is written to the log, where it delays a `save` no more than a batch of entries does."""
+
+_INLINE: Final = b"\0"
+_IN_FILE: Final = b"\1"
+_FILE_REFERENCE: Final = Struct("!cQQI")
+
+
+class SnapshotFiles:
+    """The snapshot files beside one database. Several threads may store data at a time."""
+
+    def __init__(self, database: Path) -> None:
+        self._database = database
+        self._prefix = f"{database.name}-snapshot-"
+        self._disk = DiskFiles(database.parent)
+        self._numbers = count(1 + max(self._existing_numbers(), default=0))
+
+    def paths(self) -> list[Path]:
+        """Return the files that exist."""
+        return [self._path(number) for number in self._existing_numbers()]
+
+    def path_of(self, reference: bytes) -> Path | None:
+        """Return the file that `reference` names, if it names one."""
+        return self._path(_FILE_REFERENCE.unpack(reference)[1]) if reference.startswith(_IN_FILE) else None
+
+    def store(self, data: bytes) -> bytes:
+        """Make `data` durable, and return its reference. Raises OSError, and then leaves no file."""
+        if len(data) <= INLINE_BYTES:
+            return _INLINE + data
+        check_space(self._disk.free() - len(data), len(data))
+        number = next(self._numbers)
+        path = self._path(number)
+        try:
+            checksum = self._write(path, memoryview(data))
+        except BaseException:
+            remove(path)
+            raise
+        return _FILE_REFERENCE.pack(_IN_FILE, number, len(data), checksum)
+
+    def load(self, reference: bytes) -> bytes:
+        """Return the data of `reference`. Raises DataDirectoryError if it is missing or changed, and OSError."""
+        path = self.path_of(reference)
+        if path is None:
+            return reference.removeprefix(_INLINE)
+        *_, size, checksum = _FILE_REFERENCE.unpack(reference)
+        try:
+            data = path.read_bytes()
+        except FileNotFoundError:
+            raise DataDirectoryError(path, "is missing, and held the snapshot", MEMBER_IS_LOST) from None
+        if len(data) != size or crc32(data) != checksum:
+            raise damaged(path, "it does not hold the snapshot that was written")
+        return data
+
+    def _write(self, path: Path, data: memoryview) -> int:
+        """Write and sync a new file, and return its checksum."""
+        mode = stat.S_IMODE(self._database.stat().st_mode)  # whoever may not read the log may not read the state
+        checksum = 0
+        step = SYNC_BLOCKS * BLOCK_BYTES
+        with open(path, "xb", opener=lambda name, flags: os.open(name, flags, mode)) as file:
+            for start in range(0, len(data), step):
+                piece = data[start : start + step]
+                checksum = crc32(piece, checksum)
+                file.write(piece)
+                file.flush()
+                self._disk.sync(path.name)
+        sync_directory(path.parent)
+        return checksum
+
+    def _path(self, number: int) -> Path:
+        return self._database.with_name(f"{self._prefix}{number}")
+
+    def _existing_numbers(self) -> list[int]:
+        pattern = re.compile(re.escape(self._prefix) + "([1-9][0-9]{0,17})")
+        return [int(match[1]) for name in self._disk.names("") if (match := pattern.fullmatch(name))]
+
+
+def remove(path: Path) -> None:
+    """Remove a snapshot file that the log does not name. If that fails, the next opening tries again."""
+    try:
+        path.unlink(missing_ok=True)
+    except OSError as error:
+        logger.warning("an unused snapshot cannot be removed: %s", error)

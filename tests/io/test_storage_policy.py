@@ -1,0 +1,110 @@
+"""When a SqliteStorage asks for a snapshot, and which entries it keeps for followers."""
+
+from random import Random
+
+import pytest
+
+from pyraft import Config, Peer, RawNode
+from pyraft.io import SqliteStorage, storage
+from raftpb import ConfChange, ConfChangeType, EntryType, Message, MessageType, decode_change
+
+MIB = 1 << 20
+
+
+class Leader:
+    """A sole voter on a SqliteStorage, with a first snapshot of `state_bytes`."""
+
+    def __init__(self, state_bytes=0, path=":memory:"):
+        self.log = SqliteStorage(path)
+        self.node = RawNode(Config(id=1, storage=self.log, random=Random(1), max_entry_size=2 * MIB))
+        self.node.bootstrap([Peer(1)])
+        self.work()
+        self.node.campaign()
+        self.work()
+        self.log.make_snapshot(self.node, bytes(state_bytes))
+
+    def work(self):
+        while self.node.has_ready():
+            self.log.save(ready := self.node.ready())
+            for entry in ready.committed_entries:
+                if entry.type is not EntryType.EntryNormal:
+                    self.members = self.node.apply_conf_change(decode_change(entry))
+            self.node.advance()
+
+    def write(self, count, size):
+        data = bytes(size)
+        for _ in range(count):
+            self.node.propose(data)
+        self.work()
+
+    def writes_until_due(self, count, size, **options):
+        written = 0
+        while not self.log.needs_snapshot(self.node, **options):
+            self.write(count, size)
+            written += count
+        return written
+
+    def begin_to_send_a_snapshot(self):
+        """Add a learner, which answers that it has nothing. Return the index of the snapshot that it is sent."""
+        self.node.propose_conf_change(ConfChange(ConfChangeType.ConfChangeAddLearnerNode, 2))
+        self.work()
+        self.log.make_snapshot(self.node, b"state")
+        probed = self.node.status().progress[2].next - 1
+        self.node.step(Message(MessageType.MsgAppResp, to=1, from_=2, term=2, index=probed, reject=True))
+        self.work()
+        return self.node.status().progress[2].pending_snapshot
+
+
+@pytest.mark.parametrize(
+    ("state_bytes", "count", "size", "options", "due"),
+    [
+        (0, 1000, 10, {}, 10_000),
+        (MIB, 1, MIB, {}, 16),
+        (10 * MIB, 1, MIB, {}, 40),
+        (MIB, 1000, 200, {}, 21_000),
+        (10 * MIB, 1, 10, {"every": 7}, 7),
+        (10 * MIB, 1000, 10, {"every": 10_000}, 10_000),
+        (0, 1, MIB, {"every": 30}, 30),
+    ],
+)
+def test_a_snapshot_is_due_by_size_unless_a_count_is_given(state_bytes, count, size, options, due):
+    leader = Leader(state_bytes)
+    for _ in range(2):
+        assert leader.writes_until_due(count, size, **options) == due
+        leader.log.make_snapshot(leader.node, bytes(state_bytes))
+
+
+@pytest.mark.slow
+def test_the_entries_from_before_a_restart_count(tmp_path):
+    leader = Leader(path=tmp_path / "log")
+    leader.write(10, MIB)
+    leader.log.close()
+    with SqliteStorage(tmp_path / "log") as leader.log:
+        leader.node = RawNode(Config(id=1, storage=leader.log, max_entry_size=2 * MIB))
+        leader.work()
+        leader.node.campaign()
+        leader.work()
+        assert leader.writes_until_due(1, MIB) == 6
+
+
+@pytest.mark.parametrize("is_kept_later", [False, True])
+def test_the_entries_after_a_snapshot_in_flight_stay(is_kept_later):
+    leader = Leader()
+    in_flight = leader.begin_to_send_a_snapshot()
+    for _ in range(2):
+        leader.writes_until_due(1, 10, every=5)
+        if is_kept_later:
+            leader.log.keep_snapshot(leader.node.basic_status().applied, leader.members, b"state")
+        else:
+            leader.log.make_snapshot(leader.node, b"state")
+    assert (leader.log.first_index(), leader.log.snapshot().metadata.index) == (in_flight + 1, in_flight + 10)
+
+
+@pytest.mark.parametrize(("state_bytes", "kept"), [(0, 3), (6500, 6)])
+def test_what_stays_for_a_follower_is_bounded(state_bytes, kept, monkeypatch):
+    monkeypatch.setattr(storage, "SLOW_FOLLOWER_BYTES", 3500)
+    leader = Leader()
+    leader.begin_to_send_a_snapshot()
+    leader.write(10, 1000)
+    leader.log.make_snapshot(leader.node, bytes(state_bytes))
+    assert leader.log.last_index() + 1 - leader.log.first_index() == kept
