@@ -54,6 +54,7 @@ FILES: Final = (
     "together.toml",
     "backups.toml",
     "durable.toml",
+    "io_storage.toml",
 )
 
 
