@@ -268,7 +268,8 @@ class _Database:
         self.connection = connection = _connect(path, "rwc", StateConnection)
         try:
             self._watch.add(path.name)
-            if not holds_data(path):  # later it has no effect
+            # Later it has no effect. The file's size does not tell: SQLite first undoes a creation that was cut short.
+            if connection.number("page_count") == 0:
                 connection.execute("PRAGMA auto_vacuum=INCREMENTAL")
             connection.execute("PRAGMA journal_mode=WAL")
             build_erases = connection.number("secure_delete") == _ERASES
