@@ -29,6 +29,9 @@ if TYPE_CHECKING:
 
 def run(options: argparse.Namespace) -> int:
     """Check what the command line names, and print a line for each law."""
+    if options.examples < 1 or options.states < 0:
+        print("expected --examples of at least 1, and --states of at least 0", file=sys.stderr)
+        return 2
     try:
         from hypothesis import Phase, settings
     except ModuleNotFoundError as error:

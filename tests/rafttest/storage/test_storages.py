@@ -5,6 +5,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
+from crash_subjects import SHORT_SEGMENTS
 from hypothesis import Phase, settings
 from needs import needs_recorder
 from wrong_storages import WRONG_STORAGES, SavedMemory
@@ -15,7 +16,6 @@ from examples.sqlite_storage import SqliteStorage
 from pyraft.host.log.interface import LogStore
 from pyraft.host.log.kinds import find_kind
 from pyraft.host.log.memory import MemoryLog
-from pyraft.host.log.segments import files, store
 from pyraft.host.log.segments.store import SegmentLog, open_segments
 from pyraft.host.log.sqlite import SqliteLog, open_sqlite
 from pyraft.host.log.transaction import CheckedStore
@@ -80,9 +80,8 @@ LOG_STORES = {**ON_DISK, "memory": MemoryLogs()}
 @pytest.fixture(autouse=True)
 def _short_segments(monkeypatch: pytest.MonkeyPatch) -> None:
     """Segments that are full after a few commits, so that some are copied, deleted and used again."""
-    monkeypatch.setattr(store, "LEAST_SEGMENT_BYTES", 800)
-    monkeypatch.setattr(store, "_LEAST_COPIED", 200)
-    monkeypatch.setattr(files, "ZEROED_BYTES", 300)
+    for module, name, value in SHORT_SEGMENTS:
+        monkeypatch.setattr(module, name, value)
 
 
 @pytest.mark.long
@@ -93,10 +92,9 @@ def test_our_log_stores_keep_every_law(open_store: OpenStore) -> None:
 
 @pytest.mark.long
 @needs_recorder
-@pytest.mark.parametrize("name", ON_DISK)
-def test_our_log_stores_survive_power_failures(name: str) -> None:
-    """RocksDB relies on a file system with a journal."""
-    report = check_crashes(ON_DISK[name], states=150, has_journal=name == "rocksdb")
+def test_the_example_log_store_survives_power_failures() -> None:
+    """test_power_failures.py has the logs of the host."""
+    report = check_crashes(OneFileLog, states=150)
     assert report.states >= 150
     assert report.histories > 3
 
@@ -185,6 +183,12 @@ def test_the_command_checks_what_the_core_reads(capsys: pytest.CaptureFixture[st
 def test_the_command_refuses_what_it_cannot_import(target: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["storage", target]) == 2
     assert f"expected module:function, got {target}" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("option", ["--examples=0", "--states=-1"])
+def test_the_command_refuses_a_number_that_checks_nothing(option: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["storage", "examples.one_file_log:OneFileLog", option]) == 2
+    assert "of at least" in capsys.readouterr().err
 
 
 def opens_nothing(directory: Path) -> None:
