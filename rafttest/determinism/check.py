@@ -9,6 +9,7 @@ import reprlib
 import subprocess
 import sys
 import threading
+import warnings
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -29,7 +30,7 @@ class DeterminismError(AssertionError):
 
 
 class NotImportableError(TypeError):
-    """Another process cannot make the state machine."""
+    """Another process cannot make the state machine, or cannot apply a single request to it."""
 
 
 class _Workers:
@@ -91,10 +92,13 @@ def check_replay(
 
     `make_machine` is pickled; `cls` is the user's class in it, whose module the processes import. `describe` puts a
     request into words. `snapshots`: one of the two also goes on from a snapshot after each request. Raises
-    NotImportableError if the class is not at the top of a file.
+    NotImportableError if the class is not at the top of a file, or if every request fails in both processes. States are
+    compared only if the machine has `digest`; otherwise include requests whose replies show the state.
     """
     if WORKER in os.environ:  # the user's module runs its test when it is imported
         return
+    if not requests:
+        warnings.warn("check_replay was given no requests, so it has compared nothing", stacklevel=2)
     file = getattr(sys.modules.get(cls.__module__), "__file__", None)
     try:
         if file is None or not os.path.isfile(file):
@@ -115,6 +119,10 @@ def check_replay(
             cause = f"The state machine depends on a clock, on random numbers or on the order of a set{kept}"
             text = f"the replay differs first at {describe(request.data)}, at index {request.index}: {difference}"
             raise DeterminismError(text if one.error or other.error else f"{text}. {cause}")
+    if first and all(step.error for step in first):
+        raise NotImportableError(
+            f"the log cannot be replayed in another process: every request fails there, the first with {first[0].error}"
+        )
 
 
 def _difference(one: Step, other: Step) -> str:

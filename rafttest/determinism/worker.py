@@ -87,9 +87,10 @@ def _steps(machine: Any, make: Callable[[], Any], job: Job) -> Iterator[Step]:
             if is_due and isinstance(machine, HasDigest):
                 digest = bytes(machine.digest())
         except Exception as error:
+            # The replay goes on: if both processes fail alike, the later requests must still be compared.
             yield Step(error=f"{type(error).__name__}: {error}")
-            return
-        yield Step(reply, digest)
+        else:
+            yield Step(reply, digest)
 
 
 def _load(source: Source) -> None:

@@ -1,0 +1,85 @@
+"""`check_replay` fails state machines that depend on more than their log, and passes nothing without comparing."""
+
+import os
+import random
+import time
+
+import pytest
+
+from pyraft.host import Request
+from rafttest.determinism import DeterminismError, NotImportableError, check_replay
+
+pytestmark = pytest.mark.slow
+
+
+class Machine:
+    """Each request names what it does."""
+
+    def __init__(self):
+        self.state = self.not_captured = 0
+
+    def apply(self, requests):
+        return [repr(getattr(self, request.data.decode())()).encode() for request in requests]
+
+    def fine(self):
+        self.state += 1
+
+    def fails(self):
+        raise ValueError("the same in each process")
+
+    def clock(self):
+        return time.time() // 3600
+
+    def dice(self):
+        return random.random()
+
+    def process(self):
+        return os.getpid()
+
+    def order(self):
+        return set("abcdefgh")
+
+    def silent_dice(self):
+        self.state = random.getrandbits(64)
+
+    def forgotten(self):
+        self.not_captured += 1
+        return self.not_captured
+
+    def digest(self):
+        return b"%d" % self.state
+
+    def capture(self):
+        data = self.digest()
+        return lambda: data
+
+    def install(self, data):
+        self.state = int(data)
+
+
+def replay(*names, **options):
+    requests = [Request(index, 1, name.encode()) for index, name in enumerate(names, 1)]
+    check_replay(Machine, Machine, requests, **options)
+
+
+@pytest.mark.parametrize("before", ["fine", "fails"])
+@pytest.mark.parametrize("name", ["clock", "dice", "process", "order", "silent_dice"])
+def test_a_request_that_differs_is_found_also_after_one_that_fails(before, name):
+    replay("fine", before, "fine")
+    with pytest.raises(DeterminismError, match=f"differs first at b'{name}', at index 3"):
+        replay("fine", before, name)
+
+
+def test_state_that_a_snapshot_lacks_is_found():
+    with pytest.raises(DeterminismError, match="a snapshot does not keep"):
+        replay("forgotten", "forgotten", snapshots=True)
+
+
+def test_a_machine_that_applies_nothing_does_not_pass():
+    with pytest.raises(NotImportableError, match="every request fails there, the first with ValueError"):
+        replay("fails", "fails")
+
+
+def test_no_requests_get_a_warning():
+    with pytest.warns(UserWarning, match="compared nothing"):
+        replay()
