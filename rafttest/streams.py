@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import warnings
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
@@ -33,6 +34,8 @@ async def check_streams(
     names = [name for name in CHECKS if only in (None, name) and (authenticated or name != "wrong_name")]
     if only is not None and only not in CHECKS:
         raise ValueError(f"expected one of {', '.join(CHECKS)}, got {only!r}")
+    if not names:
+        warnings.warn(f"{only} needs authenticated=True, so nothing was checked", stacklevel=2)
     for name in names:
         try:
             async with asyncio.timeout(_PATIENCE_SECONDS):

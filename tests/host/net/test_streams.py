@@ -6,7 +6,7 @@ import itertools
 import subprocess
 import sys
 import tempfile
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 
 import certificates
@@ -85,7 +85,9 @@ def tls(folder):
 @pytest.mark.parametrize("kind", ["tcp", "tls", "unix"])
 def test_the_suite(kind, check, tls, folder):
     make = {"tcp": lambda _: TcpStreams(), "tls": lambda n: TcpStreams(tls[n]), "unix": lambda _: UnixStreams(folder)}
-    asyncio.run(check_streams(make[kind], authenticated=kind == "tls", only=check))
+    checks_nothing = check == "wrong_name" and kind != "tls"
+    with pytest.warns(UserWarning, match="nothing was checked") if checks_nothing else nullcontext():
+        asyncio.run(check_streams(make[kind], authenticated=kind == "tls", only=check))
 
 
 @pytest.mark.long
@@ -178,6 +180,13 @@ class BareServer(UnixStreams):
 def test_the_suite_finds_a_fault(broken, check, text, folder):
     with pytest.raises(AssertionError, match=f"{check}: .*{text}"):
         asyncio.run(check_streams(lambda _: broken(folder), authenticated=True, only=check))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("broken", [LosingBytes, WithoutBackPressure])
+def test_the_suite_finds_a_fault_at_its_default_settings(broken, folder):
+    with pytest.raises(AssertionError, match=r"bytes came|reads nothing"):
+        asyncio.run(check_streams(lambda _: broken(folder)))
 
 
 def test_streams_that_prove_no_name_are_refused_where_tls_is_asked_for(tls, folder):
