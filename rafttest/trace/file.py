@@ -24,6 +24,9 @@ from rafttest.trace.command import Command, CommandError, parse_command
 
 SEPARATOR: Final = "----"
 
+_RECORDING: Final = b"RAFTREC"
+"""The first bytes of a segment of `rafttest.record`, in every version."""
+
 MAX_FILE_SIZE: Final = 64 << 20
 """Bytes of the largest file that is taken for a trace; a wrong path must not fill the memory."""
 
@@ -71,6 +74,9 @@ def read_trace(path: str | os.PathLike[str]) -> Trace:
     shown = os.fspath(path)
     with Path(path).open("rb") as file:
         content = file.read(MAX_FILE_SIZE + 1)
+    if content.startswith(_RECORDING):
+        advice = "play it with `rafttest replay FILE`, or with rafttest.record.Player(read_segment(path)).play()"
+        raise MalformedTraceError(shown, 1, f"this is a recording of a node, not a trace: {advice}")
     if len(content) > MAX_FILE_SIZE:
         raise MalformedTraceError(shown, 1, f"larger than {MAX_FILE_SIZE >> 20} MiB: not a trace")
     try:

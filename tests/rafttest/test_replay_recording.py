@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Callable
@@ -143,6 +144,30 @@ def test_a_planted_difference_is_found_at_its_input(scenario: Path) -> None:
     assert [line for line in difference.expected if "Vote:9" not in line] == [
         line for line in difference.actual if "Vote:1" not in line
     ]
+
+
+@pytest.mark.parametrize("block", [1, 2])
+def test_the_examples_of_the_manual_fail_on_a_difference(
+    block: int, scenario: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    page = (Path(__file__).parents[2] / "docs" / "recording.md").read_text()
+    example = re.findall(r"^```python\n(.*?)^```", page, re.MULTILINE | re.DOTALL)[block]
+    example += "test_the_recording_replays()" if block == 2 else ""
+    monkeypatch.chdir(tmp_path)
+    file = copied(scenario, tmp_path / "recording").rename(tmp_path / "recording" / "node-2-00000008.rec")
+    exec(example, {})
+    segment = read_segment(file)
+    position, _ = last_hard_state(segment)
+    records = list(segment.records)
+    records[position] = with_vote(records[position])
+    write_segment(file, segment.header, records)
+    with pytest.raises(AssertionError, match="Vote:9"):
+        exec(example, {})
+
+
+def test_a_recording_that_is_run_as_a_trace_is_named_as_one(scenario: Path) -> None:
+    with pytest.raises(rafttest.MalformedTraceError, match=r"this is a recording.*rafttest replay.*Player"):
+        rafttest.run_trace(scenario)
 
 
 def test_another_input_makes_a_difference_at_the_next_output_that_shows_it(scenario: Path) -> None:
