@@ -89,6 +89,8 @@ def replay(trace: Trace, environment: Environment | None = None) -> Iterator[Out
 
     Raises MalformedTraceError at a command that cannot be run; for an unknown one, before anything has run.
     """
+    if not trace.directives:
+        raise MalformedTraceError(trace.path, 1, "there is no command in this file")
     if environment is None:
         environment = _fresh_environment(trace)
     known = environment.shapes()
@@ -100,8 +102,6 @@ def replay(trace: Trace, environment: Environment | None = None) -> Iterator[Out
 
 
 def _fresh_environment(trace: Trace) -> Environment:
-    if not trace.directives:
-        raise MalformedTraceError(trace.path, 1, "there is no command in this file")
     first = trace.directives[0]
     for commands, environment in _ENVIRONMENTS:
         if first.command.name in commands:

@@ -93,6 +93,10 @@ func run(args []string, out *bufio.Writer, complaints io.Writer) int {
 		return code
 	}
 	s.summary()
+	if code == exitSame && !s.rewrite && s.commands+s.cut == 0 {
+		fmt.Fprintln(complaints, "there is no command in these paths, so nothing was compared")
+		return exitTrouble
+	}
 	if code == exitSame && !s.rewrite && s.differing+s.cut > 0 {
 		return exitDiffers
 	}

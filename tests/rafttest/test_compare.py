@@ -171,6 +171,13 @@ def test_a_difference_is_shown_with_its_place(tmp_path: Path, capfd: pytest.Capt
 
 @pytest.mark.long
 @pytest.mark.usefixtures("go")
+def test_an_empty_folder_does_not_pass(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    assert compare([str(tmp_path)]) == 2
+    assert "nothing was compared" in capfd.readouterr().err
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("go")
 def test_a_panic_of_the_reference_ends_the_trace(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     path = write(tmp_path, PANICKING)
     assert compare([str(path)]) == 1

@@ -97,3 +97,9 @@ def test_a_failure_of_the_core_is_a_difference_and_the_trace_goes_on(tmp_path: P
     assert second.actual.startswith("last step\nTraceback")
     assert second.actual.endswith("ZeroDivisionError: no way up\n")
     assert third.directive.line == 10
+
+
+def test_a_file_without_commands_does_not_match_in_a_given_environment(tmp_path: Path) -> None:
+    (tmp_path / "empty.txt").write_text("# nothing\n")
+    with pytest.raises(MalformedTraceError, match="there is no command"):
+        run_trace(tmp_path / "empty.txt", InteractionEnv())
