@@ -17,11 +17,13 @@ from raftpb import ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMet
 from rafttest.storage.laws import BrokenLawError, demand
 from rafttest.storage.life import OpenStore, try_function
 from rafttest.storage.model import StoreState, read_log
-from rafttest.storage.moves import entries
+from rafttest.storage.moves import Draw, entries, next_batch
 from rafttest.storage.promises import Promises, compare, show
 from rafttest.storage.recording import describe
-from rafttest.storage.steps import batches, chosen, refused_batches
+from rafttest.storage.steps import Step, batches, chosen, noted_steps, refused_batch, refused_batches
 
+_FIXED_HISTORIES = 2
+_FIXED_BATCHES = 30
 _GROUPS = 1000
 _LARGE = 1 << 20
 
@@ -32,7 +34,28 @@ def check(open_store: OpenStore, options: settings | None) -> None:
         try_function(open_store, LogStore, Path(home, "node"))
     machine = type("LogStoreMachine", (_LogStoreMachine,), {"open_store": staticmethod(open_store)})
     run_state_machine_as_test(machine, settings=chosen(options))
+    for seed in range(_FIXED_HISTORIES):
+        _check_fixed_history(machine(), random.Random(seed).randrange)
     _check_sizes(open_store)
+
+
+def _check_fixed_history(machine: _LogStoreMachine, draw: Draw) -> None:
+    """Play a long history. Hypothesis begins with short ones, so a few of its examples may miss a kind of record."""
+    with noted_steps() as done:
+        try:
+            machine.begin()
+            for number in range(1, _FIXED_BATCHES + 1):
+                step = Step(next_batch(machine.expected, draw))
+                done.append(step)
+                machine.commit_step(step)
+                if number % 10 == 0:
+                    done.append("reopen")
+                    machine.reopen()
+            step = refused_batch(machine.expected, draw)
+            done.append(step)
+            machine.refuse_step(step)
+        finally:
+            machine.teardown()
 
 
 class _LogStoreMachine(RuleBasedStateMachine):
@@ -62,7 +85,11 @@ class _LogStoreMachine(RuleBasedStateMachine):
     @rule(data=st.data())
     def commit(self, data: st.DataObject) -> None:
         """Commit a batch."""
-        batch = data.draw(batches(self.expected), "commit").records
+        self.commit_step(data.draw(batches(self.expected), "commit"))
+
+    def commit_step(self, step: Step) -> None:
+        """Commit these records, and compare the store with the model."""
+        batch = step.records
         self.store.maintain()
         try:
             self.store.commit(batch)
@@ -107,7 +134,10 @@ class _LogStoreMachine(RuleBasedStateMachine):
     @rule(data=st.data())
     def refuse(self, data: st.DataObject) -> None:
         """Commit a batch whose last record breaks an invariant: nothing of it may stay."""
-        step = data.draw(refused_batches(self.expected), "commit")
+        self.refuse_step(data.draw(refused_batches(self.expected), "commit"))
+
+    def refuse_step(self, step: Step) -> None:
+        """Commit these records, which the store must refuse."""
         try:
             self.store.commit(step.records)
         except ValueError:

@@ -16,8 +16,10 @@ from rafttest.storage.laws import demand
 from rafttest.storage.life import try_function
 from rafttest.storage.model import GroupState
 from rafttest.storage.moves import next_write
-from rafttest.storage.steps import Step, chosen, steps
+from rafttest.storage.steps import Step, chosen, noted_steps, steps
 from rafttest.storage.written_storage import WrittenStorage
+
+_FIXED_WRITES = 100
 
 
 def check(make: Callable[[], WrittenStorage], options: settings | None) -> None:
@@ -25,6 +27,19 @@ def check(make: Callable[[], WrittenStorage], options: settings | None) -> None:
     try_function(make, WrittenStorage)
     machine = type("StorageMachine", (_StorageMachine,), {"new": staticmethod(make)})
     run_state_machine_as_test(machine, settings=chosen(options))
+    _check_fixed_history(machine())
+
+
+def _check_fixed_history(machine: _StorageMachine) -> None:
+    """Play a long history. Hypothesis begins with short ones, so a few of its examples may miss a kind of write."""
+    chance = random.Random(0)
+    with noted_steps() as done:
+        machine.begin()
+        for _ in range(_FIXED_WRITES):
+            step = Step([next_write(machine.expected, chance.randrange)])
+            done.append(step)
+            machine.write_step(step)
+            machine.read(chance)
 
 
 class _StorageMachine(RuleBasedStateMachine):
@@ -43,6 +58,11 @@ class _StorageMachine(RuleBasedStateMachine):
     def write(self, data: st.DataObject) -> None:
         """Write what a Ready may say, or a snapshot of the application."""
         step = data.draw(steps(lambda draw: Step([next_write(self.expected, draw)])))
+        self.write_step(step)
+        self.read(random.Random(data.draw(st.integers(0, 99), "read")))
+
+    def write_step(self, step: Step) -> None:
+        """Give the write of `step` to the storage and to the model."""
         write = next(record for record in step.records if isinstance(record, Write))
         snapshot = write.snapshot
         if snapshot is not None and self.expected.term(snapshot.metadata.index) == snapshot.metadata.term:
@@ -52,7 +72,6 @@ class _StorageMachine(RuleBasedStateMachine):
             self.expected = self.expected.with_write(write)
         for got, copy in self.given:
             demand("entries", got == copy, "a list that the core was given has changed under it")
-        self._read(random.Random(data.draw(st.integers(0, 99), "read")))
 
     def _keep(self, write: Write) -> None:
         """Keep a snapshot. How much of the log goes then is the storage's own affair."""
@@ -68,7 +87,7 @@ class _StorageMachine(RuleBasedStateMachine):
         )
         self.expected = self.expected.with_write(Write(1, snapshot=write.snapshot, compact_to=first - 1))
 
-    def _read(self, chance: random.Random) -> None:
+    def read(self, chance: random.Random) -> None:
         """Ask everything that the core may ask."""
         expected, storage = self.expected, self.storage
         bounds = (storage.first_index(), storage.last_index())

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 from hypothesis import Phase, settings
 from hypothesis import strategies as st
@@ -38,14 +39,27 @@ def batches(state: StoreState) -> st.SearchStrategy[Step]:
 
 def refused_batches(state: StoreState) -> st.SearchStrategy[Step]:
     """Return batches whose last record breaks an invariant."""
+    return steps(lambda draw: refused_batch(state, draw))
 
-    def make(draw: Draw) -> Step:
-        batch = next_batch(state, draw)
-        wrong = list(refused_records(state.with_batch(batch)))
-        reason, record = wrong[draw(len(wrong))]
-        return Step([*batch, record], reason)
 
-    return steps(make)
+def refused_batch(state: StoreState, draw: Draw) -> Step:
+    """Return a batch whose last record breaks an invariant."""
+    batch = next_batch(state, draw)
+    wrong = list(refused_records(state.with_batch(batch)))
+    reason, record = wrong[draw(len(wrong))]
+    return Step([*batch, record], reason)
+
+
+@contextmanager
+def noted_steps() -> Iterator[list[object]]:
+    """Yield a list for the steps of a fixed history. An error gets them as notes, as it gets those of Hypothesis."""
+    done: list[object] = []
+    try:
+        yield done
+    except Exception as error:
+        for step in done:
+            error.add_note(str(step))
+        raise
 
 
 def chosen(options: settings | None) -> settings:

@@ -39,6 +39,8 @@ FEW = settings(
     max_examples=8, stateful_step_count=25, phases=[Phase.generate], derandomize=True, database=None, deadline=None
 )
 """Enough for all that is wrong here, and not shrunk: that takes longer than finding it."""
+LEAST = settings(FEW, max_examples=1, stateful_step_count=1)
+"""Hypothesis does next to nothing, and a plain mistake must still be found."""
 
 
 def open_sqlite_log(directory: Path) -> SqliteLog:
@@ -99,11 +101,11 @@ def test_the_example_log_store_survives_power_failures() -> None:
     assert report.histories > 3
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("store", "law"), WRONG_IN_ORDER.items(), ids=lambda one: getattr(one, "__name__", ""))
 def test_a_wrong_log_store_is_refused_by_the_law_that_it_breaks(store: type[OneFileLog], law: str) -> None:
     with pytest.raises(BrokenLawError) as caught:
-        check_log_store(store, FEW)
+        check_log_store(store, LEAST)
     assert caught.value.law == law
 
 
@@ -129,12 +131,33 @@ def test_our_storages_give_the_core_what_was_written(make: Callable[[], WrittenS
             storage.close()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("make", "law"), WRONG_STORAGES.items(), ids=lambda one: getattr(one, "__name__", ""))
 def test_a_wrong_storage_is_refused_by_the_law_that_it_breaks(make: type[SavedMemory], law: str) -> None:
     with pytest.raises(BrokenLawError) as caught:
-        check_storage(make, settings(FEW, max_examples=40))
+        check_storage(make, LEAST)
     assert caught.value.law == law
+
+
+@pytest.mark.long
+@pytest.mark.extended
+def test_hypothesis_finds_all_that_is_wrong_at_its_default_settings() -> None:
+    options = settings(max_examples=100, phases=[Phase.generate], derandomize=False, database=None, deadline=None)
+    for check, subjects in ((check_storage, WRONG_STORAGES), (check_log_store, WRONG_IN_ORDER)):
+        for subject in subjects:
+            with pytest.raises(BrokenLawError) as caught:
+                check(subject, options)
+            assert "state.begin()" in "".join(caught.value.__notes__), "only a fixed history has found it"
+
+
+@pytest.mark.long
+@pytest.mark.extended
+@needs_recorder
+@pytest.mark.parametrize("seed", range(1, 5))
+def test_each_loss_of_data_is_found_with_other_seeds(seed: int) -> None:
+    for store in WRONG_IN_CRASHES:
+        with pytest.raises(CrashError):
+            check_crashes(store, seed=seed)
 
 
 # -- the command line
