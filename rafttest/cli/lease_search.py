@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import sys
 import time
 from collections.abc import Iterator, Mapping
 from concurrent.futures import Future, ProcessPoolExecutor, as_completed
@@ -103,6 +104,10 @@ def tasks(options: argparse.Namespace) -> Iterator[Task]:
 def run(options: argparse.Namespace) -> int:
     """Carry the searches out, and print the result of each as it ends."""
     todo = list(tasks(options))
+    if not todo or options.states < 1 or options.depth < 1:
+        why = "--states and --depth must be at least 1" if todo else "this variant cannot spend this budget"
+        print(f"nothing would be searched: {why}", file=sys.stderr)
+        return 2
     began, states, failed = time.monotonic(), 0, 0
     with ProcessPoolExecutor(options.jobs) as pool:
         waiting: dict[Future[tuple[Found, float]], Task] = {pool.submit(carry_out, task): task for task in todo}

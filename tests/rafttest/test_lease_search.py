@@ -236,6 +236,14 @@ def test_the_command_tells_what_it_searched(capsys: pytest.CaptureFixture[str]) 
     assert "0 found a broken lease" in capsys.readouterr().out
 
 
+@pytest.mark.parametrize(
+    "arguments", [["--states", "0"], ["--depth", "0"], ["--variant", "defaults", "--budget", "a forgotten leader"]]
+)
+def test_a_search_of_nothing_does_not_pass(arguments: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["lease-search", *arguments]) == 2
+    assert "nothing would be searched" in capsys.readouterr().err
+
+
 @pytest.mark.long
 def test_the_command_shows_the_schedule_and_fails(capsys: pytest.CaptureFixture[str]) -> None:
     arguments = ["--states", "60000", "--election-tick", "3", "--variant", "defaults", "--start", "quiet"]
