@@ -68,7 +68,8 @@ def start_node(config: Config, peers: Sequence[Peer]) -> Node:
 
 
 def restart_node(config: Config) -> Node:
-    """Go on from what the Storage holds; the members are in its snapshot and its log (etcd RestartNode).
+    """Go on from what the Storage holds; the members are in its snapshot and its log (etcd RestartNode). The
+    node does not hand out that snapshot: restore it first, unless a durable state machine has applied its index.
 
     Raises MisuseError if the Storage is empty, and whatever `RawNode` raises.
     """

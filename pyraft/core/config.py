@@ -91,11 +91,13 @@ class Config:
     applied: int = 0
     """On restart: the index up to which the application has applied entries durably, in the same write as its own data.
     `conf_state` is the configuration at that index; it may be left out if no membership change lies between the
-    snapshot and `applied`. 0: the application starts from its snapshot and sees everything after it again."""
+    snapshot and `applied`. 0: the application starts from its snapshot and sees everything after it again. So a
+    durable state machine that is behind the Storage's snapshot must restore it first, even if it is still empty."""
 
     conf_state: ConfState | None = None
-    """On restart with `applied`: the configuration at that index, which the last `apply_conf_change` up to it returned;
-    the application keeps it with its data. None: the snapshot's, from `Storage.initial_state`."""
+    """On restart with `applied`: the configuration at that index, which the last `apply_conf_change` up to it returned,
+    or a snapshot that was restored since; the application keeps it with its data. None: the snapshot's, from
+    `Storage.initial_state`."""
 
     async_storage_writes: bool = False
     """Writes and applies go through MsgStorageAppend and MsgStorageApply; `advance` is then not to be called."""

@@ -41,7 +41,8 @@ class ReadyLoop:
 
     def add(self, node: RawNode | NodeProxy, log: WritableStorage | None, duties: Duties) -> DrivenNode:
         """Handle the Readys of `node` from now on. Do not call its methods `ready`, `advance` and `apply_conf_change`
-        any more.
+        any more. `Duties.restore` gets only snapshots that arrive later: restore the Storage's own before you create
+        the node, unless a durable state machine has applied its index.
 
         `log`: the node's Storage, if it is a MemoryStorage or another WritableStorage. The loop writes to it after
         `Duties.persist` has made the data durable. None: `persist` writes to the node's Storage itself. Raises

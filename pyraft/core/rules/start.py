@@ -50,6 +50,8 @@ def new_raft(config: Config) -> Raft:
         r.stored.commit = r.log.committed
     if config.conf_state is None:
         _check_no_change_is_skipped(r, covered)
+    elif config.applied == 0 and covered != 0:
+        _check_snapshot_was_restored(r, config.conf_state, conf_state, covered)
     transitions.become_follower(r, r.term, NONE_ID)
     return r
 
@@ -184,6 +186,44 @@ def _restore_applied(r: Raft, applied: u64, covered: u64) -> None:
             ),
         )
     log.applied_to(applied)
+
+
+def _check_snapshot_was_restored(r: Raft, given: ConfState, stored: ConfState, covered: u64) -> None:
+    """`applied=0` says that the application has restored the snapshot. One that gives other members than the
+    snapshot's may mean that it has applied nothing: it died between storing its first snapshot and restoring it.
+
+    The start is refused if these members cannot be right. Others may be later ones, or those of a recovery tool.
+    """
+    given_ids = _ids_of(given)
+    stored_ids = _ids_of(stored)
+    if not stored_ids or given_ids == stored_ids:
+        return
+    text = (
+        f"0 means that the application has restored the snapshot at {covered}, but conf_state has the members "
+        f"{given_ids} and the snapshot {stored_ids}; restore the snapshot first, and give its index and its conf_state"
+    )
+    omits_this_node = r.id in stored_ids and r.id not in given_ids
+    if not given_ids or (omits_this_node and not _has_change_after(r, covered)):
+        raise ConfigError("applied", text)
+    r.logger.warning("%x: Config.applied: %s", r.id, text)
+
+
+def _ids_of(conf_state: ConfState) -> list[int]:
+    return sorted({*conf_state.voters, *conf_state.learners, *conf_state.voters_outgoing})
+
+
+def _has_change_after(r: Raft, covered: u64) -> bool:
+    log = r.log
+    index: u64 = covered + 1
+    while index <= log.last_index():
+        entries = log.slice(index, log.last_index() + 1, log.max_applying_size)
+        if not entries:
+            break
+        for entry in entries:
+            if entry.type is not ENTRY_NORMAL:
+                return True
+        index += len(entries)
+    return False
 
 
 def _check_no_change_is_skipped(r: Raft, covered: u64) -> None:
