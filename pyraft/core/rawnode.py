@@ -42,6 +42,7 @@ from pyraft.core.types import (
     MAX_CONTEXT_BYTES,
     MAX_INTEGER,
     NO_LIMIT,
+    NONE_ID,
     CampaignRefusal,
     SnapshotStatus,
     TransferRefusal,
@@ -288,6 +289,13 @@ class RawNode:
         if self._guard.is_closed:
             self._guard.open()
         self._propose(entry)
+        if change is not None and _names_no_node(change):
+            with self._guard:
+                self._raft.logger.warning(
+                    "%x: a proposed membership change has node_id 0, which changes nothing; name the node with "
+                    "node_id=, since ConfChange.id only labels the change",
+                    self._raft.id,
+                )
 
     def _propose(self, entry: Entry) -> None:
         if len(entry.data) > self._max_entry_size:
@@ -301,7 +309,7 @@ class RawNode:
             raise
         self._guard.is_closed = False
         if dropped is not None:
-            raise ProposalDroppedError(dropped)
+            raise _explained(ProposalDroppedError(dropped), r)
 
     def apply_conf_change(self, change: AnyConfChange | None) -> ConfState:
         """Apply a committed membership change, when the application applies its entry; return the new configuration.
@@ -352,7 +360,7 @@ class RawNode:
             raise
         self._guard.is_closed = False
         if dropped is not None:
-            raise ReadDroppedError(dropped)
+            raise _explained(ReadDroppedError(dropped), r)
 
     def campaign(self) -> CampaignRefusal | None:
         """Start an election now; return None, or the reason why it was not started."""
@@ -475,3 +483,17 @@ class RawNode:
         if config.id != state.id:
             raise MisuseError(f"the state is node {state.id}'s, the Config node {config.id}'s")
         return cls(config, state)
+
+
+def _names_no_node(change: AnyConfChange) -> bool:
+    return any(one.node_id == 0 for one in change.as_v2().changes)
+
+
+def _explained(error: Exception, r: Raft) -> Exception:
+    """Return the error of a dropped request, with better advice if waiting for a leader may be in vain."""
+    if r.leader == NONE_ID and not r.tracker.peers and r.log.last_index() == 0:
+        error.args = (
+            f"{error}. But this node knows no members: call bootstrap() on the founders of a new cluster, or add the "
+            "node to a running one",
+        )
+    return error
