@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 from pyraft.host.base.arguments import check_by_id, check_is_number, check_type, convert_to_declared_types
 from pyraft.host.identity import MAX_ADDRESS_BYTES, MAX_ID, normalize_address
 from pyraft.host.log.directory import DATA
+from pyraft.host.net.fit import misfit
 from pyraft.host.net.limits import Limits
 from pyraft.host.net.nodes import MAX_NAME_BYTES
 from pyraft.host.net.secret import tls_of_node
@@ -275,10 +276,9 @@ class GroupOptions:
         """Raise ValueError if an entry may be longer than a message: it would stay in the leader's log, and all that
         follows with it.
         """
-        most = limits.request_bytes
         for name in ("max_request_bytes", "batch_bytes"):
-            if getattr(self, name) > most:
-                raise ValueError(f"{name} is {getattr(self, name)}; expected at most {most}, or larger message_bytes")
+            if problem := misfit(name, getattr(self, name), limits.request_bytes, "message_bytes"):
+                raise ValueError(problem)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -17,13 +17,16 @@ from pyraft.host.base.workers import outlive
 from pyraft.host.net.frames import FrameError, Kind, encode_frame, split_frame
 from pyraft.host.net.limits import Limits
 from pyraft.host.net.streams import as_os_error, peer_names
-from pyraft.host.net.tcp import abort, cancel_later
+from pyraft.host.net.tcp import abort, cancel_later, unsent_below_tls
 
 WRITE_BUFFER_BYTES: Final = 256 * 1024
 """With more than this unsent, writing pauses."""
 
 _UNSENT_OPTION: Final[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 0)
 """Keeps the system from taking megabytes more, which nothing could overtake any more."""
+
+_BACKLOG_BYTES: Final = 4096
+"""Less unsent data is no backlog: a ping that leaves must not count as its own answer."""
 
 _GOODBYE_SECONDS: float = 1.0  # not Final, so that a test can change it in the compiled build too
 
@@ -62,8 +65,12 @@ class Connection(asyncio.Protocol):
         """The time when something came last."""
         self.receiving_since = self.heard
         """The time since which `is_receiving` has held, if it does."""
-        self._arrives = 0.0
-        """The time by which the last long message has arrived, also over a slow link: answers come after it."""
+        self._progressed = 0.0
+        """The time when the peer was last seen to take data that had to wait for it."""
+        self._all_written = 0
+        self._had_backlog = False
+        self._sent_before = 0
+        """Whether data waited when `keep_alive` looked last, and how much had left by then."""
         self._is_tls = False
         self._written = self._written_before = 0
         """Bytes since writing was resumed, and those between that and the time before."""
@@ -199,11 +206,18 @@ class Connection(asyncio.Protocol):
         """Send `data`, whole frames. Lost if the connection has ended, or `finish` was called."""
         if self._transport is not None and not self._is_finished and not self._transport.is_closing():
             self._written += len(data)
-            if len(data) > WRITE_BUFFER_BYTES:
-                seconds = len(data) / self._limits.least_snapshot_bytes_per_second
-                self._arrives = max(self._loop.time(), self._arrives) + seconds
+            self._all_written += len(data)
             self._longest_write = max(self._longest_write, len(data))
             self._transport.write(data)
+
+    def limit_unsent(self, size: int) -> None:
+        """Pause writing with more than `size` bytes unsent, here and again in the system: nothing overtakes those."""
+        if self._transport is None or self._transport.is_closing():
+            return
+        self._transport.set_write_buffer_limits(high=size)
+        if _UNSENT_OPTION and (end := self._transport.get_extra_info("socket")) is not None:
+            with suppress(OSError):  # the peer may have hung up
+                end.setsockopt(socket.IPPROTO_TCP, _UNSENT_OPTION, size)
 
     async def drain(self) -> None:
         """Wait until there is space for more. Raises OSError or FrameError if the connection has ended."""
@@ -228,15 +242,30 @@ class Connection(asyncio.Protocol):
         if self._is_held:  # its pings are not read, and it waits for an answer to them
             self.heard = self._loop.time()
             self.write(encode_frame(Kind.PONG))
-        elif not asks and self.is_receiving and self._loop.time() - self.heard < period / 2:  # they wait behind data
-            self.write(encode_frame(Kind.PONG))
-        silent = self._loop.time() - max(self.heard, self._arrives)
+        elif self.is_receiving and self._loop.time() - self.heard < period / 2:
+            # The peer's pings and answers wait behind its data, so it needs a sign of life that it has not asked for.
+            self.write(encode_frame(Kind.PING if asks else Kind.PONG))
+        self._note_progress()
+        silent = self._loop.time() - max(self.heard, self._progressed)
         if silent > (1.5 if asks else 3.0) * period:
             self.end(TimeoutError(f"no sign of life for {silent:.1f} s"))
             return
         if asks and silent >= period / 2:  # so the answer has a whole period
             self.write(encode_frame(Kind.PING))
         self._watch = self._loop.call_later(period / 2, self.keep_alive, asks)
+
+    def _note_progress(self) -> None:
+        """Count it as a sign of life if waiting data has left. Nodes of release 0.2, and clients up to 0.4, give no
+        other while a long frame reaches them over a slow link.
+        """
+        backlog = self._unsent()
+        if self._is_tls and self._transport is not None:
+            backlog += unsent_below_tls(self._transport)
+        sent = self._all_written - backlog
+        if self._had_backlog and sent > self._sent_before:
+            self._progressed = self._loop.time()
+        self._had_backlog = backlog >= _BACKLOG_BYTES
+        self._sent_before = sent
 
     @property
     def has_ended(self) -> bool:

@@ -228,6 +228,14 @@ def cancel_later(task: asyncio.Future[object], turns: int = _TURNS_TO_OPEN) -> N
         task.cancel()
 
 
+def unsent_below_tls(transport: asyncio.Transport) -> int:
+    """Return the encrypted bytes that wait for the socket, which a TLS transport leaves out of its own count; 0 on a
+    loop that does not show them.
+    """
+    below = getattr(getattr(transport, "_ssl_protocol", None), "_transport", None)
+    return below.get_write_buffer_size() if isinstance(below, asyncio.Transport) else 0
+
+
 def abort(transport: asyncio.WriteTransport) -> None:
     """Hang up at once. A TLS transport of asyncio that was closed twice has let go of its connection, which ends by
     itself; early releases of Python 3.11 raise AttributeError if it is aborted then.

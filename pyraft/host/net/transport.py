@@ -22,7 +22,8 @@ from pyraft.host.identity import normalize_address
 from pyraft.host.net.asking import NoSnapshotError, ask_for_snapshot
 from pyraft.host.net.collaborators import Collaborators
 from pyraft.host.net.connection import Connection
-from pyraft.host.net.frames import encode_nodes, encode_note, pack_message
+from pyraft.host.net.fit import split_append
+from pyraft.host.net.frames import CONTROL_BYTES, MESSAGE_OVERHEAD, encode_nodes, encode_note, pack_message
 from pyraft.host.net.handshake import Dialer
 from pyraft.host.net.incoming import Incoming, Offered, Receiver
 from pyraft.host.net.introduction import ask_all, find_refusals, introduce
@@ -132,6 +133,8 @@ class Transport:
     ) -> None:
         self._nodes = nodes
         self._limits = limits
+        self._append_bytes = min(limits.message_bytes, CONTROL_BYTES - MESSAGE_OVERHEAD)
+        """A longer append is split. Every peer takes so much, whatever its own limits are."""
         self._tls = tls
         self._streams = streams
         self._verdict = verdict
@@ -334,6 +337,10 @@ class Transport:
         except EncodeError as error:
             self._log.warn(message.to, f"a {message.type} cannot be sent: {error}")
             link.messages.drop(group)
+            return
+        if len(data) > self._append_bytes and (halves := split_append(message)):
+            for half in halves:
+                self.send(group, founding, half, patience)
             return
         if len(data) > self._limits.message_bytes:
             most = self._limits.message_bytes

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
+from itertools import pairwise
 from unittest.mock import Mock
 
 import pytest
@@ -28,7 +29,7 @@ from pyraft.host.net import connection
 from pyraft.host.net.connection import Connection
 from pyraft.host.net.frames import Kind, Lane, encode_frame
 from pyraft.host.net.limits import Limits
-from raftpb import Message
+from raftpb import Entry, Message, MessageType
 
 
 def test_long_messages_of_one_turn_go_into_several_frames() -> None:
@@ -170,23 +171,80 @@ def _log_everything(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "pyraft.host")
 
 
-def test_a_long_message_has_time_to_arrive_over_a_slow_link() -> None:
+def watched(unsent=lambda: 0, is_tls=False):
+    """Return a connection and its transport, which swallows what is written but for `unsent()` bytes."""
+    extra = {"sslcontext": object()} if is_tls else {}
+    transport = Mock(get_write_buffer_size=unsent, is_closing=lambda: False, get_extra_info=extra.get)
+    if is_tls:
+        transport._ssl_protocol._transport = Mock(asyncio.Transport, get_write_buffer_size=unsent)
+        transport.get_write_buffer_size = lambda: 0
+    connection = Connection(Limits(), 100, {})
+    connection.connection_made(transport)
+    return connection, transport
+
+
+@pytest.mark.parametrize("is_tls", [False, True])
+@pytest.mark.parametrize("asks", [False, True])
+def test_a_long_message_has_time_to_arrive_over_a_slow_link(asks, is_tls) -> None:
     """The answer to a ping comes after it. A follower never got it: the connection was cut each time."""
 
     async def scenario() -> None:
-        limits = Limits()
-        transport = Mock(get_write_buffer_size=lambda: 0, is_closing=lambda: False, get_extra_info=lambda _: None)
-        connection = Connection(limits, 100, {})
-        connection.connection_made(transport)
-        seconds = 60.0
-        connection.write(bytes(int(seconds * limits.least_snapshot_bytes_per_second)))
-        connection.keep_alive(asks=True)
-        await asyncio.sleep(seconds)
+        now = asyncio.get_running_loop().time
+        connection, _ = watched(lambda: max(0, int(60 - now())) * 10_000, is_tls)
+        connection.write(bytes(600_000))
+        connection.keep_alive(asks)
+        await asyncio.sleep(65)
         assert not connection.has_ended
-        await asyncio.sleep(2 * limits.ping_seconds)
+        await asyncio.sleep(25)
         assert connection.has_ended
 
     run_in_virtual_time(scenario())
+
+
+@pytest.mark.parametrize("is_stuck", [False, True])
+@pytest.mark.parametrize(("asks", "seconds"), [(True, 17), (False, 29)])
+def test_a_dead_connection_ends_in_a_fixed_time_whatever_is_written(asks, seconds, is_stuck):
+    async def scenario():
+        connection, transport = watched(lambda: is_stuck * sum(len(c.args[0]) for c in transport.write.call_args_list))
+        connection.keep_alive(asks)
+        data = bytes(2**20)
+        for _ in range(seconds):
+            connection.write(data)
+            await asyncio.sleep(1)
+        assert connection.has_ended
+
+    run_in_virtual_time(scenario())
+
+
+@pytest.mark.parametrize(("asks", "sign"), [(True, Kind.PING), (False, Kind.PONG)])
+def test_the_sender_of_a_slow_frame_gets_signs_of_life(asks, sign):
+    async def scenario():
+        connection, transport = watched()
+        connection.keep_alive(asks)
+        for byte in encode_frame(Kind.MESSAGES, bytes(50))[:13]:
+            connection.data_received(bytes([byte]))
+            await asyncio.sleep(1)
+        assert [call.args[0] for call in transport.write.call_args_list] == [encode_frame(sign)] * 3
+
+    run_in_virtual_time(scenario())
+
+
+@pytest.mark.parametrize("small", ["sender", "receiver"])
+def test_an_append_of_more_than_a_node_takes_is_split(small):
+    async def test():
+        limits = Limits(message_bytes=200_000)
+        one = Host(1, limits=limits if small == "sender" else Limits())
+        two = Host(2, limits=limits if small == "receiver" else Limits())
+        entries = [Entry(term=1 + index // 4, index=index, data=bytes(100_000)) for index in range(1, 12)]
+        async with running(one, two):
+            one.meet(2, two.address)
+            await until(lambda: one.connected(2))
+            one.send(0, Message(MessageType.MsgApp, 2, 1, 3, entries=entries))
+            await until(lambda: [entry for _, m in two.received for entry in m.entries] == entries)
+        for (_, before), (_, m) in pairwise(two.received):
+            assert (m.log_term, m.index) == (before.entries[-1].term, before.entries[-1].index)
+
+    run(test())
 
 
 def test_finishing_after_a_reset_that_the_loop_has_not_seen() -> None:
