@@ -3,7 +3,7 @@
     HELLO, WELCOME    magic | sender u64 | receiver u64 | longest message u64 | largest snapshot u64 | group, UTF-8
     REFUSED           the reason, UTF-8
     MESSAGES          one encoded message
-    PIECE, ARRIVED    a part of an encoded MsgSnap, and its last part
+    PIECE, ARRIVED    a part of a long encoded message, and its last part; MESSAGES may come between them
     PING, PONG        empty
 
 The receiver 0 stands for any. After HELLO and WELCOME both sides send messages.
@@ -23,6 +23,11 @@ from pyraft.host.net.tls import TlsFiles
 _MAGIC: Final = b"pyraft.io 1\n"
 _HEAD: Final = Struct(f"!{len(_MAGIC)}sQQQQ")
 
+SPARE_BYTES: Final = 256 * 1024
+"""Every node takes a frame of this size, and a message in pieces that is so much longer than its largest snapshot."""
+_AROUND_AN_ENTRY: Final = 128
+"""The most bytes of an append of one entry besides that entry's data."""
+
 
 class Hello(NamedTuple):
     """What a node says about itself: who it is, and how much it takes."""
@@ -31,6 +36,21 @@ class Hello(NamedTuple):
     group: str
     message_bytes: int
     snapshot_bytes: int
+
+    @property
+    def frame_bytes(self) -> int:
+        """The longest message that it takes in one frame."""
+        return max(self.message_bytes, SPARE_BYTES)
+
+    @property
+    def pieces_bytes(self) -> int:
+        """The longest message that it takes in pieces."""
+        return self.snapshot_bytes + SPARE_BYTES
+
+    @property
+    def entry_bytes(self) -> int:
+        """The most data of an entry that can reach it."""
+        return max(self.frame_bytes, self.pieces_bytes) - _AROUND_AN_ENTRY
 
     def frame(self, kind: Kind, to: int) -> bytes:
         """Return it as a HELLO or a WELCOME for node `to`."""

@@ -17,7 +17,8 @@ from pyraft.host.net.quiet_log import QuietLog
 from pyraft.host.net.tcp import TcpStreams
 from pyraft.host.net.tls import TlsFiles, explain
 from pyraft.io.hello import Hello, read_hello
-from pyraft.io.link import PIECE_BYTES, Link
+from pyraft.io.link import Link
+from pyraft.io.pieces import PIECE_BYTES, Assembly
 from raftpb import DecodeError, Message, MessageType, decode_message
 
 logger = logging.getLogger("pyraft.io")
@@ -28,7 +29,8 @@ _MOST: Final = 2**62
 
 
 class Network:
-    """`deliver` gets each message that arrives; `report` is as in Link. `addresses` belongs to the caller.
+    """`deliver` gets each message that arrives; `report` is as in Link. `addresses` belongs to the caller. `meet`
+    gets the hello of each peer that connects, before its messages.
 
     Without `checks_ids`, `id` need not be that of a node, and any peer may send in any name.
     """
@@ -43,16 +45,18 @@ class Network:
         limits: Limits,
         deliver: Callable[[Message], Awaitable[None]],
         report: Callable[[Message, bool], None],
+        meet: Callable[[Hello], None] = lambda _: None,
         checks_ids: bool = True,
     ) -> None:
         self.log = QuietLog(logger)
-        self._me = Hello(id, group, min(limits.message_bytes, _MOST), min(limits.snapshot_bytes, _MOST))
+        self.me = Hello(id, group, min(limits.message_bytes, _MOST), min(limits.snapshot_bytes, _MOST))
         self._addresses = addresses
         self._tls = tls
         self._checks_ids = checks_ids
         self._limits = limits
         self._deliver = deliver
         self._report = report
+        self._meet = meet
         self._streams = TcpStreams(tls, limits, log=self.log)
         self._connections: dict[Connection, None] = {}
         self._accepted: dict[int, Connection] = {}
@@ -73,12 +77,14 @@ class Network:
         return address
 
     async def close(self) -> None:
-        """Stop listening, and hang up on everybody."""
+        """Stop listening, and hang up on everybody. What still waits is reported as lost."""
         await self._acceptor.close()
         while self._tasks:
             for task in self._tasks:
                 task.cancel()
             await asyncio.wait(self._tasks)
+        for link in list(self._links.values()):
+            link.drop_all()
         for connection in list(self._connections):
             connection.end(ConnectionResetError("hung up"))
             await connection.wait_ended()
@@ -129,8 +135,8 @@ class Network:
         try:
             async with asyncio.timeout(2 * self._limits.handshake_seconds):
                 await connection.open(self._streams.connect(address, lambda: connection))
-                connection.write(self._me.frame(Kind.HELLO, link.id if self._checks_ids else 0))
-                peer = await read_hello(connection, Kind.WELCOME, self._me, self._tls)
+                connection.write(self.me.frame(Kind.HELLO, link.id if self._checks_ids else 0))
+                peer = await read_hello(connection, Kind.WELCOME, self.me, self._tls)
             if self._checks_ids and peer.id != link.id:
                 raise FrameError(f"node {peer.id} answers at {address}; check the addresses")
         except BaseException as error:
@@ -138,14 +144,14 @@ class Network:
             if isinstance(error, OSError):
                 raise ConnectionError(f"{address}: {describe(explain(error, self._tls is not None))}") from error
             raise
-        link.attach(connection, peer)
+        self._attach(link, connection, peer)
         self._spawn(self._receive(connection, link))
 
     async def _serve(self, connection: Connection, place: str) -> None:
         """Shake hands with whoever has connected, and take its messages."""
         try:
             async with asyncio.timeout(self._limits.handshake_seconds):
-                peer = await read_hello(connection, Kind.HELLO, self._me, self._tls)
+                peer = await read_hello(connection, Kind.HELLO, self.me, self._tls)
             if peer.id not in self._accepted and len(self._accepted) >= self._limits.connections:
                 raise FrameError(f"{len(self._accepted)} connections are open already; raise Limits.connections")
         except (OSError, FrameError) as error:
@@ -157,34 +163,39 @@ class Network:
         if older := self._accepted.get(peer.id):
             older.end(ConnectionResetError("a newer connection has taken its place"))
         self._accepted[peer.id] = connection
-        connection.write(self._me.frame(Kind.WELCOME, peer.id))
+        connection.write(self.me.frame(Kind.WELCOME, peer.id))
         link = self._link(peer.id)
-        link.attach(connection, peer)
+        self._attach(link, connection, peer)
         try:
             await self._receive(connection, link)
         finally:
             if self._accepted.get(peer.id) is connection:
                 del self._accepted[peer.id]
 
+    def _attach(self, link: Link, connection: Connection, peer: Hello) -> None:
+        connection.limit_unsent(PIECE_BYTES)
+        link.attach(connection, peer)
+        self._meet(peer)
+
     async def _receive(self, connection: Connection, link: Link) -> None:
         """Deliver the messages of a connection until it ends."""
-        connection.allow(1 + max(self._me.message_bytes, PIECE_BYTES))
+        connection.allow(1 + self.me.frame_bytes)
         connection.keep_alive(asks=True)
-        pieces = bytearray()
+        assembly = Assembly()
         try:
             while True:
                 kind, body = await connection.read()
                 if kind == Kind.PING and connection.is_writable:
                     connection.write(encode_frame(Kind.PONG))
                 elif kind == Kind.MESSAGES:
-                    await self._take(body, link.id)
+                    await self._take(decode_message(body), link.id)
                 elif kind in (Kind.PIECE, Kind.ARRIVED):
-                    pieces += body
-                    if len(pieces) > self._me.snapshot_bytes + PIECE_BYTES:
-                        raise FrameError(f"expected a snapshot of at most {self._me.snapshot_bytes} bytes, got more")
+                    assembly.add(body)
+                    if assembly.size > self.me.pieces_bytes:
+                        raise FrameError(f"expected a snapshot of at most {self.me.snapshot_bytes} bytes, got more")
                     if kind == Kind.ARRIVED:
-                        body, pieces = bytes(pieces), bytearray()
-                        await self._take(body, link.id)
+                        await self._take(assembly.message(), link.id)
+                        assembly = Assembly()
         except (FrameError, DecodeError) as error:
             self.log.warn(link.id, f"hung up on node {link.id}: {error}")
         except OSError:
@@ -194,8 +205,7 @@ class Network:
             link.detach(connection)
             self._forget_if_idle(link)
 
-    async def _take(self, data: bytes, sender: int) -> None:
-        m = decode_message(data)
+    async def _take(self, m: Message, sender: int) -> None:
         if self._checks_ids and m.from_ != sender and m.type not in _FORWARDED:
             raise FrameError(f"it has sent a {m.type.name} in the name of node {m.from_}")
         await self._deliver(m)

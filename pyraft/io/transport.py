@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Final, Self
 
 from pyraft import (
+    NO_LIMIT,
     DrivenNode,
     ForwardedProposalDroppedError,
     MisuseError,
@@ -22,10 +23,12 @@ from pyraft.aio import Node, NodeStoppedError
 from pyraft.host.base import forks
 from pyraft.host.base.arguments import check_by_id, check_id, check_is_number, check_type
 from pyraft.host.identity import MAX_ID
+from pyraft.host.net.fit import misfit
 from pyraft.host.net.limits import Limits
 from pyraft.host.net.resolver import split_address
 from pyraft.host.net.secret import tls_of_node
 from pyraft.host.net.tls import TlsFiles, check_tls
+from pyraft.io.hello import Hello
 from pyraft.io.network import Network
 from pyraft.io.nodes import AnyNode, has_failed, raw_of, storage_of, uses_leases
 from pyraft.io.storage import SqliteStorage
@@ -41,6 +44,10 @@ _LOCAL: Final = (
 )
 
 
+class _NoAsyncioError(MisuseError, RuntimeError):
+    """Also a RuntimeError, which is what asyncio raises without a loop."""
+
+
 class Transport:
     """Carries the messages of `node` over TCP. It steps the node with those that arrive, and reports unreachable peers
     and the outcome of snapshots to it. Use it with `async with`, in the event loop that calls the node.
@@ -49,7 +56,8 @@ class Transport:
     is this node's own entry in `peers` unless it is given. A node without an entry is answered over the connection that
     it has opened. `tls` is `TlsFiles` or a `Secret` of `pyraft.host`; with it, a peer must prove its id. `limits` is a
     `pyraft.host.Limits`; the default takes snapshots of up to 1 GiB, because they are held in memory. Limits on the
-    rate and the number of snapshots do not apply here.
+    rate and the number of snapshots do not apply here. An entry may be as large as a snapshot; while the transport
+    runs, the node refuses a proposal that is too large for a peer.
 
     Problems with peers are logged to `pyraft.io`. Raises TypeError and ValueError for wrong arguments, and OSError if
     the files of `tls` cannot be used.
@@ -85,7 +93,11 @@ class Transport:
             limits=limits,
             deliver=self._step,
             report=self._report,
+            meet=self._meet,
         )
+        self._max_entry_size = self._raw._max_entry_size
+        self._hellos: dict[int, Hello] = {}
+        """The last of each peer. It is kept while the peer is away, which will return with the same limits."""
         for id, address in peers.items():
             self.add_peer(id, address)
         listen = peers.get(self._id) if listen is None else listen
@@ -99,10 +111,12 @@ class Transport:
         forks.own(self)
 
     async def start(self) -> None:
-        """Listen. Raises OSError if the address cannot be used, and MisuseError for a second start."""
+        """Listen. Raises OSError if the address cannot be used, MisuseError for a second start and outside asyncio."""
         if self._is_started or self._is_closed:
             raise MisuseError("this Transport was started or closed before; make a new one")
+        _check_asyncio()
         self.address = await self._network.start(self.address)
+        self._limit_entries()
         self._is_started = True
 
     async def close(self) -> None:
@@ -111,6 +125,7 @@ class Transport:
             self._is_closed = True
             self.wake()
             await self._network.close()
+            self._raw._max_entry_size = self._max_entry_size
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -133,6 +148,8 @@ class Transport:
         """Forget the address of node `id`, if there is one, and hang up. This does not revoke its certificate."""
         _check_peer(id)
         self._addresses.pop(id, None)
+        if self._hellos.pop(id, None) is not None and not self._is_closed:
+            self._limit_entries()
         self._network.hang_up(id)
 
     def send(self, messages: Iterable[Message]) -> None:
@@ -221,7 +238,38 @@ class Transport:
 
     # -- what the network calls
 
+    def _meet(self, peer: Hello) -> None:
+        self._hellos[peer.id] = peer
+        self._limit_entries()
+
+    def _narrowest(self) -> Hello:
+        """Return the peer that takes the least. Until one is known, peers are taken to have this node's limits."""
+        return min(self._hellos.values(), key=lambda peer: peer.entry_bytes, default=self._network.me)
+
+    def _limit_entries(self) -> None:
+        """Make the node refuse a proposal that could not reach a peer."""
+        peer = self._narrowest()
+        most = min(self._max_entry_size, peer.entry_bytes)
+        if most == self._raw._max_entry_size:
+            return
+        self._raw._max_entry_size = most
+        if self._max_entry_size == NO_LIMIT:
+            return  # nobody has asked for a certain size
+        if problem := misfit("Config.max_entry_size", self._max_entry_size, most, f"Limits on node {peer.id}"):
+            self._network.log.warn(peer.id, f"{problem}; longer proposals are refused")
+
+    def _refuses_proposal(self, m: Message) -> bool:
+        """The node believes a forwarded proposal, but the follower may not know the limits of all peers."""
+        peer = self._narrowest()
+        size = max((len(entry.data) for entry in m.entries), default=0)
+        problem = misfit("its size", size, peer.entry_bytes, f"Limits on node {peer.id}")
+        if problem:
+            self._network.log.warn(m.from_, f"a proposal of node {m.from_} was dropped: {problem}")
+        return problem is not None
+
     async def _step(self, m: Message) -> None:
+        if m.type is MessageType.MsgProp and self._refuses_proposal(m):
+            return
         try:
             if isinstance(self._node, Node):
                 await self._node.step(m)
@@ -246,6 +294,16 @@ class Transport:
                 outcome = SnapshotStatus.SnapshotFinish if is_sent else SnapshotStatus.SnapshotFailure
                 self._node.report_snapshot(m.to, outcome)
         self.wake()
+
+
+def _check_asyncio() -> None:
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        raise _NoAsyncioError(
+            "Transport runs only in an asyncio event loop; with trio or another library, write a transport as "
+            "docs/transport.md describes"
+        ) from None
 
 
 def _check_peer(id: int) -> None:

@@ -219,10 +219,10 @@ async def test_9_frames_are_limited_and_checked(start, data, text, caplog):
 
 @in_loop
 async def test_9_a_message_that_the_peer_would_not_take_is_reported(start, caplog):
-    two, other = await start(2, limits=Limits(message_bytes=100))
+    two, other = await start(2, limits=Limits(message_bytes=100, snapshot_bytes=100))
     one, net = await start(1, other)
-    net.send([beat(context=bytes(200)), beat()])
-    await until(lambda: two.got)
+    net.send([beat(context=bytes(2**19)), beat()])
+    await until(lambda: two.got and one.unreachable)
     assert (one.unreachable, two.got) == ([2], [beat()])
     assert "Limits.message_bytes" in caplog.text
 
@@ -307,3 +307,9 @@ def test_bad_arguments_are_refused(error, options):
 def test_it_sends_only_while_it_runs():
     with pytest.raises(MisuseError, match="async with"):
         Transport(Spy(1), group="g", listen="127.0.0.1:0").send([])
+
+
+def test_it_says_that_it_needs_asyncio():
+    starting = Transport(Spy(1), group="g", listen="127.0.0.1:0").start()
+    with pytest.raises(MisuseError, match="only in an asyncio event loop; with trio"):
+        starting.send(None)  # as any other library runs a coroutine

@@ -1,0 +1,252 @@
+"""pyraft.io.Transport with large entries and snapshots, slow links and dead connections, in virtual time."""
+
+import asyncio
+import functools
+import tracemalloc
+from random import Random
+
+import pytest
+
+from pyraft import Config, DropReason, MemoryStorage, ProposalDroppedError, RawNode, SnapshotStatus
+from pyraft.host import Limits
+from pyraft.host.base.system import System
+from pyraft.host.net.tcp import TcpStreams
+from pyraft.io import Transport
+from pyraft.io.pieces import Assembly, encode_parts, pieces_of
+from raftpb import (
+    ConfChange,
+    ConfChangeType,
+    ConfState,
+    DecodeError,
+    Entry,
+    HardState,
+    Message,
+    MessageType,
+    Snapshot,
+    SnapshotMetadata,
+    decode_message,
+    encode_message,
+)
+from rafttest.host_sim.system.loop import VirtualLoop
+from rafttest.host_sim.system.machine import VirtualMachine
+from rafttest.host_sim.system.network import VirtualNetwork
+
+MIB = 2**20
+PEERS = {id: f"127.0.0.1:{7100 + id}" for id in (1, 2)}
+SMALL = Limits(message_bytes=1000, snapshot_bytes=1000)
+
+
+def virtual(test):
+    @functools.wraps(test)
+    def run(network, **given):
+        network.loop.run_until_complete(asyncio.wait_for(test(network, **given), 600))
+        assert not network.loop.failures
+
+    return run
+
+
+@pytest.fixture
+def network(monkeypatch):
+    loop = VirtualLoop()
+    loop.network = VirtualNetwork(loop, Random(1), lambda *_: 0.001, lambda _: None)
+    system = System(make_socket=loop.network.make_socket)
+    monkeypatch.setattr("pyraft.io.network.TcpStreams", functools.partial(TcpStreams, system=system))
+    yield loop.network
+    loop.end()
+
+
+def snapshot_of(data):
+    return Snapshot(data, SnapshotMetadata(ConfState([1, 2]), 5, 1))
+
+
+class Member:
+    """One of two voters, so a leader keeps its term only while both hear each other."""
+
+    def __init__(self, network, id, state=b"", limits=None, **config):
+        self.log, self.applied = MemoryStorage(), []
+        if state is not None:
+            self.log.apply_snapshot(snapshot_of(state))
+            self.log.set_hard_state(HardState(1, 0, 5))
+        self.node = RawNode(Config(id=id, storage=self.log, random=Random(id), **config))
+        machine = VirtualMachine(network, id)
+        machine.start()
+        machine.run(self.drive(id, limits or Limits()))
+
+    async def drive(self, id, limits):
+        async with Transport(self.node, group="g", peers=PEERS, limits=limits) as self.net:
+            async for ready in self.net.readies():
+                if ready.snapshot is not None:
+                    self.log.apply_snapshot(ready.snapshot)
+                self.log.append(ready.entries)
+                self.net.send(ready.messages)
+                self.applied += [entry.data for entry in ready.committed_entries if entry.data]
+                self.node.advance()
+
+    @property
+    def role(self):
+        status = self.node.basic_status()
+        return status.soft_state.leader, status.term
+
+
+async def until(holds):
+    while not holds():
+        await asyncio.sleep(0.05)
+
+
+async def elect(one):
+    await asyncio.sleep(0.1)
+    one.node.campaign()
+    await until(lambda: one.role == (1, 2))
+
+
+@pytest.mark.parametrize("limits", [Limits(message_bytes=1000), Limits(message_bytes=2 * MIB, snapshot_bytes=1)])
+@pytest.mark.parametrize("proposer", [1, 2])
+@virtual
+async def test_an_entry_that_one_of_the_limits_allows_is_carried(network, limits, proposer):
+    members = {id: Member(network, id, limits=limits) for id in PEERS}
+    await elect(members[1])
+    await asyncio.sleep(0.2)
+    members[proposer].node.propose(bytes(MIB))
+    members[proposer].node.propose(b"next")
+    await until(lambda: members[2].applied == [bytes(MIB), b"next"])
+
+
+@virtual
+async def test_an_append_of_more_than_the_peer_takes_is_split(network):
+    one, two = Member(network, 1, max_size_per_msg=2**40, batch_append=True), Member(network, 2, limits=SMALL)
+    await elect(one)
+    proposals = [bytes([number]) * 100_000 for number in range(9)]
+    for data in proposals:
+        one.node.propose(data)
+    await until(lambda: two.applied == proposals)
+
+
+@virtual
+async def test_what_cannot_reach_a_peer_is_not_proposed(network, caplog):
+    one, two = Member(network, 1), Member(network, 2, limits=SMALL)
+    await elect(one)
+    largest = bytes(1000 + 2**18 - 128)
+    with pytest.raises(ProposalDroppedError) as refused:
+        one.node.propose(largest + b"x")
+    assert refused.value.reason is DropReason.TOO_LARGE
+    with pytest.raises(ProposalDroppedError):
+        one.node.propose_conf_change(ConfChange(ConfChangeType.ConfChangeAddLearnerNode, 3, bytes(MIB)))
+    assert "Config.max_entry_size is 8388608; expected at most 263016, or larger Limits on node 2" in caplog.text
+    await asyncio.sleep(0.2)
+    two.node.propose(bytes(MIB))  # it may send so much, but would not get it back
+    await asyncio.sleep(0.5)
+    one.node.propose(largest)
+    await until(lambda: two.applied == [largest])
+    one.net.remove_peer(2)
+    one.node.propose(bytes(MIB))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("bulk", ["snapshot", "entries"])
+@virtual
+async def test_bulk_over_a_slow_link_costs_no_term(network, bulk):
+    """It takes 20 s, which is longer than every timeout."""
+    network.bytes_per_second[2] = 200_000
+    data = Random(1).randbytes(4 * 10**6)
+    if bulk == "snapshot":
+        one, two = Member(network, 1, data), Member(network, 2, None)
+    else:
+        one, two = Member(network, 1), Member(network, 2)
+    await elect(one)
+    if bulk == "entries":
+        one.node.propose(data)
+    one.node.propose(b"next")
+    for _ in range(250):
+        await asyncio.sleep(0.1)
+        assert one.role == two.role == (1, 2)
+    assert [part for part in (two.log.snapshot().data, *two.applied) if part] == [data, b"next"]
+
+
+@virtual
+async def test_a_long_probe_is_not_queued_again_at_each_heartbeat(network):
+    network.bytes_per_second[2] = 200_000
+    one, two = Member(network, 1), Member(network, 2)
+    await elect(one)
+    await asyncio.sleep(0.5)
+    one.node.report_unreachable(2)
+    one.node.propose(bytes(10**6))
+    await until(lambda: two.applied)
+    one.node.propose(b"next")
+    await asyncio.sleep(7)  # one copy may have been queued while the last pieces were in flight
+    assert two.applied[-1] == b"next"
+
+
+class Spy:
+    def __init__(self):
+        self.raw, self.outcomes = RawNode(Config(id=1, storage=MemoryStorage())), []
+        self.step = self.report_unreachable = lambda _: None
+
+    def report_snapshot(self, id, outcome):
+        self.outcomes.append(outcome)
+
+
+@pytest.mark.parametrize("end", ["close at once", "close", "remove_peer", "cut"])
+@virtual
+async def test_a_snapshot_that_is_cut_short_is_reported(network, end):
+    network.bytes_per_second[2] = 200_000
+    Member(network, 2, None)
+    spy = Spy()
+
+    async def send():
+        async with Transport(spy, group="g", peers=PEERS) as net:
+            net.send([Message(MessageType.MsgSnap, 2, 1, 1, snapshot=snapshot_of(bytes(MIB)))])
+            if end == "close at once":
+                return
+            await asyncio.sleep(1)
+            if end == "remove_peer":
+                net.remove_peer(2)
+            elif end == "cut":
+                network.cut |= {(1, 2), (2, 1)}
+            if end != "close":
+                await asyncio.sleep(20)
+                assert spy.outcomes
+
+    machine = VirtualMachine(network, 1)
+    machine.start()
+    await machine.run(send())
+    assert spy.outcomes == [SnapshotStatus.SnapshotFailure]
+
+
+def assemble(pieces):
+    assembly = Assembly()
+    for piece in pieces:
+        assembly.add(piece)
+    return assembly.message()
+
+
+@pytest.mark.parametrize("size", [0, 1, 127, 128, 2**16, 200_000])
+def test_pieces_are_those_that_release_0_4_reads_and_writes(size):
+    m = Message(MessageType.MsgSnap, 300, 1, 7, snapshot=snapshot_of(Random(1).randbytes(size)), context=b"c")
+    assert decode_message(b"".join(pieces_of(encode_parts(m)))) == m
+    assert assemble(pieces_of(encode_parts(m))) == assemble(pieces_of([encode_message(m)])) == m
+
+
+def test_a_snapshot_without_its_end_is_refused():
+    m = Message(MessageType.MsgSnap, 2, 1, 1, snapshot=snapshot_of(bytes(200_000)))
+    with pytest.raises(DecodeError, match="lacks its last"):
+        assemble(list(pieces_of(encode_parts(m)))[:2])
+
+
+@pytest.mark.parametrize("is_released", [False, True])
+def test_a_snapshot_is_never_copied_as_a_whole(is_released):
+    """Such a copy holds up the event loop. It would show as a second snapshot in memory."""
+    m = Message(MessageType.MsgSnap, 2, 1, 1, snapshot=snapshot_of(bytes(4 * MIB)))
+    released = [encode_message(m)]
+    tracemalloc.start()
+    try:
+        arrived = assemble(pieces_of(released if is_released else encode_parts(m)))
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert arrived == m
+    assert peak < 6 * MIB
+
+
+def test_other_long_messages_are_assembled_too():
+    m = Message(MessageType.MsgApp, 2, 1, 1, entries=[Entry(term=1, index=1, data=bytes(200_000))])
+    assert assemble(pieces_of(encode_parts(m))) == m
