@@ -31,6 +31,7 @@ from pyraft.host.net.tls import TlsFiles, check_tls
 from pyraft.io.hello import Hello
 from pyraft.io.network import Network
 from pyraft.io.nodes import AnyNode, has_failed, raw_of, storage_of, uses_leases
+from pyraft.io.pieces import PIECE_BYTES
 from pyraft.io.storage import SqliteStorage
 from raftpb import Message, MessageType
 
@@ -169,7 +170,12 @@ class Transport:
             if self._is_unsaved(m):
                 raise MisuseError(f"{m.type.name} confirms what is not on the disk; call save(ready) before send()")
         for m in messages:
-            self._network.send(m)
+            if _is_large_and_useless(m):
+                text = f"node {m.to} waits for a snapshot that lists it; make one after each membership change"
+                self._network.log.warn(m.to, text)
+                self._report(m, False)
+            else:
+                self._network.send(m)
 
     def _is_unsaved(self, m: Message) -> bool:
         is_vote = m.type is MessageType.MsgVoteResp
@@ -294,6 +300,14 @@ class Transport:
                 outcome = SnapshotStatus.SnapshotFinish if is_sent else SnapshotStatus.SnapshotFailure
                 self._node.report_snapshot(m.to, outcome)
         self.wake()
+
+
+def _is_large_and_useless(m: Message) -> bool:
+    """A new member ignores a snapshot that does not list it, and a large one would delay the one that does."""
+    if m.snapshot is None or len(m.snapshot.data) <= PIECE_BYTES:
+        return False
+    members = m.snapshot.metadata.conf_state
+    return m.to not in (*members.voters, *members.learners, *members.voters_outgoing)
 
 
 def _check_asyncio() -> None:

@@ -212,6 +212,23 @@ async def test_a_snapshot_that_is_cut_short_is_reported(network, end):
     assert spy.outcomes == [SnapshotStatus.SnapshotFailure]
 
 
+@virtual
+async def test_a_large_snapshot_that_its_receiver_would_ignore_is_not_sent(network, caplog):
+    joiner, spy = Member(network, 2, None), Spy()
+    earlier = Snapshot(bytes(MIB), SnapshotMetadata(ConfState([1]), 5, 1))
+
+    async def send():
+        async with Transport(spy, group="g", peers=PEERS) as net:
+            net.send([Message(MessageType.MsgSnap, 2, 1, 1, snapshot=earlier)])
+            await asyncio.sleep(1)
+
+    machine = VirtualMachine(network, 1)
+    machine.start()
+    await machine.run(send())
+    assert (spy.outcomes, joiner.node.status().anomalies.foreign_snapshots) == ([SnapshotStatus.SnapshotFailure], 0)
+    assert "node 2 waits for a snapshot that lists it" in caplog.text
+
+
 def assemble(pieces):
     assembly = Assembly()
     for piece in pieces:
