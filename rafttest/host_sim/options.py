@@ -59,6 +59,14 @@ _TUNED: Final[Mapping[str, tuple[float, float]]] = {
     "check": (1.0, 0.3),
 }
 """The faults of this simulator, and the common ones for which it has its own numbers. Seeds depend on the order."""
+_RESERVED: Final[Mapping[str, tuple[float, float]]] = {
+    "stall": (0.6, 0.5),
+    "joint": (0.6, 0.5),
+    "absence": (4.0, 0.5),
+    "leases": (1.0, 0.5),
+    "promises": (1.0, 0.3),
+}
+"""Faults that only the seeds in `_RESERVED_PLACES` can have."""
 FAULTS: Final[Mapping[str, tuple[float, float]]] = {
     **_TUNED,
     **{
@@ -66,6 +74,7 @@ FAULTS: Final[Mapping[str, tuple[float, float]]] = {
         for name, fault in COMMON_FAULTS.items()
         if name not in _TUNED and name != "slow-link"  # `--without` knows that one as "latency".
     },
+    **_RESERVED,
 }
 """By name: seconds between two of a kind, on average, and the share of the seeds that have them.
 
@@ -77,6 +86,8 @@ hold for a whole run, or not at all:
     silence    after so many seconds no client asks for a while, and groups come to rest
     clocks     those of the machines run at different rates
     timings    groups read by lease, and each process has a timing and a promise of its own
+    leases     groups read by lease
+    promises   groups read by lease, and one or two founders promise nothing
     notes      notes between hosts are lost, and there are two groups from the start
     aim        crashes, pauses, partitions and calls follow some kinds of events
     cancel     calls are cancelled
@@ -96,11 +107,18 @@ _THEMES: Final = (
     ("replay", "priority", "check"),
     ("versions", "durable", "snapshot", "drain"),
     ("silence", "slow-disk", "latency", "drain", "change"),
+    (),
+    (),
+    (),
+    ("stall", "leases", "absence"),
+    ("joint", "promises"),
 )
 """Faults that work on one part of the host. Most seeds have those of one theme, twice as often, and few others: among
-all faults together, a cluster seldom lasts long enough to get into a rare state."""
-_WITHOUT_THEME: Final = 5
-"""Seeds that follow those with the themes."""
+all faults together, a cluster seldom lasts long enough to get into a rare state. Seeds take these places in turn."""
+_RESERVED_PLACES: Final = (8, 11, 12)
+"""The places whose seeds draw from all faults. The corpus and the planted bugs rely on what the other seeds do."""
+_NEED_THREE: Final = frozenset({"timings", "notes", "replay", "stall", "joint"})
+"""A theme with one of these has three founders or more."""
 _SLOW: Final = ("slow-apply", "slow-disk", "latency", "burst", "replay")
 NEWEST_VERSION: Final = 3
 """That of the newest program."""
@@ -141,24 +159,27 @@ def draw(seed: int, *, is_slow: bool = False) -> Options:
     """Return the options of `seed`; `is_slow` adds slowness. The order of the draws is the meaning of a seed."""
     random = Random(f"{seed} options")
     chance = random.random
+    place = seed % len(_THEMES)
     faults = {}
     for name, (seconds, likely) in FAULTS.items():
+        if name in _RESERVED and place not in _RESERVED_PLACES:
+            continue
         own = Random(f"{seed} {name}")  # a new kind of fault leaves the others as they are
         if own.random() < likely:
             faults[name] = seconds * own.uniform(0.5, 2.0)
-    if theme := (*_THEMES, *[()] * _WITHOUT_THEME)[seed % (len(_THEMES) + _WITHOUT_THEME)]:
+    if theme := _THEMES[place]:
         faults = {name: mean for name, mean in faults.items() if chance() < 0.15}
         faults |= {name: FAULTS[name][0] / 2 for name in theme}
     if is_slow:
         faults |= {name: FAULTS[name][0] / 2 for name in Random(f"{seed} slow").sample(_SLOW, 3)}
     is_tiny = chance() < (
-        0.2 if "check" in theme else 1.0 if "replay" in theme else 0.5
+        0.2 if "check" in theme else 1.0 if "replay" in theme or "absence" in faults else 0.5
     )  # a long log is long to replay
     is_patient = {"latency", "replay"} & faults.keys() and chance() < 0.8  # or connections end before late answers
     leases = chance() < 0.15
     options = Options(
         seed=seed,
-        founders=max(random.choice((1, 2, 3, 3, 3, 3, 3, 4, 5)), 3 if {"timings", "notes", "replay"} & {*theme} else 1),
+        founders=max(random.choice((1, 2, 3, 3, 3, 3, 3, 4, 5)), 3 if _NEED_THREE & {*theme} else 1),
         seconds=random.uniform(4.0, 9.0),
         latency=random.choice((0.0005, 0.002, 0.02)),
         jitter=random.choice((0.2, 1.0, 5.0)),
@@ -197,13 +218,24 @@ def draw(seed: int, *, is_slow: bool = False) -> Options:
     return options
 
 
+def promises_nothing(options: Options, node: int) -> bool:
+    """Return True if the fault `promises` starts the processes of this node without `promise_lease`."""
+    if "promises" not in options.faults:
+        return False
+    random = Random(f"{options.seed} promises of nodes")
+    return node in random.choices(range(1, options.founders + 1), k=random.choice((1, 1, 2)))
+
+
 def draw_timing(options: Options, node: int, life: int) -> tuple[float, GroupOptions]:
     """Return the `tick_seconds` of one process, and the options of its groups."""
     if "timings" not in options.faults:
+        if {"leases", "promises"} & options.faults.keys():
+            promises = not promises_nothing(options, node)
+            return TICK_SECONDS, replace(options.group, lease_reads=promises, promise_lease=promises)
         return TICK_SECONDS, options.group
     random = Random(f"{options.seed} timing {node} {life}")
     ticks, factor = random.choice(((5, 1), (5, 1), (5, 1), (5, 3), (12, 3), (12, 3)))
-    promises = random.random() < 0.9
+    promises = random.random() < 0.9 and not promises_nothing(options, node)
     group = replace(
         options.group,
         election_ticks=ticks,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+from collections import defaultdict
 from collections.abc import Callable, Coroutine
 from contextvars import Context
 from random import Random
@@ -13,6 +14,8 @@ from pyraft.host import Group, GroupOptions, Members
 from rafttest.host_sim.application import Application
 from rafttest.host_sim.calls.world import OWN_TASK
 from rafttest.host_sim.checker.history import History
+from rafttest.host_sim.checker.installed import MembersHistory
+from rafttest.host_sim.checker.leases import Leases
 from rafttest.host_sim.checker.logs import Logs
 from rafttest.host_sim.checker.meetings import Meetings
 from rafttest.host_sim.observer import HostObserver
@@ -47,6 +50,8 @@ class Simulation:
         self.keeps_all = False
         self.observer: HostObserver | None = None
         self.logs = Logs(self.report)
+        self.leases = Leases(self.report)
+        self.members_histories: defaultdict[str, MembersHistory] = defaultdict(MembersHistory)
         self.histories: dict[str, History] = {}
         self.meetings = Meetings()
         self.applied_at: dict[str, list[float]] = {}
@@ -73,6 +78,8 @@ class Simulation:
         """Is called with node, group and name of each event of a listener; faults aim at them."""
         self.on_transfer: Callable[[Group, int], None] = lambda *_: None
         """Is called with a member that begins a transfer of the leadership, and the target."""
+        self.on_joint: Callable[[str, Members], None] = lambda *_: None
+        """Is called with a group and its members when the first node has applied a joint configuration."""
         self._hash = hashlib.blake2b(digest_size=16)
         self._delays = Random(f"{options.seed} delays")
         self._outside = Context()
@@ -132,6 +139,7 @@ class Simulation:
 
     def lead(self, group: str, term: int, leader: int) -> None:
         """Somebody takes `leader` for the leader of `term`."""
+        self.leases.note_leader(group, term)
         known = self.leaders.setdefault((group, term), leader)
         if known != leader:
             self.report("S1", f"nodes {known} and {leader} both lead term {term} of group {group}")

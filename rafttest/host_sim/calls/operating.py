@@ -19,10 +19,13 @@ _STRANGER: Final = 999
 
 async def change(turn: Turn) -> None:
     """Ask for any other members, and switch off the nodes that no group needs afterwards."""
+    if turn.name in turn.site.handles and turn.world.allows_changes and turn.facts.members.ids:
+        await change_to(turn, *_draw_wish(turn))
+
+
+async def change_to(turn: Turn, add: dict[int, str], learners: dict[int, str], remove: list[int]) -> None:
+    """As `change`, with these members; the other arguments are drawn."""
     world, choose, facts, group = turn.world, turn.choose, turn.facts, turn.group
-    if not world.allows_changes or not facts.members.ids:
-        return
-    add, learners, remove = _draw_wish(turn)
     version = group.members.version
     ranked = choose.some(sorted({*facts.members.ids, *add}), choose.rarely(0, 1, 3))
     more: dict[str, Any] = {

@@ -15,6 +15,7 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "nodes stopped in good order": "as by a service manager",
     "blackouts": "the power of all nodes is cut at once",
     "processes paused": "and all that they missed comes at once",
+    "leaders paused with a write in flight": "and new calls may come before the ticks that were missed",
     "faults aimed at events": "a crash, pause, partition or call closely follows an event",
     "failed hosts closed": "and nothing of them is left",
     "exceptions in apply": "the host stops, or the group alone",
@@ -42,6 +43,8 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "addresses changed": "a node comes back somewhere else",
     # members and groups
     "joint configurations": "two sets of voters decide together",
+    "joint configurations that lasted": "for more than an election timeout",
+    "members kept away": "while the members change and the leader makes a snapshot",
     "membership changes reached": "as the operator was answered",
     "changes in other groups": "than the first one",
     "leadership transferred": "as asked for",
@@ -77,6 +80,7 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "requests from outside": "over the port for clients",
     "reads from outside": "over the port for clients",
     "reads by lease": "in groups that answer them without asking a quorum",
+    "reads by lease in a joint configuration": "the voters of both halves have promised",
     "clients closed while they were busy": "their requests end",
     "ports for clients opened again": "while clients use them",
 }

@@ -37,4 +37,8 @@ LAWS: Final[Mapping[str, str]] = {
     "H25": "logs, snapshots, sessions and queues stay within the options, across restarts and on idle nodes",
     "H26": "a host hands leadership to no node that still replays or lags",
     "H27": "no program serves a state of a version that it does not know",
+    "H28": "a leader answers by lease only while no later term has a leader, and every voter, also an outgoing one, "
+    "promises as long as the leader does",
+    "H29": "after an installed snapshot a node has the state and the members of that index, its listener has heard of "
+    "these members, and they are its peers",
 }

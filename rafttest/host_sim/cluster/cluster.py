@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from random import Random
 from typing import Final, TypeVar
 
@@ -78,15 +79,19 @@ class Cluster(World):
         sim, rows = self.sim, [row for row in ROWS if row.kind == kind]
         (row,) = sim.random.choices(rows, [row.weight for row in rows])
         choose = Choices.of(Random(sim.random.getrandbits(64)))
-        ended: asyncio.Future[None] = sim.loop.create_future()
+        return self.begin_row(kind, partial(play, self, row, choose, at))
+
+    def begin_row(self, kind: str, work: Callable[[], Awaitable[None]]) -> asyncio.Future[None]:
+        """Begin calls that must end before the hosts are closed; the future is done when they have."""
+        ended: asyncio.Future[None] = self.sim.loop.create_future()
 
         async def run() -> None:
-            await play(self, row, choose, at)
+            await work()
             del self._playing[ended]
             ended.set_result(None)
 
         self._playing[ended] = kind
-        sim.begin(run())
+        self.sim.begin(run())
         return ended
 
     async def wait_for_operators(self) -> None:

@@ -140,6 +140,7 @@ class Node:
         settings = settings_of(self.sim.options, self.id, self.lives, must_work=self.sim.is_calm)
         self.has_workable_options = settings.is_workable
         self.sim.used.add(settings.group)
+        self.sim.leases.note_process(self.id, settings)
         if settings.is_workable:
             timeout = settings.tick_seconds * settings.group.election_ticks
             self.sim.election_seconds = max(self.sim.election_seconds, timeout)
@@ -189,7 +190,16 @@ class Node:
                 if group.driver.node is core:
                     self.sim.on_transfer(group, to)
 
-        core = watch_core(config, self.sim.ask_to_read, note_transfer, None if observer is None else show)
+        def check_lease() -> None:
+            program = self.program
+            if program is None or not program.process.is_alive or self.is_mistaken:
+                return
+            for name, group in program.host.groups.items():
+                if group.driver.node is core:
+                    self.sim.count("reads by lease in a joint configuration", int(group.members.is_joint))
+                    self.sim.leases.check_read(name, self.id, core.basic_status().term, group.members, program.settings)
+
+        core = watch_core(config, self.sim.ask_to_read, note_transfer, check_lease, None if observer is None else show)
         return core
 
     def _watch_messages(self, host: Host, observer: HostObserver) -> None:

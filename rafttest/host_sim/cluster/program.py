@@ -13,6 +13,7 @@ from rafttest.host_sim.calls.lifecycle import DrawnFailureError
 from rafttest.host_sim.calls.world import OWN_TASK
 from rafttest.host_sim.checker.bounds import find_early_snapshot
 from rafttest.host_sim.checker.history import History
+from rafttest.host_sim.checker.installed import find_unnoticed_members, find_wrong_state
 from rafttest.host_sim.checker.watched_machine import Watched, watch
 from rafttest.host_sim.options import NEWEST_VERSION
 from rafttest.host_sim.simulation import GROUP, Simulation
@@ -59,6 +60,8 @@ class Program(Site):
         self._sim = sim
         self._disk = disk
         self._files = files
+        self._heard_members: dict[str, Members] = {}
+        """By group, the last members of which its listener has heard."""
         self._jobs: dict[Watched, list[tuple[str, Job]]] = {}
         """For each state machine that is not released, the jobs of threads that have called it, and the call."""
 
@@ -129,6 +132,7 @@ class Program(Site):
         machine.on_upgrade = partial(sim.meet, "upgrade", name)
         machine.versions = Versions(newest=self.newest)
         self._jobs[machine] = []
+        self._heard_members[name] = Members()
         return machine
 
     def _note_applied(self, machine: Watched, name: str, requests: int) -> None:
@@ -201,6 +205,8 @@ class Program(Site):
             return
         if event == "members_changed":
             self._note_members(name, *arguments)
+        elif event == "snapshot_installed":
+            self._check_installed(name, *arguments)
         sim.count("snapshots made", int(event == "snapshot_made"))
         sim.count("snapshots installed", int(event == "snapshot_installed"))
         if event in ("snapshot_made", "snapshot_installed"):
@@ -223,6 +229,9 @@ class Program(Site):
     def _note_members(self, group: str, members: Members) -> None:
         sim = self._sim
         sim.count("joint configurations", int(members.is_joint))
+        self._heard_members[group] = members
+        if group in self.host.groups:
+            sim.members_histories[group].note(self.host.groups[group].driver.state.index, members)
         facts = self.world.groups[group]
         if members.version > facts.members.version:
             state = members.conf_state
@@ -234,6 +243,17 @@ class Program(Site):
             )
             if group == GROUP:
                 sim.members = members
+            if members.is_joint and not facts.members.is_joint:
+                sim.on_joint(group, members)
+
+    def _check_installed(self, name: str, index: int) -> None:
+        sim = self._sim
+        problem = find_wrong_state(index, self._machines[name].place, sim.history(name))
+        if (group := self.host.groups.get(name)) is not None:  # the host does not show a group that it still opens
+            problem = problem or sim.members_histories[name].find_difference(index, group.members)
+            problem = problem or find_unnoticed_members(self.host, group, self._heard_members[name])
+        if problem:
+            self._report("H29", f"group {name} has installed a snapshot at index {index}, and {problem}")
 
     # -- the end
 

@@ -15,6 +15,7 @@ from rafttest.host_sim.cluster.cluster import Cluster
 from rafttest.host_sim.cluster.node import Node
 from rafttest.host_sim.fault_loop import FaultLoop
 from rafttest.host_sim.load.clients import Clients
+from rafttest.host_sim.load.group_faults import GroupFaults
 from rafttest.host_sim.load.operator import Operator
 from rafttest.host_sim.simulation import GROUP, SIDE
 from rafttest.host_sim.system.machine import VirtualMachine
@@ -42,6 +43,7 @@ class Nemesis(FaultLoop):
         """The events at which faults aim."""
         self._aimed_at = 0.0
         self._is_replaying = False
+        self._group_faults = GroupFaults(cluster)
         causes: dict[str, Callable[[], object]] = {
             "interrupt": self._interrupt,
             "blackout": self._black_out,
@@ -55,6 +57,9 @@ class Nemesis(FaultLoop):
             "latency": self.slow_link,
             "burst": lambda: self._sim.begin(self._burst(self._random.choice((15, 40)))),
             "replay": lambda: self._sim.begin(self._replay()),
+            "stall": self._group_faults.stall,
+            "joint": self._group_faults.change_voters,
+            "absence": self._group_faults.keep_away,
             "versions": operator.replace_programs,
             **{kind: partial(self._call, kind) for kind in _KINDS_OF_CALLS},
         }
@@ -75,6 +80,8 @@ class Nemesis(FaultLoop):
             self._targets = self._random.sample(_EVENTS, self._random.choice((2, 4, len(_EVENTS))))
             self._targets += ["members_changed"] * ("change" in self._sim.options.faults)
             self._sim.on_event = self._aim
+        if "joint" in self._sim.options.faults:
+            self._sim.on_joint = self._group_faults.prolong_joint
         faults = self._sim.options.faults
         self.begin(faults.keys(), mean_seconds=faults)
 

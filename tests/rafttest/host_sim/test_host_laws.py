@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import pytest
 
-from pyraft.host import GroupStatus, Host, Request, Versions
+from pyraft.host import GroupOptions, GroupStatus, Host, Members, Request, Versions
 from pyraft.host.base.announcements import BEHIND
 from pyraft.host.base.workers import Workers
 from pyraft.host.group import Group
@@ -22,11 +22,15 @@ from pyraft.host.replica.machine.machine_owner import MachineOwner
 from pyraft.host.replica.snapshots.making import Snapshots
 from pyraft.host.runtime.network import HostNetwork
 from pyraft.host.snapshots import policy
-from raftpb import Entry, EntryType, HardState, Snapshot, SnapshotMetadata
+from raftpb import ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata
 from rafttest.host_sim import Application, Call, Ledger, Options, draw, run
+from rafttest.host_sim.calls import Settings
 from rafttest.host_sim.checker.history import History, Report
+from rafttest.host_sim.checker.installed import MembersHistory
 from rafttest.host_sim.checker.laws import LAWS
+from rafttest.host_sim.checker.leases import Leases
 from rafttest.host_sim.checker.logs import Logs
+from rafttest.host_sim.checker.watched_machine import WatchedMachine
 from rafttest.host_sim.simulation import Simulation
 from rafttest.host_sim.system.files import VirtualFiles
 from rafttest.host_sim.system.network import VirtualSocket
@@ -149,6 +153,27 @@ def applied_and_refused(report: Report) -> None:
     history.refuse(1)
 
 
+BY_LEASE = Settings(group=GroupOptions(election_ticks=5, lease_reads=True))
+
+
+def a_lease_outlives_an_election(report: Report) -> None:
+    leases, members = Leases(report), Members(ConfState(voters=(1,)))
+    leases.note_leader("g", 2)
+    leases.note_leader("another", 3)
+    leases.check_read("g", 1, 2, members, BY_LEASE)
+    leases.note_leader("g", 3)
+    leases.check_read("g", 1, 2, members, BY_LEASE)
+
+
+def an_outgoing_voter_promises_less(report: Report) -> None:
+    leases = Leases(report)
+    leases.note_process(2, BY_LEASE)
+    leases.note_process(2, Settings())  # the promise of its first process may still be the last that the leader knows
+    leases.note_process(3, replace(BY_LEASE, tick_seconds=0.05))
+    leases.check_read("g", 1, 2, Members(ConfState(voters=(1, 2), learners=(3,))), BY_LEASE)
+    leases.check_read("g", 1, 2, Members(ConfState(voters=(1, 2), voters_outgoing=(1, 3))), BY_LEASE)
+
+
 def two_traces(report: Report) -> None:
     traces = iter((["a"], ["b"]))
     try:
@@ -174,6 +199,8 @@ WRITTEN = {
     one_name_for_two_questions: "H5",
     refused_and_applied: "H6",
     applied_and_refused: "H6",
+    a_lease_outlives_an_election: "H28",
+    an_outgoing_voter_promises_less: "H28",
 }
 
 
@@ -182,6 +209,15 @@ def test_a_history_breaks_a_law(tell: Callable[[Report], None], law: str) -> Non
     broken: list[str] = []
     tell(lambda name, _: broken.append(name))
     assert broken == [law]
+
+
+def test_members_that_had_changed_by_the_index_of_a_snapshot_are_not_its_members() -> None:
+    history, old = MembersHistory(), Members(version=3)
+    history.note(3, old)
+    history.note(20, Members(version=4))  # from a snapshot
+    history.note(10, Members(version=4))
+    assert history.find_difference(9, old) == ""
+    assert "4 began by index 10" in history.find_difference(10, old)
 
 
 # -- hosts and applications that are wrong
@@ -348,6 +384,30 @@ def versions_are_not_checked(patch: pytest.MonkeyPatch) -> tuple[Application, Op
     return Ledger(), replace(CALM, faults={"versions": 0.7}, seconds=6.0)
 
 
+ABSENCES = replace(CALM, faults={"absence": 0.2}, group=replace(CALM.group, catch_up_entries=0), seconds=5.0)
+
+
+def a_snapshot_does_not_reach_the_state_machine(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
+    patch.setattr(WatchedMachine, "install", lambda self, data: None)
+    return Ledger(), ABSENCES
+
+
+def a_snapshot_loses_the_priorities(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
+    finish_install = MachineOwner.finish_install
+
+    def forget_priorities(self):
+        finish_install(self)
+        self.state.members = replace(self.state.members, priorities={})
+
+    patch.setattr(MachineOwner, "finish_install", forget_priorities)
+    return Ledger(), ABSENCES
+
+
+def the_members_of_a_snapshot_do_not_become_peers(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
+    patch.setattr(Host, "peers", lambda self: {})
+    return Ledger(), replace(ABSENCES, clients=0)
+
+
 WRONG = {
     members_disagree: "H7",
     a_host_fails: "H8",
@@ -372,6 +432,9 @@ WRONG = {
     the_log_outgrows_the_state: "H25",
     a_node_that_replays_is_to_lead: "H26",
     versions_are_not_checked: "H27",
+    a_snapshot_does_not_reach_the_state_machine: "H29",
+    a_snapshot_loses_the_priorities: "H29",
+    the_members_of_a_snapshot_do_not_become_peers: "H29",
 }
 
 

@@ -6,6 +6,7 @@ import json
 import os
 import subprocess
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -48,6 +49,26 @@ def test_every_seed_is_worth_its_time(results: list[HostResult], reached: str) -
 @pytest.mark.slow
 def test_processes_die_while_they_make_snapshots(results: list[HostResult]) -> None:
     assert sum(result.counts.get("crashes while a snapshot was made", 0) for result in results) > 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("fault", "reached"),
+    [
+        ("stall", "leaders paused with a write in flight"),
+        ("joint", "joint configurations that lasted"),
+        ("joint", "reads by lease in a joint configuration"),
+        ("absence", "snapshots installed"),
+    ],
+)
+def test_a_fault_of_a_group_leads_to_its_rare_state(fault: str, reached: str) -> None:
+    options = replace(draw(11), founders=3, seconds=4.0, latency=0.002, clients=0, faults={fault: 0.3, "leases": 1.0})
+    for seed in range(1, 6):
+        result = run(seed, options=replace(options, seed=seed))
+        assert result.violation is None
+        if reached in result.counts:
+            return
+    pytest.fail(f"no seed has {reached}")
 
 
 @pytest.mark.long

@@ -1,0 +1,212 @@
+"""Group faults: faults that look at a group, to meet it in a state that lasts only a moment by chance.
+
+stall      a leader stands still with calls in flight, and takes new calls before it notices the time
+joint      voters change, and every joint configuration lasts
+absence    a member is away while the members change and the leader shortens its log
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from random import Random
+from typing import Final
+
+from pyraft.host import Members
+from rafttest.host_sim.calls import Choices, operating, requests
+from rafttest.host_sim.calls.turn import CallFailedError, Turn
+from rafttest.host_sim.cluster.cluster import Cluster
+from rafttest.host_sim.cluster.node import Node
+from rafttest.host_sim.options import promises_nothing
+
+_Act = Callable[[Turn], Awaitable[object]]
+
+_PASSES_TO_CALL: Final = 12
+"""Passes of the event loop within which a drawn call has reached the core."""
+_LOOK_SECONDS: Final = 0.1
+
+
+class GroupFaults:
+    """See the module."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._sim = cluster.sim
+        self._random = Random(f"{cluster.sim.options.seed} group faults")
+        self._one_away = asyncio.Lock()
+        """Held by a stall or an absence. With two members away, the others could seldom go on."""
+
+    # -- a leader that stands still
+
+    async def stall(self) -> None:
+        """Pause a leader amid some calls: for a drawn time, or until the others have gone on without it."""
+        async with self._one_away:
+            await self._stall()
+
+    async def _stall(self) -> None:
+        sim, random = self._sim, self._random
+        name = random.choice(list(self._cluster.groups))
+        leader = await self._wait_for_leader(name)
+        if leader is None:
+            return
+        process = leader.vm.process
+        for _ in range(random.choice((0, 1, 2, 3, 3))):
+            self._call(random.choice((requests.propose, requests.propose, requests.read)), leader, name)
+        await _pass_loop(_PASSES_TO_CALL)
+        await asyncio.sleep(random.choice((0.0, random.uniform(0.0, 2 * sim.options.latency))))
+        if sim.is_calm or leader.host is None or leader.process is not process:
+            return
+        group = leader.host.groups.get(name)
+        sim.note(f"pause {leader.id}")
+        sim.count("leaders paused with a write in flight", int(bool(group and group.status().waiting_requests)))
+        leader.vm.pause()
+        if random.random() < 0.2:
+            await self._write_without(leader, name, random.uniform(0.0, 2 * sim.election_seconds))
+        else:
+            await self._wait_for_successor(leader, name)
+        if random.random() < 0.9:
+            # A process that was held up within a step ends that step first. So the calls that the application makes
+            # in it come before the ticks and messages that have waited.
+            process.is_paused = False
+            for _ in range(random.randint(1, 3)):
+                self._call(random.choice((requests.read, requests.read, requests.propose)), leader, name)
+            await _pass_loop(_PASSES_TO_CALL)
+        sim.loop.resume(process)
+
+    async def _wait_for_successor(self, leader: Node, name: str) -> None:
+        """Make requests on the other members until one is applied in a later term, or a few elections have failed."""
+        sim, applied = self._sim, self._sim.history(name).applied
+        term = max((term for group, term in sim.leaders if group == name), default=0)
+        end = sim.loop.now + 4 * sim.election_seconds
+        while sim.loop.now < end and not sim.is_calm and not (applied and applied[-1].term > term):
+            await self._write_without(leader, name, _LOOK_SECONDS)
+
+    # -- joint configurations
+
+    async def change_voters(self) -> None:
+        """Let some voters leave or become learners, and some learners or a new node become voters, in one change."""
+        cluster, random = self._cluster, self._random
+        name = random.choice(list(cluster.groups))
+        leader = await self._wait_for_leader(name)
+        if leader is None or not cluster.allows_changes:
+            return
+        members = cluster.groups[name].members
+        candidates = sorted(members.voters - cluster.staying)
+        # Operators often replace just the nodes that have other options.
+        outgoing = [id for id in candidates if promises_nothing(self._sim.options, id)]
+        if not outgoing or random.random() < 0.1:
+            outgoing = random.sample(candidates, min(len(candidates), random.choice((1, 2))))
+        add = dict.fromkeys(sorted(members.learners), "")
+        # A change of one voter needs no joint configuration.
+        wants_new_node = len(add) + len(outgoing) < 2 or len(members.voters) + len(add) - len(outgoing) < 2
+        if wants_new_node and len(cluster.needed()) < cluster.most_nodes:
+            id, address = cluster.new_node()
+            add[id] = address
+        remove = [id for id in outgoing if random.random() < 0.3]
+        learners = {id: "" for id in outgoing if id not in remove}
+        change = partial(operating.change_to, add=add, learners=learners, remove=remove)
+        await self._call(change, leader, name, is_plain=True)
+
+    def prolong_joint(self, name: str, members: Members) -> None:
+        """Hold up the entry that ends a joint configuration, by slow disks or by cuts in one of its halves."""
+        sim, random, state = self._sim, self._random, members.conf_state
+        if sim.is_calm:
+            return
+        seconds = random.uniform(0.5, 2.5)
+        half = random.choice((state.voters, state.voters_outgoing))
+        if random.random() < 0.8:  # heartbeats are still answered, so the leader stays and renews its lease
+            for id in random.choice((half, sorted(members.voters))):
+                disk = self._cluster.nodes[id].disk
+                sim.note(f"slow {id} disk={seconds:.2f}")
+                disk.slow_seconds = seconds
+                sim.later(seconds, partial(setattr, disk, "slow_seconds", 0.0))
+            sim.loop.note_delay(2 * seconds)
+        else:
+            for id in random.sample(half, (len(half) + 1) // 2):  # the rest of this half is no majority
+                sim.later(seconds, partial(sim.network.open, self._cut_off(id)))
+        sim.begin(self._read_while_joint(name))
+
+    async def _read_while_joint(self, name: str) -> None:
+        sim, facts = self._sim, self._cluster.groups[name]
+        began = sim.loop.now
+        await asyncio.sleep(_LOOK_SECONDS)
+        while facts.members.is_joint and not sim.is_calm:
+            self._call_on_any(requests.read, name, facts.members.ids)
+            await asyncio.sleep(_LOOK_SECONDS)
+        sim.count("joint configurations that lasted", int(sim.loop.now - began > sim.election_seconds))
+
+    # -- a member that is away
+
+    async def keep_away(self) -> None:
+        """Cut a follower off while requests are applied, the members change and the leader makes a snapshot."""
+        async with self._one_away:
+            await self._keep_away()
+
+    async def _keep_away(self) -> None:
+        sim, cluster, random = self._sim, self._cluster, self._random
+        name = random.choice(list(cluster.groups))
+        leader = await self._wait_for_leader(name)
+        followers = sorted(cluster.groups[name].members.ids - {leader.id}) if leader is not None else []
+        if leader is None or not followers:
+            return
+        absent = cluster.nodes[random.choice(followers)]
+        sim.count("members kept away")
+        directions = self._cut_off(absent.id)
+        self._call(random.choice((operating.change, operating.prefer)), leader, name)
+        await self._write_without(absent, name, random.uniform(0.5, 1.5))
+        if not sim.is_calm and (leader := cluster.leader_of(name)) is not None:
+            await asyncio.wait([self._call(operating.snapshot, leader, name)], timeout=0.5)
+        if not sim.is_calm:
+            sim.network.break_some(1.0)  # or the entries that wait at the cut would arrive
+        sim.network.open(directions)
+
+    # -- parts of all three
+
+    async def _wait_for_leader(self, name: str) -> Node | None:
+        """Return a leader that is not paused; None once the faults are over."""
+        while not self._sim.is_calm:
+            leader = self._cluster.leader_of(name)
+            if leader is not None and not leader.vm.is_paused:
+                return leader
+            await asyncio.sleep(_LOOK_SECONDS)
+        return None
+
+    async def _write_without(self, absent: Node, name: str, seconds: float) -> None:
+        """Make requests on the other members for so long, or until the faults are over."""
+        end = self._sim.loop.now + seconds
+        while self._sim.loop.now < end and not self._sim.is_calm:
+            self._call_on_any(requests.propose, name, self._cluster.groups[name].members.ids - {absent.id})
+            await asyncio.sleep(_LOOK_SECONDS)
+
+    def _cut_off(self, id: int) -> set[tuple[int, int]]:
+        """Let nothing pass between this node and the others; return the directions."""
+        outwards = {(id, other) for other in self._cluster.nodes if other != id}
+        directions = outwards | {(other, one) for one, other in outwards}
+        self._sim.note(f"cut {sorted(directions)}")
+        self._sim.network.cut |= directions
+        return directions
+
+    def _call_on_any(self, act: _Act, name: str, ids: frozenset[int]) -> None:
+        if nodes := [node for node in self._cluster.serving() if node.id in ids]:
+            self._call(act, self._random.choice(nodes), name)
+
+    def _call(self, act: _Act, node: Node, name: str, *, is_plain: bool = False) -> asyncio.Future[None]:
+        """Begin a call on `node`, if that serves; the future is done when it has ended. `is_plain`: with the usual
+        arguments instead of drawn ones.
+        """
+        choose = Choices.from_tape(()) if is_plain else Choices.of(Random(self._random.getrandbits(64)))
+
+        async def call() -> None:
+            if node.program is not None and node in self._cluster.serving():
+                with suppress(CallFailedError):
+                    await act(Turn(self._cluster, choose, "a call amid a fault", node.program, name))
+
+        return self._cluster.begin_row("group fault", call)
+
+
+async def _pass_loop(passes: int) -> None:
+    """Let the event loop run so many passes, in which no time goes by."""
+    for _ in range(passes):
+        await asyncio.sleep(0)
