@@ -1,0 +1,145 @@
+"""One run: faults, then catching up under load, then the last comparison."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import tempfile
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from random import Random
+from typing import Final
+from unittest.mock import patch
+
+from pyraft.host.base.system import System
+from pyraft.host.net.tcp import TcpStreams
+from pyraft.io import network
+from rafttest.host_sim.system.process import PROCESS
+from rafttest.sim.checker.violation import Violation
+
+from .cluster import Cluster
+from .faults import Faults
+from .options import Options
+from .programs import STEPS
+from .world import World
+
+CATCH_UP_SECONDS: Final = 40.0
+"""Enough to notice a dead connection (12 s), to dial again, to elect a leader and to send a snapshot."""
+_MEMORY: Final = "/dev/shm"
+
+COVERAGE_POINTS: Final = (
+    *(f"deaths after {step}" for step in STEPS),
+    "kills",
+    "power losses",
+    "blackouts",
+    "unsynced saves lost",
+    "links slowed down",
+    "disks slowed down",
+    "writes acknowledged",
+    "large writes acknowledged",
+    "entries overwritten",
+    "configurations with learners",
+    "joint configurations",
+    "joiners that began with a snapshot",
+    "snapshots with every=",
+    "snapshots without every=",
+    "snapshots of an earlier state",
+    "snapshots in several pieces",
+    "received snapshots that end below the log's end",
+    "durable states behind the snapshot at a start",
+    "durable states ahead of the snapshot at a start",
+)
+"""What a series of seeds must have met, or it has proved too little."""
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    violation: Violation | None
+    counts: Counter[str]
+    trace: list[str]
+
+
+def missing_points(counts: Counter[str]) -> list[str]:
+    return [point for point in COVERAGE_POINTS if not counts[point]]
+
+
+def run(options: Options) -> Result:
+    """Run a seed. The same options give the same trace."""
+    world = World(options)
+    system = System(Random(options.seed), world.network.make_socket)
+    with (
+        tempfile.TemporaryDirectory(dir=_MEMORY if os.access(_MEMORY, os.W_OK) else None) as home,
+        patch.object(network, "TcpStreams", partial(TcpStreams, system=system)),
+        _logging_to(world),
+    ):
+        cluster = Cluster(world, Path(home))
+        try:
+            world.start_task(_play(world, cluster))
+            world.loop.run_until_complete(world.ended)
+            return Result(world.violation, world.counts.copy(), world.trace.copy())
+        finally:
+            world.close()
+            cluster.close()
+
+
+async def _play(world: World, cluster: Cluster) -> None:
+    for _ in range(world.options.founders):
+        cluster.add_machine()
+    writer = world.start_task(cluster.keep_writing())
+    faults = Faults(world, cluster)
+    faults.begin(world.options.faults)
+    await asyncio.sleep(world.options.seconds)
+    await faults.end()
+    world.note("the faults are over")
+
+    # A member that only ever gets snapshots makes progress, too. It has caught up when it answers a write.
+    last_tag = cluster.last_tag
+    await _wait_for_members(world, cluster, "answered no new write", lambda one: one.last_acknowledged > last_tag)
+    writer.cancel()
+    await _wait_for_members(world, cluster, "not applied all", lambda one: one.state == world.checker.newest)
+    for id in cluster.members():
+        world.checker.ended(id, cluster.programs[id].state)
+    for failure in world.loop.find_failures():
+        raise failure.get("exception") or RuntimeError(failure["message"])
+    world.end()
+
+
+async def _wait_for_members(world: World, cluster: Cluster, problem: str, is_done: Callable[..., bool]) -> None:
+    deadline = world.loop.now + CATCH_UP_SECONDS
+    while True:
+        await asyncio.sleep(0.1)
+        members = cluster.members() or list(cluster.machines)
+        late = [id for id in members if id not in cluster.programs or not is_done(cluster.programs[id])]
+        if not late:
+            return
+        if world.loop.now > deadline:
+            for program in cluster.programs.values():
+                world.note(f"{program.node.status()}")
+            raise Violation("catch-up", f"nodes {late} have {problem} in {CATCH_UP_SECONDS:.0f} s without faults")
+
+
+class _TraceHandler(logging.Handler):
+    """Adds the warnings of living processes to the trace. A logged exception ends the run."""
+
+    def __init__(self, world: World) -> None:
+        super().__init__(logging.WARNING)
+        self._world = world
+
+    def emit(self, record: logging.LogRecord) -> None:
+        process = PROCESS.get()
+        if process is not None and process.is_alive:
+            self._world.note(f"node {process.machine} logs: {record.getMessage()}")
+            if record.exc_info:
+                self._world.end(record.exc_info[1])
+
+
+@contextmanager
+def _logging_to(world: World) -> Iterator[None]:
+    logger = logging.getLogger("pyraft")
+    with patch.object(logger, "handlers", [_TraceHandler(world)]), patch.object(logger, "propagate", False):
+        yield

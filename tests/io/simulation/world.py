@@ -1,0 +1,78 @@
+"""World: what all parts of one run share."""
+
+from __future__ import annotations
+
+import asyncio
+import traceback
+from collections import Counter
+from collections.abc import Coroutine
+from contextvars import Context
+from random import Random
+from typing import Any
+
+from rafttest.host_sim.system.loop import VirtualLoop
+from rafttest.host_sim.system.network import VirtualNetwork
+from rafttest.host_sim.system.process import PROCESS
+from rafttest.sim.checker.violation import Violation
+
+from .checker import Checker
+from .options import Options
+
+
+class World:
+    """The clock, the network, the trace and the checker."""
+
+    def __init__(self, options: Options) -> None:
+        self.options = options
+        self.random = Random(f"{options.seed} events")
+        self.checker = Checker(options.founders)
+        self.counts: Counter[str] = Counter()
+        self.trace: list[str] = []
+        self.fatal_step = ""
+        """The next process that has done the step of this name dies."""
+        self.violation: Violation | None = None
+        self.loop = VirtualLoop()
+        self.ended = self.loop.create_future()
+        self.network = VirtualNetwork(self.loop, self.random, self._latency, self.count)
+        self.network.split = 0.1
+        self.loop.network = self.network
+        self._works: list[Coroutine[Any, Any, None]] = []
+
+    def _latency(self, sender: int, to: int) -> float:
+        return self.options.latency * (1.0 + self.random.random())
+
+    def note(self, text: str) -> None:
+        self.trace.append(f"{self.loop.now:.6f} {text}")
+
+    def count(self, point: str) -> None:
+        self.counts[point] += 1
+
+    def end(self, error: BaseException | None = None) -> None:
+        """End the run. An exception that no invariant has raised is a violation, too."""
+        if self.ended.done():
+            return
+        if error is not None and not isinstance(error, Violation):
+            error = Violation("no-exception", "".join(traceback.format_exception(error)))
+        self.violation = error
+        self.ended.set_result(None)
+
+    async def watch(self, work: Coroutine[Any, Any, None]) -> None:
+        """Await `work`, and end the run if it raises while its process lives."""
+        process = PROCESS.get()
+        try:
+            await work
+        except Exception as error:
+            if process is None or process.is_alive:
+                self.end(error)
+
+    def start_task(self, work: Coroutine[Any, Any, None], context: Context | None = None) -> asyncio.Task[None]:
+        """Run `work` in the process of `context`, or outside all processes."""
+        task = self.loop.create_task(self.watch(work), context=Context() if context is None else context.copy())
+        self._works.append(work)
+        return task
+
+    def close(self) -> None:
+        """Let go of all that still waits."""
+        self.loop.end()
+        for work in self._works:
+            work.close()  # one that never began would warn
