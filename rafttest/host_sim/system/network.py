@@ -476,6 +476,13 @@ class VirtualNetwork:
                 end.other.lose(_reset_by_peer())
         return broken
 
+    def silence_some(self, share: float) -> None:
+        """Let some of the connections carry nothing any more, and tell neither end, as a firewall that forgets them."""
+        for end in self._ends:
+            if not end.is_gone and not end.other.is_gone and self._random.random() < share:
+                self.note("connections silenced")
+                end.is_gone = end.other.is_gone = True
+
 
 def directions_between(some: Collection[int], others: Collection[int]) -> set[tuple[int, int]]:
     """Return both directions between each of `some` machines and each of the `others` that is not among them."""

@@ -38,6 +38,8 @@ class Faults(FaultLoop):
         self.add("power-in-ready", self.lose_power_in_ready, 3.0)
         self.add("blackout", self.blackout, 8.0)
         self.add("break-connections", lambda: world.network.break_some(0.5), 2.0)
+        self.add("silence-connections", lambda: world.network.silence_some(0.3), 8.0)
+        self.add("interrupt-snapshot", self.interrupt_snapshot, 2.0)
         self.add("stale-leader", self.stale_leader, 3.0)
         self.add("transfer", self.transfer, 2.0)
         self.add("change", self.change_members, 1.5)
@@ -62,10 +64,24 @@ class Faults(FaultLoop):
     async def end(self) -> None:
         await super().end()
         self._world.fatal_step = ""
+        self._world.on_snapshot_sent = None
 
     def crash_at_step(self) -> None:
         """Kill the next process that does a certain step. A crash at a random time hardly ever meets the rare ones."""
         self._world.fatal_step = self._random.choice(STEPS)
+
+    def interrupt_snapshot(self) -> None:
+        """Kill the receiver of the next snapshot, or break all connections, before or while it is on its way."""
+        self._world.on_snapshot_sent = self._interrupt
+
+    def _interrupt(self, receiver: int) -> None:
+        self._world.on_snapshot_sent = None
+        self.count("snapshots interrupted")
+        cause = self._random.choice((self._cluster.machines[receiver].kill, self._break_all))
+        self._later(self._random.choice((0.0, 0.2)) * self._random.random(), cause)
+
+    def _break_all(self) -> None:
+        self._network.break_some(1.0)
 
     def lose_power_in_ready(self) -> None:
         """Let the power fail between two steps of a Ready."""
@@ -99,7 +115,7 @@ class Faults(FaultLoop):
                 self._cluster.write(successor)
         await asyncio.sleep(0.7)
         if self._random.random() < 0.7:
-            self._network.break_some(1.0)  # otherwise the appends that waited arrive, and no snapshot is needed
+            self._break_all()  # otherwise the appends that waited arrive, and no snapshot is needed
         self._network.open(directions)
 
     def transfer(self) -> None:
@@ -127,7 +143,7 @@ class Faults(FaultLoop):
 
     def _draw_step(self, conf_state: ConfState) -> tuple[int, ConfChangeType]:
         random, members = self._random, members_of(conf_state)
-        if len(members) < random.randint(3, 6) and len(self._cluster.machines) < MOST_NODES:
+        if len(members) < random.randint(3, 6) and len(self._cluster.machines) < MOST_NODES - 1:  # one joins last
             return self._cluster.add_machine(), random.choice((_VOTER, _LEARNER))
         if conf_state.learners and random.random() < 0.6:
             return random.choice(sorted(conf_state.learners)), _VOTER

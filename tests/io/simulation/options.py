@@ -17,6 +17,8 @@ FAULT_SHARES: Final = {
     "power-in-ready": 0.5,
     "blackout": 0.3,
     "break-connections": 0.3,
+    "silence-connections": 0.25,
+    "interrupt-snapshot": 0.5,
     "stale-leader": 0.5,
     "transfer": 0.3,
     "change": 0.8,

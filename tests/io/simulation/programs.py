@@ -23,7 +23,7 @@ from pyraft import (
 )
 from pyraft.host import Limits
 from pyraft.io import Transport
-from raftpb import AnyConfChange, ConfState, Entry, EntryType, Message, Snapshot, decode_change
+from raftpb import AnyConfChange, ConfState, Entry, EntryType, Message, MessageType, Snapshot, decode_change
 from rafttest.host_sim.system.machine import VirtualMachine
 from rafttest.sim.checker.violation import Violation
 
@@ -201,7 +201,10 @@ class Tutorial:
         self._check_alive()
         self.net.send(messages)
         self._world.checker.sent(self.id, messages)
-        has_vote = any(m.type.name in ("MsgVote", "MsgVoteResp") for m in messages)
+        for m in messages:
+            if m.snapshot is not None and self._world.on_snapshot_sent is not None:
+                self._world.on_snapshot_sent(m.to)
+        has_vote = any(m.type in (MessageType.MsgVote, MessageType.MsgVoteResp) for m in messages)
         self._after("sending a vote" if has_vote else "sending")
 
     def _load(self, snapshot: Snapshot) -> None:

@@ -19,8 +19,9 @@ from unittest.mock import patch
 from pyraft.host.base.system import System
 from pyraft.host.net.tcp import TcpStreams
 from pyraft.io import network
+from raftpb import ConfChange, ConfChangeType, ConfChangeV2
 from rafttest.host_sim.system.process import PROCESS
-from rafttest.sim.checker.violation import Violation
+from rafttest.sim.checker.violation import Violation, demand
 
 from .cluster import Cluster
 from .faults import Faults
@@ -40,6 +41,8 @@ COVERAGE_POINTS: Final = (
     "unsynced saves lost",
     "links slowed down",
     "disks slowed down",
+    "connections silenced",
+    "snapshots interrupted",
     "writes acknowledged",
     "large writes acknowledged",
     "entries overwritten",
@@ -101,12 +104,25 @@ async def _play(world: World, cluster: Cluster) -> None:
     last_tag = cluster.last_tag
     await _wait_for_members(world, cluster, "answered no new write", lambda one: one.last_acknowledged > last_tag)
     writer.cancel()
+    await _add_last_member(world, cluster)
     await _wait_for_members(world, cluster, "not applied all", lambda one: one.state == world.checker.newest)
     for id in cluster.members():
         world.checker.ended(id, cluster.programs[id].state)
     for failure in world.loop.find_failures():
         raise failure.get("exception") or RuntimeError(failure["message"])
     world.end()
+
+
+async def _add_last_member(world: World, cluster: Cluster) -> None:
+    """Add a learner while nobody writes: no count of entries will then bring the snapshot that it needs."""
+    id = cluster.add_machine()
+    deadline = world.loop.now + CATCH_UP_SECONDS
+    while id not in cluster.members():
+        demand(world.loop.now < deadline, "catch-up", f"node {id} was not added in {CATCH_UP_SECONDS:.0f} s")
+        if leader := cluster.leader():
+            is_joint = bool(leader.conf_state.voters_outgoing)
+            leader.change(ConfChangeV2() if is_joint else ConfChange(ConfChangeType.ConfChangeAddLearnerNode, id))
+        await asyncio.sleep(0.5)
 
 
 async def _wait_for_members(world: World, cluster: Cluster, problem: str, is_done: Callable[..., bool]) -> None:

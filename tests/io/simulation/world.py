@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import traceback
 from collections import Counter
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from contextvars import Context
 from random import Random
-from typing import Any
+from typing import Any, Final
 
 from rafttest.host_sim.system.loop import VirtualLoop
 from rafttest.host_sim.system.network import VirtualNetwork
@@ -17,6 +17,9 @@ from rafttest.sim.checker.violation import Violation
 
 from .checker import Checker
 from .options import Options
+
+_MOST_STEPS: Final = 1_000_000
+"""Of the event loop. Several times what the busiest seeds need."""
 
 
 class World:
@@ -30,6 +33,8 @@ class World:
         self.trace: list[str] = []
         self.fatal_step = ""
         """The next process that has done the step of this name dies."""
+        self.on_snapshot_sent: Callable[[int], None] | None = None
+        """Is called with the receiver."""
         self.violation: Violation | None = None
         self.loop = VirtualLoop()
         self.ended = self.loop.create_future()
@@ -39,6 +44,9 @@ class World:
         self._works: list[Coroutine[Any, Any, None]] = []
 
     def _latency(self, sender: int, to: int) -> float:
+        # This is checked here, and not by a timer: a node that sends without end may let no time pass.
+        if self.loop.steps > _MOST_STEPS:
+            self.end(Violation("catch-up", f"node {sender} still sends to {to} after {_MOST_STEPS} steps"))
         return self.options.latency * (1.0 + self.random.random())
 
     def note(self, text: str) -> None:
