@@ -40,7 +40,7 @@ class Faults(FaultLoop):
         self.add("break-connections", lambda: world.network.break_some(0.5), 2.0)
         self.add("silence-connections", lambda: world.network.silence_some(0.3), 8.0)
         self.add("interrupt-snapshot", self.interrupt_snapshot, 2.0)
-        self.add("stale-leader", self.stale_leader, 3.0)
+        self.add("stale-leader", self.stale_leader, 1.5)
         self.add("transfer", self.transfer, 2.0)
         self.add("change", self.change_members, 1.5)
         self.add("large-entry", self.write_large_entry, 3.0)

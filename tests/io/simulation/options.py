@@ -19,7 +19,7 @@ FAULT_SHARES: Final = {
     "break-connections": 0.3,
     "silence-connections": 0.25,
     "interrupt-snapshot": 0.5,
-    "stale-leader": 0.5,
+    "stale-leader": 0.6,
     "transfer": 0.3,
     "change": 0.8,
     "large-entry": 0.4,
