@@ -65,6 +65,8 @@ class Faults(FaultLoop):
         await super().end()
         self._world.fatal_step = ""
         self._world.on_snapshot_sent = None
+        if "silence-connections" in self._world.options.faults:
+            self._network.silence_some(0.3)  # once more, since other faults replace most silent connections
 
     def crash_at_step(self) -> None:
         """Kill the next process that does a certain step. A crash at a random time hardly ever meets the rare ones."""

@@ -135,7 +135,7 @@ async def _wait_for_members(world: World, cluster: Cluster, problem: str, is_don
             return
         if world.loop.now > deadline:
             for program in cluster.programs.values():
-                world.note(f"{program.node.status()}")
+                world.note(f"{program.node.status()!r:.1500}")
             raise Violation("catch-up", f"nodes {late} have {problem} in {CATCH_UP_SECONDS:.0f} s without faults")
 
 
