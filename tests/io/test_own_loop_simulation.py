@@ -21,7 +21,7 @@ pytestmark = pytest.mark.long
 def plain(seed, *faults, **options):
     """Return a short run with small snapshots and only these faults."""
     small = {"founders": 3, "seconds": 8.0, "write_seconds": 0.3, "every": 3, "keep": 0, "snapshot_bytes": 0}
-    return replace(draw(seed), faults=faults, message_bytes=None, **small | options)
+    return replace(draw(seed), faults=faults, **small | options)
 
 
 def first_violation(*faults, **options):
