@@ -31,7 +31,6 @@ from pyraft.host.net.tls import TlsFiles, check_tls
 from pyraft.io.hello import Hello
 from pyraft.io.network import Network
 from pyraft.io.nodes import AnyNode, has_failed, raw_of, storage_of, uses_leases
-from pyraft.io.pieces import PIECE_BYTES
 from pyraft.io.storage import SqliteStorage
 from raftpb import Message, MessageType
 
@@ -170,7 +169,7 @@ class Transport:
             if self._is_unsaved(m):
                 raise MisuseError(f"{m.type.name} confirms what is not on the disk; call save(ready) before send()")
         for m in messages:
-            if _is_large_and_useless(m):
+            if _would_be_ignored(m):
                 text = f"node {m.to} waits for a snapshot that lists it; make one after each membership change"
                 self._network.log.warn(m.to, text)
                 self._report(m, False)
@@ -302,12 +301,13 @@ class Transport:
         self.wake()
 
 
-def _is_large_and_useless(m: Message) -> bool:
-    """A new member ignores a snapshot that does not list it, and a large one would delay the one that does."""
-    if m.snapshot is None or len(m.snapshot.data) <= PIECE_BYTES:
+def _would_be_ignored(m: Message) -> bool:
+    """A new member ignores a snapshot that does not list it. Sending it would only delay the one that does."""
+    if m.snapshot is None:
         return False
-    members = m.snapshot.metadata.conf_state
-    return m.to not in (*members.voters, *members.learners, *members.voters_outgoing)
+    state = m.snapshot.metadata.conf_state
+    members = (*state.voters, *state.learners, *state.voters_outgoing)
+    return bool(members) and m.to not in members
 
 
 def _check_asyncio() -> None:

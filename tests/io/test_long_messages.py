@@ -213,7 +213,7 @@ async def test_a_snapshot_that_is_cut_short_is_reported(network, end):
 
 
 @virtual
-async def test_a_large_snapshot_that_its_receiver_would_ignore_is_not_sent(network, caplog):
+async def test_a_snapshot_that_its_receiver_would_ignore_is_not_sent(network, caplog):
     joiner, spy = Member(network, 2, None), Spy()
     earlier = Snapshot(bytes(MIB), SnapshotMetadata(ConfState([1]), 5, 1))
 

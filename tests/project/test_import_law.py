@@ -44,10 +44,10 @@ HOST_PARTS: Final = (
     "pyraft.host.base.",
     "pyraft.host.net.",
     "pyraft.host.identity.",
-    "pyraft.host.log.directory.",
-    "pyraft.host.log.watch.",
+    "pyraft.host.log.",
+    "pyraft.host.snapshots.",
 )
-"""`pyraft.io` is made of these: they know no group and no host."""
+"""`pyraft.io` is made of these: they know no replica and no Host."""
 
 STANDARD: Final = sys.stdlib_module_names | {"annotationlib"}
 """What comes with Python; the last with 3.14."""
