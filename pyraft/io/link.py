@@ -90,6 +90,7 @@ class Link:
         elif m.type not in _IN_ORDER and self._is_congested():
             self._put_urgent(m)
         elif len(self._queue) >= self._limits.queued_messages or self._queued_bytes >= self._limits.queued_bytes:
+            self._log.warn(self.id, f"too much waits for node {self.id}, so messages are dropped; see Limits.queued_*")
             self._report(m, False)
         elif self._repeats_long_append(m):
             self._report(m, True)

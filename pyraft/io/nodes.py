@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from pyraft import NO_LIMIT, DrivenNode, MisuseError, NodeProxy, RawNode
+from pyraft import DrivenNode, MisuseError, NodeProxy, RawNode
 from pyraft.aio import Node
-from pyraft.host.snapshots.policy import needed_from
 from raftpb import ConfState
 
 AnyNode = RawNode | NodeProxy | DrivenNode | Node
@@ -38,12 +37,6 @@ def applied_of(node: AnyNode) -> tuple[int, ConfState]:
         )
     # The node uses the configuration of a received snapshot before the application has restored it.
     return r.log.applied, (r.tracker.config if r.applied_config is None else r.applied_config).conf_state()
-
-
-def needed_by_followers(node: AnyNode) -> int:
-    """Return the lowest index that a follower of `node` is catching up from; beyond all entries if there is none."""
-    raw = raw_of(node)
-    return needed_from(raw.status().progress, raw._raft.id, NO_LIMIT - 1)
 
 
 def storage_of(raw: RawNode) -> object:

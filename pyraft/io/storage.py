@@ -24,8 +24,9 @@ from pyraft.host.base import forks
 from pyraft.host.base.arguments import check_type
 from pyraft.host.log.directory import DataDirectoryError
 from pyraft.host.snapshots.policy import SLOW_FOLLOWER_BYTES, SNAPSHOT_ENTRIES, SnapshotPolicy, Unset
+from pyraft.io.followers import Followers
 from pyraft.io.log_file import LogFile, NoFile
-from pyraft.io.nodes import AnyNode, applied_of, needed_by_followers
+from pyraft.io.nodes import AnyNode, applied_of, raw_of
 from pyraft.user_input import StrPath, as_path
 from raftpb import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
 
@@ -65,8 +66,7 @@ class SqliteStorage:
         self._log = _log_after(stored.compacted, stored.compacted_term)
         self._log.append(stored.entries)
         self._set_snapshot(stored.snapshot)
-        self._needed_from = NO_LIMIT
-        """The lowest index that a follower lacked when a node was last asked."""
+        self._followers = Followers()
         forks.own(self)
         weakref.finalize(self, self._file.close).atexit = False  # a forked child must not close it at its exit
 
@@ -135,7 +135,7 @@ class SqliteStorage:
             is_long = entries >= every
         if not is_long and _sets(conf_state) == _sets(last.metadata.conf_state):
             return False
-        self._needed_from = needed_by_followers(node)  # `keep_snapshot` has no node to ask
+        self._note_followers(node)  # `keep_snapshot` has no node to ask
         return True
 
     def make_snapshot(self, node: AnyNode, data: bytes, keep: int = 0) -> None:
@@ -151,7 +151,7 @@ class SqliteStorage:
         if index > self.last_index():
             raise MisuseError(f"entry {index} is applied, but not in {self._path}; call save(ready) for every Ready")
         if index > self.snapshot().metadata.index:
-            self._needed_from = needed_by_followers(node)
+            self._note_followers(node)
             self.keep_snapshot(index, conf_state, data, keep)
 
     def keep_snapshot(self, index: int, conf_state: ConfState, data: bytes, keep: int = 0) -> None:
@@ -183,6 +183,10 @@ class SqliteStorage:
 
     # -- the steps of a snapshot; between any two, `save` may write entries or a newer snapshot
 
+    def _note_followers(self, node: AnyNode) -> None:
+        status = raw_of(node).status()
+        self._followers.note(status.progress, status.id, self.snapshot().metadata.index, self.first_index())
+
     def _store_data(self, data: bytes) -> bytes:
         """Make the data of a snapshot durable, and return the reference by which the log names it."""
         try:
@@ -195,7 +199,7 @@ class SqliteStorage:
         # Entries are cheaper to send than another snapshot as long as they are smaller.
         slow_follower_bytes = max(SLOW_FOLLOWER_BYTES, len(snapshot.data))
         policy = SnapshotPolicy(catch_up_entries=keep, slow_follower_bytes=slow_follower_bytes)
-        needed, self._needed_from = self._needed_from, NO_LIMIT
+        needed, self._followers.needed_from = self._followers.needed_from, NO_LIMIT
         try:
             return max(policy.search_compaction(self, snapshot.metadata.index, needed), default=0)
         except CompactedError:  # a snapshot of the leader has replaced the log

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from pyraft import Config, Peer, RawNode
+from pyraft import Config, Peer, RawNode, SnapshotStatus
 from pyraft.io import SqliteStorage, storage
 from raftpb import ConfChange, ConfChangeType, EntryType, Message, MessageType, decode_change
 
@@ -98,6 +98,21 @@ def test_the_entries_after_a_snapshot_in_flight_stay(is_kept_later):
         else:
             leader.log.make_snapshot(leader.node, b"state")
     assert (leader.log.first_index(), leader.log.snapshot().metadata.index) == (in_flight + 1, in_flight + 10)
+
+
+@pytest.mark.parametrize("snapshots_before_it_has_left", [0, 2])
+def test_they_stay_while_its_receiver_is_silent_after_it_has_left(snapshots_before_it_has_left):
+    leader = Leader()
+    in_flight = leader.begin_to_send_a_snapshot()
+    for number in range(4):
+        if number == snapshots_before_it_has_left:
+            leader.node.report_snapshot(2, SnapshotStatus.SnapshotFinish)
+        for _ in range(25):
+            leader.node.tick()
+        leader.write(5, 10)
+        leader.log.make_snapshot(leader.node, b"state")
+    assert not leader.node.status().progress[2].recent_active
+    assert leader.log.first_index() == in_flight + 1
 
 
 @pytest.mark.parametrize(("state_bytes", "kept"), [(0, 3), (6500, 6)])
