@@ -13,9 +13,9 @@
 `python -m rafttest storage module:open_my_store` does the same and prints a line for each law. docs/storage.md is the
 guide.
 
-Read the modules in this order: `laws`, `model`, `moves`, `read_side` and `log_store` (the state machines of
-Hypothesis); then the crash explorer: `life` with `recorder.c`, `disk`, `promises`, `recording`, `crashes`;
-`as_log_store` shows it a Storage.
+Read the modules in this order: `laws`, `model`, `values`, `moves`, `tour`, `read_side` and `log_store` (the state
+machines of Hypothesis); then the crash explorer: `life` with `recorder.c`, `disk`, `promises`, `recording`,
+`crashes`; `as_log_store` shows it a Storage.
 """
 
 from __future__ import annotations

@@ -1,24 +1,25 @@
 """Lets the crash explorer check a Storage: it is shown as a log store with one group and no identity.
 
-How much a Storage compacts is its own affair, so its log is shown from the snapshot on.
+How much a Storage compacts is its own affair. So its model is never compacted, and `promises` compares what is left.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from dataclasses import replace
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from pyraft import NO_LIMIT, MemoryStorage, Ready
+from pyraft import Ready, Storage
 from pyraft.host.identity import Identity
 from pyraft.host.log.interface import GroupRecord, LogStore, Record, Write
-from rafttest.storage.model import GroupState, StoreState
-from rafttest.storage.moves import Draw, next_batch, next_write
+from rafttest.storage import tour
+from rafttest.storage.model import GroupState, ReadyWrite, StoreState
+from rafttest.storage.moves import next_batch, next_write
+from rafttest.storage.values import Draw
 from rafttest.storage.written_storage import WrittenStorage
 
 NO_IDENTITY: Final = Identity.of_new_directory("storage", "", 1, lambda bits: 1)
-_GROUP: Final = GroupRecord(1, "storage", 1)
+_GROUP: Final = GroupRecord(tour.GROUP, "storage", 1)
 
 
 def open_as_log_store(open_store: Callable[[Path], object], directory: Path) -> LogStore:
@@ -34,9 +35,33 @@ def batch_for(store: object, state: StoreState, draw: Draw) -> list[Record]:
         return next_batch(state, draw)
     log = state.groups.get(_GROUP.group, GroupState(_GROUP))
     write = next_write(log, draw)
-    if write.snapshot is not None and write.hard_state is None:  # the application's own: a crash may undo it
-        write = replace(write, compact_to=write.snapshot.metadata.index, sync=False)
-    return [write] if state.groups else [_GROUP, write]
+    while is_compaction(write):
+        write = next_write(log, draw)
+    return [for_storage(write)] if state.groups else [_GROUP, for_storage(write)]
+
+
+def tour_for(store: Any) -> Iterator[list[Record]]:
+    """Yield the batches of the tour for a new store."""
+    if not isinstance(store, _OneGroup):
+        # Larger values take long to record, and `check_log_store` reopens a log store with them.
+        yield from tour.batches(store.identity.cluster_id, large=2**16 + 1)
+        return
+    first, *others = map(for_storage, tour.writes())
+    yield [_GROUP, first]
+    for write in others:
+        yield [write]
+
+
+def is_compaction(write: Write) -> bool:
+    """Return whether `write` only compacts the log. A Storage has no call for that."""
+    return write.snapshot is None and write.hard_state is None and not write.entries
+
+
+def for_storage(write: Write) -> Write:
+    """Return `write` as a Storage gets it: a ReadyWrite, or else a snapshot of the application."""
+    if write.snapshot is not None and write.hard_state is None:
+        return Write(write.group, snapshot=write.snapshot, sync=False)  # A crash may undo it.
+    return ReadyWrite(write.group, write.entries, write.hard_state, write.snapshot, sync=write.sync)
 
 
 class _OneGroup:
@@ -51,15 +76,8 @@ class _OneGroup:
         is_new = self._storage.last_index() == 0 and self._storage.initial_state()[0].is_empty()
         return {} if is_new else {_GROUP.group: _GROUP}
 
-    def load(self, group: int) -> MemoryStorage:
-        storage, log = self._storage, MemoryStorage()
-        snapshot, first, last = storage.snapshot(), storage.first_index(), storage.last_index()
-        if not snapshot.is_empty():
-            log.apply_snapshot(snapshot)
-        entries = storage.entries(first, last + 1, NO_LIMIT) if first <= last else []
-        log.append([entry for entry in entries if entry.index > snapshot.metadata.index])
-        log.set_hard_state(storage.initial_state()[0])
-        return log
+    def load(self, group: int) -> Storage:
+        return self._storage
 
     def commit(self, records: Sequence[Record]) -> None:
         write = records[-1]

@@ -9,6 +9,8 @@ has arrived, so those states come first. Then the moments take turns, in random 
 a moment has few, else each change alone missing, each change alone present, each prefix, and random choices by seed.
 Equal states are opened once. Every second history begins with a process that is killed while it creates the store. It
 is killed before the first change, then before the second, and so on.
+
+The last history is the tour, which is the same for every seed. The power fails after each of its acknowledgements.
 """
 
 from __future__ import annotations
@@ -50,7 +52,7 @@ class CrashReport:
     """The extent of a search."""
 
     states: int = 0
-    """Different states that were opened."""
+    """Different states of the random histories that were opened."""
     histories: int = 0
     refused: int = 0
     """States that the store refused, as it may after a failed sync."""
@@ -82,6 +84,8 @@ def check_crashes(
 ) -> CrashReport:
     """Open a log store, or a Storage with the methods of `WrittenStorage`, on this many crash states.
 
+    A fixed history with every kind of write and the extremes of every field adds about 30 states.
+
     `open_store` opens the store in a directory, which may not exist yet, as the same node each time. It is a function
     of a module, or its name, `module:function`, because another process must find it, too. `has_journal`: leave out
     what file systems like ext4 and XFS do not do: there names become durable in order, and a sync also makes earlier
@@ -106,6 +110,7 @@ def check_crashes(
                 break
             explorer.play(random.Random(f"{seed} {number}"), number)
             last_new = number if explorer.report.states > before else last_new
+        explorer.play_tour()
     return explorer.report
 
 
@@ -162,7 +167,18 @@ class _Explorer:
             moments = [moment for moment in moments if moment.life == len(faults)]
         self._try_all(moments, min(portion, self._wanted - self.report.states), chance)
 
-    def _record(self, start: _Start, faults: list[Fault], most: int, chance: random.Random) -> list[Moment]:
+    def play_tour(self) -> None:
+        """Record the tour, and lose all that is unsynced after each acknowledgement."""
+        moments = self._record(_Start(), [Fault()], 1, random.Random(0), plays_tour=True)
+        for moment in _after_new_promises(moments):
+            try:
+                self._judge(moment.cut.tree({}), moment.promises)
+            except BrokenLawError as broken:
+                self._explain(moment, {}, broken)
+
+    def _record(
+        self, start: _Start, faults: list[Fault], most: int, chance: random.Random, *, plays_tour: bool = False
+    ) -> list[Moment]:
         """Let processes live one after the other on the same files, each with its fault and at most so many batches."""
         root, record = self._home / "live", self._home / "record"
         write_tree(start.tree, root)
@@ -181,6 +197,7 @@ class _Explorer:
                     closes=chance.random() < 0.5,
                     fault=fault.kind,
                     at=fault.at,
+                    plays_tour=plays_tour,
                 )
                 self._recorder.live(life)
                 moments += replay.read(fault.kind)
@@ -244,9 +261,11 @@ class _Explorer:
                 promises.opening().judge(store.identity, state)
                 batch = batch_for(store, state, random.Random(self.report.states).randrange)
                 store.commit(batch)
-                expected = state.with_batch(batch)
+                after = promises.opened(store.identity, state).begun(batch)
             with closing(self._open_store(directory / _DIRECTORY)) as store:
-                demand("going on", show(store) == expected, "what was written after the power failure is not there")
+                found = show(store)
+                is_there = found == after.as_shown(after.versions[-1], found)
+                demand("going on", is_there, "what was written after the power failure is not there")
         except BrokenLawError:
             raise
         except Exception as error:

@@ -15,7 +15,7 @@ import random
 import runpy
 import sys
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import asdict, dataclass
@@ -26,7 +26,7 @@ from typing import Any
 
 from pyraft.host.identity import Identity
 from pyraft.host.log.interface import LogStore, Record
-from rafttest.storage.as_log_store import batch_for, open_as_log_store
+from rafttest.storage.as_log_store import batch_for, open_as_log_store, tour_for
 from rafttest.storage.model import StoreState, read
 
 OpenStore = Callable[[Path], LogStore]
@@ -53,6 +53,8 @@ class Life:
     fault: int = 0
     """A fault of `recorder.c`."""
     at: int = 0
+    plays_tour: bool = False
+    """Commit the batches of the tour instead of random ones."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,9 +147,7 @@ def live(open_store: OpenStore, life: Life, mark: Callable[[Mark], None]) -> Non
         mark(Mark("failed", problem=f"{type(error).__name__}: {error}"))
         return
     mark(Mark("opened", identity=store.identity, state=state))
-    draw = random.Random(life.seed).randrange
-    for _ in range(life.batches):
-        batch = batch_for(store, state, draw)
+    for batch in tour_for(store) if life.plays_tour else _random_batches(store, state, life):
         mark(Mark("begun", batch=tuple(batch)))
         try:
             store.maintain()
@@ -159,11 +159,18 @@ def live(open_store: OpenStore, life: Life, mark: Callable[[Mark], None]) -> Non
                 mark(Mark("ignored"))
             return
         mark(Mark("done"))
-        state = state.with_batch(batch)
     if life.closes:
         with suppress(*([Exception] if life.fault else [])):  # it may have come in the very end
             store.close()
         mark(Mark("closed"))
+
+
+def _random_batches(store: LogStore, state: StoreState, life: Life) -> Iterator[list[Record]]:
+    draw = random.Random(life.seed).randrange
+    for _ in range(life.batches):
+        batch = batch_for(store, state, draw)
+        yield batch
+        state = state.with_batch(batch)
 
 
 def _live_recorded(open_store: OpenStore, life: Life) -> None:

@@ -14,13 +14,15 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_sta
 from pyraft import WritableStorage
 from pyraft.host.log.interface import GroupRecord, LogStore, Record, Write
 from raftpb import ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata
+from rafttest.storage import tour
 from rafttest.storage.laws import BrokenLawError, demand
 from rafttest.storage.life import OpenStore, try_function
 from rafttest.storage.model import StoreState, read_log
-from rafttest.storage.moves import Draw, entries, next_batch
+from rafttest.storage.moves import next_batch
 from rafttest.storage.promises import Promises, compare, show
 from rafttest.storage.recording import describe
 from rafttest.storage.steps import Step, batches, chosen, noted_steps, refused_batch, refused_batches
+from rafttest.storage.values import Draw, entries, noise
 
 _FIXED_HISTORIES = 2
 _FIXED_BATCHES = 30
@@ -36,7 +38,23 @@ def check(open_store: OpenStore, options: settings | None) -> None:
     run_state_machine_as_test(machine, settings=chosen(options))
     for seed in range(_FIXED_HISTORIES):
         _check_fixed_history(machine(), random.Random(seed).randrange)
+    _check_tour(machine())
     _check_sizes(open_store)
+
+
+def _check_tour(machine: _LogStoreMachine) -> None:
+    """Play the tour, and reopen the store after each step."""
+    with noted_steps() as done:
+        try:
+            machine.begin()
+            for batch in tour.batches(machine.expected.cluster_id):
+                step = Step(batch)
+                done.append(step)
+                machine.commit_step(step)
+                done.append("reopen")
+                machine.reopen()
+        finally:
+            machine.teardown()
 
 
 def _check_fixed_history(machine: _LogStoreMachine, draw: Draw) -> None:
@@ -182,8 +200,8 @@ def _check_sizes(open_store: OpenStore) -> None:
     first: list[Record] = []
     for group in range(1, _GROUPS + 1):
         first += [GroupRecord(group, f"group {group}", 7), Write(group, entries(1, 2, 1, draw), HardState(1, 1, 1))]
-    large = Entry(EntryType.EntryNormal, 1, 3, bytes(_LARGE))
-    taken = Snapshot(bytes(4 * _LARGE), SnapshotMetadata(ConfState([1]), 1, 1))
+    large = Entry(EntryType.EntryNormal, 1, 3, noise(_LARGE))
+    taken = Snapshot(noise(4 * _LARGE), SnapshotMetadata(ConfState([1]), 1, 1))
     second: list[Record] = [Write(1, [large]), Write(2, snapshot=taken, compact_to=1)]
     expected = StoreState()
     with scratch() as home:

@@ -17,10 +17,16 @@ from types import MappingProxyType
 from pyraft import NO_LIMIT, Storage
 from pyraft.host.log.interface import Admission, GroupRecord, LogStore, NodesRecord, Record, Write
 from raftpb import Entry, HardState, Snapshot
+from rafttest.storage.laws import BrokenLawError, demand
 
 
 class RefusedRecordError(Exception):
     """A record breaks an invariant."""
+
+
+@dataclass(frozen=True, slots=True)
+class ReadyWrite(Write):
+    """A Ready that a Storage saves. Its snapshot replaces the whole log, also one that has its index and term."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +57,7 @@ class GroupState:
         """Return the log after `write`. Raises RefusedRecordError."""
         state = self
         if write.snapshot is not None:
-            state = state._with_snapshot(write.snapshot)
+            state = state._with_snapshot(write.snapshot, replaces_log=isinstance(write, ReadyWrite))
         if write.entries:
             state = state._with_entries(write.entries)
         if write.hard_state is not None:
@@ -62,12 +68,16 @@ class GroupState:
             raise RefusedRecordError("the commit index lies beyond the last entry")
         return state
 
-    def _with_snapshot(self, snapshot: Snapshot) -> GroupState:
+    def compacted_like(self, other: GroupState) -> GroupState:
+        """Return this log, compacted as far as `other` if its snapshot allows that."""
+        return self._compacted(other.offset) if self.offset < other.offset <= self.snapshot.metadata.index else self
+
+    def _with_snapshot(self, snapshot: Snapshot, *, replaces_log: bool) -> GroupState:
         index, term, state = snapshot.metadata.index, snapshot.metadata.term, self.hard_state
         if index < self.snapshot.metadata.index:
             raise RefusedRecordError("the snapshot is older")
         committed = HardState(state.term, state.vote, max(state.commit, index))
-        if self.term(index) == term:
+        if self.term(index) == term and not replaces_log:
             return replace(self, snapshot=snapshot, hard_state=committed)
         if index <= state.commit:
             raise RefusedRecordError("the snapshot contradicts what is committed")
@@ -150,8 +160,16 @@ def read(store: LogStore) -> StoreState:
 
 
 def read_log(record: GroupRecord, storage: Storage) -> GroupState:
-    """Return all that the log of a group shows."""
+    """Return all that the log of a group shows. Raises BrokenLawError if two of its answers contradict each other."""
     first, last = storage.first_index(), storage.last_index()
     entries = storage.entries(first, last + 1, NO_LIMIT) if first <= last else []
-    hard_state, _ = storage.initial_state()
-    return GroupState(record, hard_state, storage.snapshot(), first - 1, storage.term(first - 1), tuple(entries))
+    indexes = [entry.index for entry in entries]
+    is_whole = len(indexes) == last + 1 - first and indexes == list(range(first, last + 1))
+    demand("entries", is_whole, f"expected the entries {first}..{last}, got {len(indexes)}: {indexes[:20]}")
+    wrong = [entry.index for entry in entries if storage.term(entry.index) != entry.term]
+    demand("entries", not wrong, f"term() differs from the term of the entry at {wrong[:20]}")
+    hard_state, conf_state = storage.initial_state()
+    snapshot = storage.snapshot()
+    if conf_state != snapshot.metadata.conf_state:
+        raise BrokenLawError("snapshots", f"initial_state() has {conf_state}, but the snapshot has {snapshot.metadata}")
+    return GroupState(record, hard_state, snapshot, first - 1, storage.term(first - 1), tuple(entries))

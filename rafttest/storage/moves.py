@@ -1,23 +1,17 @@
-"""Random batches of records: those that a host writes, and records that a store must refuse.
-
-A `Draw` returns a number in [0, n): `random.Random(seed).randrange`, or a number that Hypothesis chooses and shrinks.
-"""
+"""Random batches of records: those that a host writes, and records that a store must refuse."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Final
 
 from pyraft.host.log.interface import Admission, GroupRecord, NodesRecord, Record, Write
-from raftpb import ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata
+from raftpb import Entry, EntryType, HardState, Snapshot, SnapshotMetadata
 from rafttest.storage.model import GroupState, StoreState
-
-Draw = Callable[[int], int]
+from rafttest.storage.values import Draw, above, entries, node_id, snapshot
 
 GROUPS: Final = (1, 2, 2**63 - 1)
 """The groups that records are about."""
-_SIZES: Final = (0, 5, 40, 600, 1500)
-"""Bytes of entries and snapshots: within a sector of the disk, and across several."""
 
 
 def next_batch(state: StoreState, draw: Draw) -> list[Record]:
@@ -53,9 +47,14 @@ def _next_record(state: StoreState, draw: Draw) -> Record:
 def next_write(state: GroupState, draw: Draw) -> Write:
     """Return a write that the group's log takes: entries more often than the rest."""
     hard, group = state.hard_state, state.record.group
-    kind = draw(10)
+    kind = draw(12)
     if kind == 0:
-        return Write(group, hard_state=HardState(hard.term + 1, 1 + draw(3), hard.commit))
+        vote = node_id(draw) if draw(3) else 0
+        return Write(group, hard_state=HardState(above(hard.term, draw), vote, hard.commit))
+    if kind == 6 and hard.term and not hard.vote:
+        return Write(group, hard_state=HardState(hard.term, node_id(draw), hard.commit))
+    if kind == 7 and hard.commit < state.last:
+        return _snapshot_within(state, draw)
     if kind == 1 and hard.commit < state.last:
         commit = hard.commit + 1 + draw(state.last - hard.commit)
         return Write(group, hard_state=HardState(hard.term, hard.vote, commit), sync=False)
@@ -67,12 +66,21 @@ def next_write(state: GroupState, draw: Draw) -> Write:
     if kind == 4 and made > state.offset:
         return Write(group, compact_to=made)
     if kind == 5:
-        index, term = state.last + 1 + draw(5), hard.term + 1
+        index, term = above(state.last, draw) + draw(5), above(hard.term, draw)
         following = entries(index + 1, index + draw(3), term, draw)  # they came while the snapshot was under way
         return Write(
             group, following, HardState(term, 0, index + draw(len(following) + 1)), snapshot(index, term, draw)
         )
     return _next_entries(state, draw)
+
+
+def _snapshot_within(state: GroupState, draw: Draw) -> Write:
+    """Return a leader's snapshot at an index that the log has, with the term of that entry or with a new one."""
+    hard = state.hard_state
+    index = hard.commit + 1 + draw(state.last - hard.commit)
+    term = hard.term + 1 if draw(2) else state.term(index) or 0
+    after = HardState(term, 0, index) if term > hard.term else HardState(hard.term, hard.vote, index)
+    return Write(state.record.group, hard_state=after, snapshot=snapshot(index, term, draw))
 
 
 def _next_entries(state: GroupState, draw: Draw) -> Write:
@@ -85,21 +93,6 @@ def _next_entries(state: GroupState, draw: Draw) -> Write:
     if term == hard.term and draw(2):
         return Write(group, added)
     return Write(group, added, HardState(term, hard.vote if term == hard.term else 0, hard.commit))
-
-
-def entries(first: int, last: int, term: int, draw: Draw) -> list[Entry]:
-    """Return entries of `term` whose data differs from that of others."""
-    return [Entry(EntryType.EntryNormal, term, index, _data(index, term, draw)) for index in range(first, last + 1)]
-
-
-def snapshot(index: int, term: int, draw: Draw) -> Snapshot:
-    """Return a snapshot with a configuration and some data."""
-    return Snapshot(_data(index, term, draw), SnapshotMetadata(ConfState([1, 2, 3], [4]), index, term))
-
-
-def _data(index: int, term: int, draw: Draw) -> bytes:
-    size = _SIZES[draw(len(_SIZES))]
-    return (b"%d of %d; " % (index, term) * (size // 8 + 1))[:size]
 
 
 def refused_records(state: StoreState) -> Iterator[tuple[str, Record]]:
@@ -124,7 +117,10 @@ def refused_records(state: StoreState) -> Iterator[tuple[str, Record]]:
         if hard.term:
             yield "a lower term", Write(group, hard_state=HardState(hard.term - 1, 0, hard.commit))
         if hard.vote:
-            yield "a vote taken back", Write(group, hard_state=HardState(hard.term, hard.vote + 1, hard.commit))
+            yield (
+                "a vote taken back",
+                Write(group, hard_state=HardState(hard.term, 2 if hard.vote == 1 else 1, hard.commit)),
+            )
         if hard.commit:
             yield "a lower commit index", Write(group, hard_state=HardState(hard.term, hard.vote, hard.commit - 1))
         if hard.commit > known.offset:

@@ -11,6 +11,7 @@ come back. Everything that an opening shows must stay, too, because a node answe
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
@@ -48,6 +49,9 @@ class Promises:
 
     def opened(self, identity: Identity, state: StoreState) -> Promises:
         """Return the promises of a store that was opened and shows `state`."""
+        if self.identity == NO_IDENTITY:
+            # A Storage may show compacted entries again at a later opening, so the model must still have them.
+            state = next(one for one in reversed(self.versions) if self.as_shown(one, state) == state)
         return Promises((state,), identity=identity, may_refuse=self.may_refuse)
 
     def begun(self, batch: Sequence[Record]) -> Promises:
@@ -82,6 +86,12 @@ class Promises:
             return
         self.judge_state(state)
 
+    def as_shown(self, version: StoreState, found: StoreState) -> StoreState:
+        """Return what a store must show of `version`. Only a Storage chooses how far it compacts: as far as `found`."""
+        if self.identity != NO_IDENTITY or version.groups.keys() != found.groups.keys():
+            return version
+        return replace(version, groups={id: log.compacted_like(found.groups[id]) for id, log in version.groups.items()})
+
     def judge_state(self, state: StoreState) -> None:
         """Compare the contents alone. Raises BrokenLawError."""
         groups = {group: None for version in (*self.versions, state) for group in version.groups}
@@ -110,14 +120,14 @@ class Promises:
     def _possible(self, part: Part, state: StoreState) -> list[int]:
         """Return the versions that a part may be in, as it was found."""
         owed = self.owed.get(part, 0)
-        allowed = [value(version, part) for version in self.versions[owed:]]
+        allowed = [value(self.as_shown(version, state), part) for version in self.versions[owed:]]
         found = value(state, part)
         possible = [owed + position for position, one in enumerate(allowed) if one == found]
         if not possible:
             law = "whole batches" if self._is_half(part, found) else _law_of(part, found, allowed)
-            raise BrokenLawError(
-                law, f"{_name(part)}: expected {' or '.join(_brief(one) for one in allowed)}, got {_brief(found)}"
-            )
+            expected = " or ".join(_brief(one) for one in allowed)
+            problem = f"{_name(part)}: expected {expected}, got {_brief(found)}{_hidden_difference(found, allowed)}"
+            raise BrokenLawError(law, problem)
         return possible
 
     def _is_half(self, part: Part, found: object) -> bool:
@@ -154,6 +164,8 @@ def show(store: LogStore) -> StoreState:
     """Read `store`. Raises BrokenLawError if a log cannot be read."""
     try:
         return read(store)
+    except BrokenLawError:
+        raise
     except Exception as error:
         raise BrokenLawError("entries", f"a log cannot be loaded: {type(error).__name__}: {error}") from error
 
@@ -202,13 +214,37 @@ def _law_of(part: Part, found: object, allowed: Sequence[object]) -> str:
     return "whole batches"
 
 
+def _hidden_difference(found: object, allowed: Sequence[object]) -> str:
+    """Return how `found` differs from an allowed log that `_brief` describes in the same words."""
+    alike = [one for one in allowed if isinstance(one, GroupState) and _brief(one) == _brief(found)]
+    if not alike or not isinstance(found, GroupState):
+        return ""
+    for expected, got in zip(_details(alike[-1]), _details(found), strict=False):
+        if expected != got:
+            return f"; expected {expected}, got {got}"
+    return ""
+
+
+def _details(log: GroupState) -> Iterator[str]:
+    yield str(log.record)
+    yield f"term({log.offset}) = {log.offset_term}"
+    yield str(log.snapshot.metadata)
+    yield f"a snapshot with {_brief_data(log.snapshot.data)}"
+    for entry in log.entries:
+        yield f"entry {entry.index} of term {entry.term} and type {entry.type!r} with {_brief_data(entry.data)}"
+
+
+def _brief_data(data: bytes) -> str:
+    return f"{len(data)} bytes (CRC {zlib.crc32(data):08x})"
+
+
 def _brief(found: object) -> str:
     if not isinstance(found, GroupState):
-        return "nothing" if found is None else repr(found)
+        return "nothing" if found is None else f"{found!r:.200}"
     if found.record.is_destroyed:
         return "a destroyed group"
     state, first = found.hard_state, found.offset + 1
     return (
         f"(term {state.term}, vote {state.vote}, commit {state.commit}, entries {first}..{found.last} of terms "
-        f"{[entry.term for entry in found.entries]}, snapshot {found.snapshot.metadata.index})"
+        f"{[entry.term for entry in found.entries[:40]]}, snapshot {found.snapshot.metadata.index})"
     )

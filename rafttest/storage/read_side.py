@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
+from itertools import accumulate, zip_longest
 
 from hypothesis import settings
 from hypothesis import strategies as st
@@ -12,9 +13,11 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_sta
 from pyraft import NO_LIMIT, CompactedError, Ready, UnavailableError
 from pyraft.host.log.interface import GroupRecord, Write
 from raftpb import Entry
-from rafttest.storage.laws import demand
+from rafttest.storage import tour
+from rafttest.storage.as_log_store import for_storage, is_compaction
+from rafttest.storage.laws import BrokenLawError, demand
 from rafttest.storage.life import try_function
-from rafttest.storage.model import GroupState
+from rafttest.storage.model import GroupState, ReadyWrite
 from rafttest.storage.moves import next_write
 from rafttest.storage.steps import Step, chosen, noted_steps, steps
 from rafttest.storage.written_storage import WrittenStorage
@@ -27,16 +30,24 @@ def check(make: Callable[[], WrittenStorage], options: settings | None) -> None:
     try_function(make, WrittenStorage)
     machine = type("StorageMachine", (_StorageMachine,), {"new": staticmethod(make)})
     run_state_machine_as_test(machine, settings=chosen(options))
-    _check_fixed_history(machine())
+    long_run = machine()
+    _check_fixed_history(long_run, _random_writes(long_run))
+    _check_fixed_history(machine(), tour.writes())
 
 
-def _check_fixed_history(machine: _StorageMachine) -> None:
-    """Play a long history. Hypothesis begins with short ones, so a few of its examples may miss a kind of write."""
+def _random_writes(machine: _StorageMachine) -> Iterator[Write]:
+    """Yield a long history. Hypothesis begins with short ones, so a few of its examples may miss a kind of write."""
+    draw = random.Random(0).randrange
+    for _ in range(_FIXED_WRITES):
+        yield next_write(machine.expected, draw)
+
+
+def _check_fixed_history(machine: _StorageMachine, writes: Iterable[Write]) -> None:
     chance = random.Random(0)
     with noted_steps() as done:
         machine.begin()
-        for _ in range(_FIXED_WRITES):
-            step = Step([next_write(machine.expected, chance.randrange)])
+        for write in writes:
+            step = Step([write])
             done.append(step)
             machine.write_step(step)
             machine.read(chance)
@@ -64,12 +75,14 @@ class _StorageMachine(RuleBasedStateMachine):
     def write_step(self, step: Step) -> None:
         """Give the write of `step` to the storage and to the model."""
         write = next(record for record in step.records if isinstance(record, Write))
-        snapshot = write.snapshot
-        if snapshot is not None and self.expected.term(snapshot.metadata.index) == snapshot.metadata.term:
-            self._keep(write)
-        elif write.entries or write.hard_state is not None:
-            self.storage.save(Ready(entries=write.entries, hard_state=write.hard_state, snapshot=snapshot))
+        if is_compaction(write):
+            return
+        write = for_storage(write)
+        if isinstance(write, ReadyWrite):
+            self.storage.save(Ready(entries=write.entries, hard_state=write.hard_state, snapshot=write.snapshot))
             self.expected = self.expected.with_write(write)
+        else:
+            self._keep(write)
         for got, copy in self.given:
             demand("entries", got == copy, "a list that the core was given has changed under it")
 
@@ -92,26 +105,33 @@ class _StorageMachine(RuleBasedStateMachine):
         expected, storage = self.expected, self.storage
         bounds = (storage.first_index(), storage.last_index())
         demand("bounds", bounds == (expected.offset + 1, expected.last), f"got {bounds}, expected {_range(expected)}")
-        demand("snapshot", storage.snapshot() == expected.snapshot, f"got {storage.snapshot()}")
+        _demand_equal("snapshot", "snapshot()", storage.snapshot(), expected.snapshot)
         state = (expected.hard_state, expected.snapshot.metadata.conf_state)
-        demand("initial state", storage.initial_state() == state, f"got {storage.initial_state()}, expected {state}")
+        _demand_equal("initial state", "initial_state()", storage.initial_state(), state)
         for index in range(expected.offset, expected.last + 1):
             term = storage.term(index)
             demand("terms", term == expected.term(index), f"got {term} for {index}, expected {expected.term(index)}")
         self._read_outside()
         if expected.entries:
+            self._read_all(expected.offset + 1, expected.last + 1)
             low = expected.offset + 1 + chance.randrange(len(expected.entries))
             self._read_entries(low, low + 1 + chance.randrange(expected.last + 1 - low), chance)
 
-    def _read_entries(self, low: int, high: int, chance: random.Random) -> None:
+    def _read_all(self, low: int, high: int) -> list[Entry]:
+        """Read [low, high) without a limit, and return what the model has there."""
         held = list(self.expected.entries[low - self.expected.offset - 1 : high - self.expected.offset - 1])
         got = self.storage.entries(low, high, NO_LIMIT)
-        demand("entries", list(got) == held, f"[{low}, {high}): got {got}, expected {held}")
-        self.given = [*self.given[-3:], (got, list(got))]
+        for found, expected in zip_longest(got, held):
+            _demand_equal("entries", f"[{low}, {high})", found, expected)
+        self.given = [*self.given[-7:], (got, list(got))]
+        return held
+
+    def _read_entries(self, low: int, high: int, chance: random.Random) -> None:
+        held = self._read_all(low, high)
         sizes = [entry.encoded_size() for entry in held]
         count = 1 + chance.randrange(len(held))
         for limit in (0, sum(sizes[:count]) - 1, sum(sizes[:count])):
-            fits = max(number for number in range(1, len(held) + 1) if number == 1 or sum(sizes[:number]) <= limit)
+            fits = max(1, sum(total <= limit for total in accumulate(sizes)))
             limited = self.storage.entries(low, high, limit)
             problem = f"[{low}, {high}) within {limit} bytes: got {len(limited)} entries, expected {fits}"
             demand("size limit", list(limited) == held[:fits], problem)
@@ -129,6 +149,16 @@ class _StorageMachine(RuleBasedStateMachine):
 
 def _range(state: GroupState) -> tuple[int, int]:
     return state.offset + 1, state.last
+
+
+def _demand_equal(law: str, what: str, got: object, expected: object) -> None:
+    if got != expected:
+        raise BrokenLawError(law, f"{what}: got {_shortened(got)}, expected {_shortened(expected)}")
+
+
+def _shortened(value: object) -> str:
+    text = repr(value)
+    return text if len(text) <= 600 else f"{text[:300]} ... {len(text) - 600} more characters ... {text[-300:]}"
 
 
 def _demand_error(expected: type[Exception], what: str, call: Callable[[], object]) -> None:

@@ -10,8 +10,9 @@ from hypothesis import strategies as st
 
 from pyraft.host.log.interface import Record
 from rafttest.storage.model import StoreState
-from rafttest.storage.moves import Draw, next_batch, refused_records
+from rafttest.storage.moves import next_batch, refused_records
 from rafttest.storage.recording import describe
+from rafttest.storage.values import Draw
 
 
 class Step:

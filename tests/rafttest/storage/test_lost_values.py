@@ -1,0 +1,62 @@
+"""The checks find the loss of any field and of any kind of write, with next to no random search."""
+
+import lossy
+import pytest
+from hypothesis import Phase, settings
+from needs import needs_recorder
+
+from rafttest.storage import BrokenLawError, CrashError, check_crashes, check_log_store, check_storage
+
+LEAST = settings(
+    max_examples=1, stateful_step_count=1, phases=[Phase.generate], derandomize=True, database=None, deadline=None
+)
+LAWS_OF_VALUES = {"entries", "terms", "snapshot", "snapshots", "initial state", "hard state", "groups", "nodes"}
+
+
+@pytest.mark.parametrize("name", lossy.LOSSES)
+def test_a_storage_that_changes_a_value_is_refused(name):
+    with pytest.raises(BrokenLawError) as caught:
+        check_storage(lambda: lossy.LossyMemory(lossy.LOSSES[name]), LEAST)
+    assert caught.value.law in LAWS_OF_VALUES
+    assert len(str(caught.value)) < 2000
+
+
+def test_a_received_snapshot_must_remove_the_entries_above_it():
+    with pytest.raises(BrokenLawError, match=r"^bounds"):
+        check_storage(lossy.TailAboveSnapshot, LEAST)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", vars(lossy.logs))
+def test_a_log_store_that_changes_a_value_in_its_file_is_refused(name):
+    with pytest.raises(BrokenLawError) as caught:
+        check_log_store(getattr(lossy.logs, name), LEAST)
+    # The example checks what it reads, so it refuses to open with some of these values.
+    assert caught.value.law in {*LAWS_OF_VALUES, "opening"}
+
+
+@pytest.mark.slow
+@needs_recorder
+@pytest.mark.parametrize(
+    ("target", "problem"),
+    [
+        *((f"files.{name}", r"^(entries|snapshots|hard state): |^going on: what was written") for name in lossy.LOSSES),
+        ("LateVoteNotWritten", "^hard state"),
+        ("CompactedTermForgotten", r"got term\(\d+\) = 0"),
+        ("CoveredEntriesEmptied", "expected entry 9 .* got entry 9 .* with 0 bytes"),
+        ("InitialStateNotJoint", r"initial_state\(\) has"),
+        ("LateVoteNotSynced", "^hard state"),
+        ("logs.entry_64_kib", "with 65535 bytes"),
+        ("logs.founding_32_bits", "^groups"),
+    ],
+)
+def test_a_loss_that_shows_after_a_crash_is_found(target, problem):
+    with pytest.raises(CrashError, match=problem):
+        check_crashes(f"lossy:{target}", states=1)
+
+
+@pytest.mark.long
+@needs_recorder
+@pytest.mark.parametrize("storage", [lossy.FileStorage, lossy.CompactsInMemory])
+def test_a_storage_may_compact_as_little_as_it_likes(storage):
+    assert check_crashes(storage, states=150).states == 150
