@@ -41,12 +41,12 @@ class OneFileLog:
         directory.mkdir(exist_ok=True)
         self.path = directory / "node.log"
         self._is_usable = True
-        self._memory = MemoryLog(cluster=cluster, cluster_id=cluster_id, node=node)
         self._identity = Identity(
             cluster=cluster, cluster_id=cluster_id, node=node, directory=1 + secrets.randbits(62), incarnation=0
         )
         first, *batches = self._read() or [asdict(self._identity)]
         self._identity = replace(Identity(**first), incarnation=first["incarnation"] + 1)
+        self._memory = MemoryLog(cluster=cluster, cluster_id=self._identity.cluster_id, node=node)
         for batch in batches:
             self._memory.commit([decode(fields) for fields in batch])
         self._rewrite()

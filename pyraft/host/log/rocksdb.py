@@ -82,6 +82,7 @@ class _Rows(PendingRows):
 
     def __init__(self, log: RocksLog) -> None:
         super().__init__()
+        self._added_indexes: dict[int, list[int]] = {}
         self.batch = WriteBatch(raw_mode=True)
         self._log = log
 
@@ -96,12 +97,16 @@ class _Rows(PendingRows):
     def delete_entries(self, group: int, first: int, last: int) -> None:
         """As in Rows."""
         super().delete_entries(group, first, last)
-        for index in range(max(first, self._log.stored_first(group)), last + 1):
+        # After a snapshot in the same batch, a gap of any size may lie between the stored and the added entries.
+        stored = range(max(first, self._log.stored_first(group)), min(last, self.stored_last(group)) + 1)
+        added = [index for index in self._added_indexes.get(group, ()) if first <= index <= last]
+        for index in (*stored, *added):
             self.batch.delete(_ENTRY.pack(b"e", group, index))
 
     def add_entries(self, group: int, entries: list[Entry]) -> None:
         """As in Rows."""
         super().add_entries(group, entries)
+        self._added_indexes.setdefault(group, []).extend(entry.index for entry in entries)
         for entry in entries:
             content = _ENTRY_HEAD.pack(entry.term, entry.type) + entry.data
             self.batch.put(_ENTRY.pack(b"e", group, entry.index), content)

@@ -1,6 +1,7 @@
 """The conformance suite of storages: ours pass, and each wrong one is refused by the name of its law."""
 
 from collections.abc import Callable
+from contextlib import closing
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -13,12 +14,13 @@ from wrong_stores import WRONG_IN_CRASHES, WRONG_IN_ORDER
 
 from examples.one_file_log import OneFileLog
 from examples.sqlite_storage import SqliteStorage
-from pyraft.host.log.interface import LogStore
+from pyraft.host.log.interface import Admission, GroupRecord, LogStore, Write
 from pyraft.host.log.kinds import find_kind
 from pyraft.host.log.memory import MemoryLog
 from pyraft.host.log.segments.store import SegmentLog, open_segments
 from pyraft.host.log.sqlite import SqliteLog, open_sqlite
 from pyraft.host.log.transaction import CheckedStore
+from raftpb import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
 from rafttest.__main__ import main
 from rafttest.storage import (
     LOG_LAWS,
@@ -90,6 +92,23 @@ def _short_segments(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("open_store", LOG_STORES.values(), ids=LOG_STORES)
 def test_our_log_stores_keep_every_law(open_store: OpenStore) -> None:
     check_log_store(open_store, FEW)
+
+
+@pytest.mark.parametrize("open_store", ON_DISK.values(), ids=ON_DISK)
+def test_one_batch_may_hold_entries_and_snapshots_far_ahead_of_them(open_store: OpenStore, tmp_path: Path) -> None:
+    far, farther = (Snapshot(b"", SnapshotMetadata(ConfState([1]), index, 1)) for index in (2**40, 2**41))
+    batch = [GroupRecord(1, "group", 1), Write(1, [Entry(term=1, index=1)], HardState(1, 0, 0))]
+    with closing(open_store(tmp_path / "node")) as store:
+        store.commit([*batch, Write(1, snapshot=far), Write(1, snapshot=farther)])
+    with closing(open_store(tmp_path / "node")) as store:
+        assert (store.load(1).snapshot(), store.load(1).initial_state()[0].commit) == (farther, 2**41)
+
+
+def test_the_example_log_store_remembers_its_admission(tmp_path: Path) -> None:
+    with closing(OneFileLog(tmp_path / "node", cluster_id="")) as store:
+        store.commit([Admission("admitted")])
+    with closing(OneFileLog(tmp_path / "node", cluster_id="")) as store:
+        assert store.identity.cluster_id == "admitted"
 
 
 @pytest.mark.long

@@ -151,7 +151,9 @@ def encode_entries(entries: Sequence[Entry], commit: int) -> Iterator[bytes]:
 
 
 def _item(first: Entry, parts: list[bytes], commit: int) -> bytes:
-    return b"".join([ENTRIES_HEAD.pack(first.index, first.term, len(parts) // 2, commit - first.index), *parts])
+    # Only a later snapshot of the same batch puts the commit index further ahead, and then NUMBERS has the true one.
+    ahead = min(commit - first.index, 2**31 - 1)
+    return b"".join([ENTRIES_HEAD.pack(first.index, first.term, len(parts) // 2, ahead), *parts])
 
 
 def decode_entries(data: bytes | memoryview, path: Path) -> list[Entry]:
