@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from itertools import product
 from typing import Any, cast
 
 import pytest
@@ -326,6 +327,23 @@ def test_a_change_behind_another_shows_that_the_first_was_committed() -> None:
     node = RawNode(config_of(storage))
     assert node.campaign() is CampaignRefusal.UNAPPLIED_CONF_CHANGE
     assert [entry.index for entry in node.ready().committed_entries] == [2]
+
+
+@pytest.mark.parametrize("page_bytes", [1, 30, 2**20])
+def test_a_start_finds_the_changes_wherever_the_pages_of_the_log_end(page_bytes: int) -> None:
+    """Every order of writes and changes in five entries, which are read one by one, a few at a time, and at once."""
+    for kinds in product((ENTRY_NORMAL, ENTRY_CONF_CHANGE), repeat=5):
+        storage = MemoryStorage()
+        storage.apply_snapshot(Snapshot(b"", SnapshotMetadata(MEMBERS, 1, 1)))
+        data = encode_conf_change(ConfChange(ADD_NODE, 4))
+        storage.append([Entry(kind, 1, index, data) for index, kind in enumerate(kinds, 2)])
+        storage.set_hard_state(HardState(1, 0, 1))
+        changes = [index for index, kind in enumerate(kinds, 2) if kind is ENTRY_CONF_CHANGE]
+        config = replace(config_of(storage), max_committed_size_per_ready=page_bytes)
+        assert RawNode(config).status().hard_state.commit == max(changes[:-1], default=1), kinds
+        if changes:
+            with pytest.raises(ConfigError, match=f"entry {changes[0]}, a membership change"):
+                RawNode(replace(config, applied=6))
 
 
 def test_changes_that_found_a_group_show_nothing_if_some_are_missing() -> None:

@@ -229,6 +229,41 @@ async def test_a_snapshot_that_its_receiver_would_ignore_is_not_sent(network, ca
     assert "node 2 waits for a snapshot that lists it" in caplog.text
 
 
+@pytest.mark.parametrize("fate", ["sent", "split", "too large", "cut off"])
+@virtual
+async def test_the_queue_gets_its_room_back_whatever_becomes_of_a_message(network, fate):
+    """Room that is lost would add up, until the peer gets heartbeats and no entries."""
+    Member(network, 2, None, limits=SMALL)
+    spy, lost = Spy(), []
+    spy.report_unreachable = lost.append
+    sizes = {"split": [100_000] * 3, "too large": [300_000]}.get(fate, [200_000])
+    entries = [Entry(term=1, index=index, data=bytes(size)) for index, size in enumerate(sizes, 1)]
+
+    async def room(net):
+        lost.clear()
+        net.send([Message(MessageType.MsgProp, 2, 1, entries=[Entry(data=bytes(50_000))])] * 10)
+        await asyncio.sleep(5)
+        return 10 - len(lost)
+
+    async def send():
+        async with Transport(spy, group="g", peers=PEERS, limits=Limits(queued_bytes=400_000)) as net:
+            await asyncio.sleep(0.1)
+            assert await room(net) == 8
+            lost.clear()
+            if fate == "cut off":
+                network.cut |= {(1, 2), (2, 1)}
+                await asyncio.sleep(20)
+            net.send([Message(MessageType.MsgApp, 2, 1, 1, entries=entries)])
+            await asyncio.sleep(60)
+            assert bool(lost) == (fate in ("too large", "cut off"))
+            network.open({(1, 2), (2, 1)})
+            assert await room(net) == 8
+
+    machine = VirtualMachine(network, 1)
+    machine.start()
+    await machine.run(send())
+
+
 def assemble(pieces):
     assembly = Assembly()
     for piece in pieces:

@@ -58,6 +58,15 @@ def test_a_seed_has_one_history(program):
     assert run(options).trace == run(options).trace
 
 
+def test_a_node_names_its_own_members_while_a_received_snapshot_waits():
+    for seed in range(1, 30):
+        result = run(plain(seed, "change", "stale-leader", program="aio"))
+        assert result.violation is None, "\n".join(result.trace[-50:])
+        if result.counts["received snapshots with other members that wait"]:
+            return
+    pytest.fail("no snapshot with other members has arrived within a Ready")
+
+
 def test_a_search_that_has_met_too_little_fails(capsys):
     assert search(1, 0.0, keeps_going=False) == 1
     assert "never happened" in capsys.readouterr().out

@@ -23,13 +23,14 @@ from rafttest.storage.life import Life, module_path, name_of
 from rafttest.storage.promises import Promises
 from rafttest.storage.recording import FULL, KILL, Recorder, Replay
 
-HARD_STATE = HardState(2, 2**63 - 1, 4)
-ENTRIES = [Entry(EntryType(index % 3), 1, index, b"value %d" % index) for index in range(3, 6)]
+HARD_STATE = HardState(20, 2**63 - 1, 4)
+ENTRIES = [Entry(EntryType(index % 3), 10 + index, index, b"value %d" % index) for index in range(3, 6)]
+"""Each index has a term of its own, so that no term can stand in for another."""
 
 
 def snapshot_of(format, size):
     """Format 0 keeps no entry that the snapshot covers."""
-    return Snapshot(b"s" * size, SnapshotMetadata(ConfState([1]), 2 + format, 1))
+    return Snapshot(b"s" * size, SnapshotMetadata(ConfState([1]), 2 + format, 12 + format))
 
 
 def write_old(folder, format, size=10, *, is_killed=False):
@@ -46,7 +47,7 @@ def write_old(folder, format, size=10, *, is_killed=False):
             "PRAGMA wal_checkpoint(TRUNCATE);"
         )
         if format:
-            state["bounds"] = struct.pack("!QQQQ", 2, 1, 5, 7)
+            state["bounds"] = struct.pack("!QQQQ", 2, 12, 5, 7)
             (live / "log-synced").write_bytes(struct.pack("!QI", 7, crc32(b"7")))
         for entry in ENTRIES:
             numbers = (entry.index, entry.term, int(entry.type))
@@ -67,7 +68,7 @@ def write_old(folder, format, size=10, *, is_killed=False):
 def assert_whole(path, format, size=10):
     with SqliteStorage(path, create=False) as log:
         assert (log.snapshot(), log.initial_state()[0]) == (snapshot_of(format, size), HARD_STATE)
-        assert (log.first_index(), log.term(2), log.entries(3, log.last_index() + 1, NO_LIMIT)) == (3, 1, ENTRIES)
+        assert (log.first_index(), log.term(2), log.entries(3, log.last_index() + 1, NO_LIMIT)) == (3, 12, ENTRIES)
 
 
 def change(path, statement):

@@ -23,6 +23,7 @@ from pyraft import (
 )
 from pyraft.host import Limits
 from pyraft.io import Transport
+from pyraft.io.nodes import applied_of, raw_of
 from raftpb import AnyConfChange, ConfState, Entry, EntryType, Message, MessageType, Snapshot, decode_change
 from rafttest.host_sim.system.machine import VirtualMachine
 from rafttest.sim.checker.violation import Violation
@@ -140,7 +141,7 @@ class Tutorial:
             await self._wait_for_disk(ready)
             self._save(ready)
             self._send(ready.messages)
-            await self._between_steps()
+            await self._after_sending(ready.messages)
             if ready.snapshot is not None:
                 self._restore(ready.snapshot)
             for entry in ready.committed_entries:
@@ -167,6 +168,9 @@ class Tutorial:
 
     async def _between_steps(self) -> None:
         """The tutorial awaits nothing within a Ready."""
+
+    async def _after_sending(self, messages: list[Message]) -> None:
+        await self._between_steps()
 
     def _after(self, step: str) -> None:
         """Die here, if a fault says so."""
@@ -246,6 +250,7 @@ class Tutorial:
 
     def _snapshot_if_needed(self) -> None:
         options = self._options
+        self._check_applied()
         every = {} if options.every is None else {"every": options.every}
         if self._is_making_snapshot or not self._log.needs_snapshot(self._driven(), **every):
             return
@@ -257,6 +262,17 @@ class Tutorial:
         else:
             self._log.make_snapshot(self._driven(), data, **self._keep())
             self._note_snapshot(self.state.index, self.conf_state, data)
+
+    def _check_applied(self) -> None:
+        """Check the index and the configuration that a snapshot would get now, whether or not one is due."""
+        index, conf_state = applied_of(self._driven())
+        if index != self.state.index:
+            raise Violation("equal-states", f"node {self.id} has applied {self.state.index}, and names {index}")
+        if not index:
+            return
+        self._world.checker.reached(self.id, self.state, conf_state)
+        if raw_of(self._driven()).status().config.conf_state() != conf_state:
+            self._world.count("received snapshots with other members that wait")
 
     async def _keep_later(self, index: int, conf_state: ConfState, data: bytes) -> None:
         await asyncio.sleep(0.5 * self._world.random.random())
@@ -320,6 +336,14 @@ class Aio(Tutorial):
     async def _between_steps(self) -> None:
         if self._world.random.random() < 0.2:
             await asyncio.sleep(0.005 * self._world.random.random())
+
+    async def _after_sending(self, messages: list[Message]) -> None:
+        """Often wait for the leader's answer while this node is behind, so that snapshots arrive within a Ready."""
+        is_behind = self.state.index + 3 < self._world.checker.newest.index
+        if is_behind and messages and self._world.random.random() < 0.5:
+            await asyncio.sleep(5 * self._options.latency)
+        else:
+            await self._between_steps()
 
 
 class Driven(Tutorial, Duties):

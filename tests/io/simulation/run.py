@@ -54,6 +54,7 @@ COVERAGE_POINTS: Final = (
     "snapshots of an earlier state",
     "snapshots in several pieces",
     "received snapshots that end below the log's end",
+    "received snapshots with other members that wait",
     "durable states behind the snapshot at a start",
     "durable states ahead of the snapshot at a start",
 )
