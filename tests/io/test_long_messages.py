@@ -229,6 +229,33 @@ async def test_a_snapshot_that_its_receiver_would_ignore_is_not_sent(network, ca
     assert "node 2 waits for a snapshot that lists it" in caplog.text
 
 
+@pytest.mark.parametrize(
+    "members",
+    [
+        ConfState([1, 2]),
+        ConfState([1], learners=[2]),
+        ConfState([1, 2], voters_outgoing=[1]),
+        ConfState([1], voters_outgoing=[1, 2]),
+        ConfState([1], voters_outgoing=[1, 2], learners_next=[2]),
+    ],
+    ids=["voter", "learner", "incoming", "outgoing", "demoted"],
+)
+@virtual
+async def test_a_snapshot_reaches_a_member_in_any_role(network, members):
+    joiner, spy = Member(network, 2, None), Spy()
+    snapshot = Snapshot(b"state", SnapshotMetadata(members, 5, 1))
+
+    async def send():
+        async with Transport(spy, group="g", peers=PEERS) as net:
+            net.send([Message(MessageType.MsgSnap, 2, 1, 1, snapshot=snapshot)])
+            await asyncio.sleep(0.5)
+
+    machine = VirtualMachine(network, 1)
+    machine.start()
+    await machine.run(send())
+    assert (spy.outcomes, joiner.log.snapshot()) == ([SnapshotStatus.SnapshotFinish], snapshot)
+
+
 @pytest.mark.parametrize("fate", ["sent", "split", "too large", "cut off"])
 @virtual
 async def test_the_queue_gets_its_room_back_whatever_becomes_of_a_message(network, fate):

@@ -111,6 +111,21 @@ def test_only_the_last_snapshot_takes_space(tmp_path):
         assert snapshot_files(tmp_path) == ["log-snapshot-notes"]
 
 
+@pytest.mark.parametrize(
+    "pair",
+    [("n.1", "n-1"), ("log", "my-log"), ("log", "log2"), ("log (1)", "log 1"), ("log[1]", "log1"), ("l*g", "l?g")],
+    ids=" and ".join,
+)
+def test_logs_with_similar_names_share_a_directory(pair, tmp_path):
+    for index in (1, 2):
+        for name in pair:
+            with SqliteStorage(tmp_path / name) as log:
+                assert log.snapshot().data == (b"" if index == 1 else LARGE + name.encode())
+                save(log, index, index)
+                log.keep_snapshot(index, MEMBERS, LARGE + name.encode())
+    assert snapshot_files(tmp_path) == sorted(f"{name}-snapshot-2" for name in pair)
+
+
 def test_a_snapshot_is_as_private_as_its_database(tmp_path):
     (tmp_path / "log").touch(0o600)
     with SqliteStorage(tmp_path / "log") as log:

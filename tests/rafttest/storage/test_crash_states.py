@@ -5,6 +5,7 @@ import mmap
 import os
 from itertools import product
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
@@ -121,6 +122,34 @@ def test_a_sync_of_data_that_was_overwritten_in_place_carries_no_names() -> None
     assert trees(disk.cut()) == [{"log": b"two"}, {"log": b"two", "new": b""}]
     disk.sync_names(101)
     assert trees(disk.cut()) == [{"log": b"two", "new": b""}]
+
+
+@pytest.mark.parametrize("has_journal", [False, True])
+def test_if_all_that_is_pending_arrives_the_files_are_those_of_the_page_cache(has_journal: bool) -> None:
+    """A change that is neither certain nor pending would be lost in every state, and never be torn."""
+    for seed in range(20):
+        chance, disk = Random(seed), Disk("/root", has_journal, numbers={100: 0})
+        for number in range(1, 30):
+            name, other = chance.sample("abc", 2)
+            path, file = f"/root/{name}", disk.files.get(disk.names.get((0, name), -1))
+            move = chance.choice(["write", "write", "resize", "sync", "sync names", "rename", "unlink"])
+            if file is None:
+                disk.create(number, "", path, 100 + number, is_directory=False)
+            elif move == "write":
+                file.write(number, "", chance.randrange(2 * SECTOR), chance.randbytes(1 + chance.randrange(SECTOR)))
+            elif move == "resize":
+                file.resize(number, "", chance.randrange(2 * SECTOR))
+            elif move == "sync":
+                file.sync()
+            elif move == "sync names":
+                disk.sync_names(100)
+            elif move == "rename":
+                disk.rename(number, "", path, f"/root/{other}")
+            else:
+                disk.unlink(number, "", path)
+            cut = disk.cut()
+            cached = {text: bytes(disk.files[one].cached) for (_, text), one in disk.names.items()}
+            assert cut.tree({change.number: change.whole for change in cut.pending()}) == cached, (seed, number)
 
 
 # -- ways to write
