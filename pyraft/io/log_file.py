@@ -46,7 +46,7 @@ class LogFile:
             if self._path.is_dir():
                 raise StorageError(f"{self._path} is a directory; expected the name of a file")
             if not (create or holds_data(self._path)):
-                raise StorageError(
+                raise StorageDamagedError(
                     f"{self._path} is missing or empty. Check the path; only a node's first start takes create=True. "
                     "If it is lost, replace this member by one with a new id: under its old one it could vote twice"
                 )

@@ -67,6 +67,8 @@ class SqliteStorage:
         self._log.append(stored.entries)
         self._set_snapshot(stored.snapshot)
         self._followers = Followers()
+        self._asked_for: tuple[int, ConfState] | None = None
+        """The applied index and the configuration when `needs_snapshot` last returned True."""
         forks.own(self)
         weakref.finalize(self, self._file.close).atexit = False  # a forked child must not close it at its exit
 
@@ -135,7 +137,9 @@ class SqliteStorage:
             is_long = entries >= every
         if not is_long and _sets(conf_state) == _sets(last.metadata.conf_state):
             return False
-        self._note_followers(node)  # `keep_snapshot` has no node to ask
+        # `keep_snapshot` has no node to ask.
+        self._note_followers(node)
+        self._asked_for = (index, conf_state)
         return True
 
     def make_snapshot(self, node: AnyNode, data: bytes, keep: int = 0) -> None:
@@ -159,9 +163,10 @@ class SqliteStorage:
         entry, and `conf_state` the configuration at that index. `save` and reads go on while the data is written.
         Entries are kept for the followers that were behind when `needs_snapshot` last returned True.
 
-        Raises UnavailableError if `index` is beyond the log, SnapshotOutOfDateError if there is a newer snapshot, and
-        StorageError if the write fails. If only the file of a large snapshot could not be written, as on a disk without
-        space for it, the storage keeps the last snapshot and stays usable.
+        Raises UnavailableError if `index` is beyond the log, SnapshotOutOfDateError if there is a newer snapshot,
+        ValueError if `needs_snapshot` has seen other members at `index`, and StorageError if the write fails. If only
+        the file of a large snapshot could not be written, as on a disk without space for it, the storage keeps the last
+        snapshot and stays usable.
         """
         _check_count("index", index)
         _check_count("keep", keep)
@@ -169,6 +174,7 @@ class SqliteStorage:
         if not isinstance(data, bytes | bytearray | memoryview):
             raise TypeError(f"data is a {type(data).__name__}; expected bytes")
         self._check()
+        self._check_members(index, conf_state)
         with self._snapshotting:
             with self._write_lock():
                 self._check_not_older(index)
@@ -293,6 +299,12 @@ class SqliteStorage:
         before = self.term(entries[0].index - 1) if snapshot is None else snapshot.metadata.term
         if any(a > b for a, b in pairwise([before, *(entry.term for entry in entries)])):
             raise ValueError(f"the terms of the entries from {entries[0].index} on go down")
+
+    def _check_members(self, index: int, conf_state: ConfState) -> None:
+        """Refuse members that the node did not have: after a restart it could form a quorum of its own with them."""
+        asked_for = self._asked_for
+        if asked_for is not None and asked_for[0] == index and _sets(asked_for[1]) != _sets(conf_state):
+            raise ValueError(f"conf_state is {conf_state}, but at index {index} the node had {asked_for[1]}")
 
     def _check_not_older(self, index: int) -> None:
         if index < (stored := self._snapshot.metadata.index):

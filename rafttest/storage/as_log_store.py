@@ -13,6 +13,7 @@ from pyraft import Ready, Storage
 from pyraft.host.identity import Identity
 from pyraft.host.log.interface import GroupRecord, LogStore, Record, Write
 from rafttest.storage import tour
+from rafttest.storage.edges import check_least_size, check_outside
 from rafttest.storage.model import GroupState, ReadyWrite, StoreState
 from rafttest.storage.moves import next_batch, next_write
 from rafttest.storage.values import Draw
@@ -77,6 +78,8 @@ class _OneGroup:
         return {} if is_new else {_GROUP.group: _GROUP}
 
     def load(self, group: int) -> Storage:
+        check_outside(self._storage)
+        check_least_size(self._storage)
         return self._storage
 
     def commit(self, records: Sequence[Record]) -> None:

@@ -10,11 +10,12 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
 
-from pyraft import NO_LIMIT, CompactedError, Ready, UnavailableError
+from pyraft import NO_LIMIT, Ready
 from pyraft.host.log.interface import GroupRecord, Write
 from raftpb import Entry
 from rafttest.storage import tour
 from rafttest.storage.as_log_store import for_storage, is_compaction
+from rafttest.storage.edges import check_outside
 from rafttest.storage.laws import BrokenLawError, demand
 from rafttest.storage.life import try_function
 from rafttest.storage.model import GroupState, ReadyWrite
@@ -70,7 +71,7 @@ class _StorageMachine(RuleBasedStateMachine):
         """Write what a Ready may say, or a snapshot of the application."""
         step = data.draw(steps(lambda draw: Step([next_write(self.expected, draw)])))
         self.write_step(step)
-        self.read(random.Random(data.draw(st.integers(0, 99), "read")))
+        self.read(random.Random(data.draw(st.integers(0, 99), label="read")))
 
     def write_step(self, step: Step) -> None:
         """Give the write of `step` to the storage and to the model."""
@@ -111,7 +112,7 @@ class _StorageMachine(RuleBasedStateMachine):
         for index in range(expected.offset, expected.last + 1):
             term = storage.term(index)
             demand("terms", term == expected.term(index), f"got {term} for {index}, expected {expected.term(index)}")
-        self._read_outside()
+        check_outside(storage)
         if expected.entries:
             self._read_all(expected.offset + 1, expected.last + 1)
             low = expected.offset + 1 + chance.randrange(len(expected.entries))
@@ -136,16 +137,6 @@ class _StorageMachine(RuleBasedStateMachine):
             problem = f"[{low}, {high}) within {limit} bytes: got {len(limited)} entries, expected {fits}"
             demand("size limit", list(limited) == held[:fits], problem)
 
-    def _read_outside(self) -> None:
-        first, last, storage = self.expected.offset + 1, self.expected.last, self.storage
-        if first > 1:
-            _demand_error(CompactedError, f"term({first - 2})", lambda: storage.term(first - 2))
-            _demand_error(
-                CompactedError, f"entries from {first - 1}", lambda: storage.entries(first - 1, first, NO_LIMIT)
-            )
-        _demand_error(UnavailableError, f"term({last + 1})", lambda: storage.term(last + 1))
-        _demand_error(UnavailableError, f"entries up to {last + 1}", lambda: storage.entries(first, last + 2, NO_LIMIT))
-
 
 def _range(state: GroupState) -> tuple[int, int]:
     return state.offset + 1, state.last
@@ -159,14 +150,3 @@ def _demand_equal(law: str, what: str, got: object, expected: object) -> None:
 def _shortened(value: object) -> str:
     text = repr(value)
     return text if len(text) <= 600 else f"{text[:300]} ... {len(text) - 600} more characters ... {text[-300:]}"
-
-
-def _demand_error(expected: type[Exception], what: str, call: Callable[[], object]) -> None:
-    """Make sure that a call outside the log raises the error that the core understands."""
-    try:
-        got = call()
-    except expected:
-        return
-    except Exception as error:
-        got = f"{type(error).__name__}: {error}"
-    demand("errors", False, f"{what}: expected {expected.__name__}, got {got}")

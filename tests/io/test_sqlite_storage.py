@@ -102,6 +102,32 @@ def test_it_survives_many_power_failures(open_storage, seed):
     assert check_crashes(open_storage, states=2000, seed=seed).states == 2000
 
 
+class WrongOnceReopened(SqliteStorage):
+    def __init__(self, directory):
+        super().__init__(directory / "raft.db")
+        self.is_reopened = self.last_index() > 0
+
+
+class RaisesKeyError(WrongOnceReopened):
+    def term(self, index):
+        if self.is_reopened and index > self.last_index():
+            raise KeyError(index)
+        return super().term(index)
+
+
+class IgnoresSize(WrongOnceReopened):
+    def entries(self, lo, hi, max_size):
+        return super().entries(lo, hi, NO_LIMIT if self.is_reopened else max_size)
+
+
+@pytest.mark.long
+@needs_recorder
+@pytest.mark.parametrize(("wrong", "text"), [(RaisesKeyError, "expected UnavailableError"), (IgnoresSize, "0 bytes")])
+def test_reads_that_are_wrong_only_after_a_reopening_are_found(wrong, text):
+    with pytest.raises(CrashError, match=text):
+        check_crashes(wrong)
+
+
 def test_it_syncs_only_when_asked(tmp_path):
     with SqliteStorage(tmp_path / "log") as log:
         for must_sync, level in ((False, 1), (True, 2)):

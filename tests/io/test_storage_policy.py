@@ -87,6 +87,17 @@ def test_the_entries_from_before_a_restart_count(tmp_path):
         assert leader.writes_until_due(1, MIB) == 6
 
 
+def test_a_snapshot_with_the_members_of_an_earlier_index_is_refused():
+    leader = Leader()
+    earlier = leader.members
+    leader.node.propose_conf_change(ConfChange(ConfChangeType.ConfChangeAddLearnerNode, 2))
+    leader.work()
+    assert leader.log.needs_snapshot(leader.node)
+    with pytest.raises(ValueError, match="at index 3 the node had"):
+        leader.log.keep_snapshot(3, earlier, b"state")
+    assert leader.log.snapshot().metadata.index == 2
+
+
 @pytest.mark.parametrize("is_kept_later", [False, True])
 def test_the_entries_after_a_snapshot_in_flight_stay(is_kept_later):
     leader = Leader()
