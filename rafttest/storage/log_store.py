@@ -103,7 +103,7 @@ class _LogStoreMachine(RuleBasedStateMachine):
     @rule(data=st.data())
     def commit(self, data: st.DataObject) -> None:
         """Commit a batch."""
-        self.commit_step(data.draw(batches(self.expected), "commit"))
+        self.commit_step(data.draw(batches(self.expected), label="commit"))
 
     def commit_step(self, step: Step) -> None:
         """Commit these records, and compare the store with the model."""
@@ -152,7 +152,7 @@ class _LogStoreMachine(RuleBasedStateMachine):
     @rule(data=st.data())
     def refuse(self, data: st.DataObject) -> None:
         """Commit a batch whose last record breaks an invariant: nothing of it may stay."""
-        self.refuse_step(data.draw(refused_batches(self.expected), "commit"))
+        self.refuse_step(data.draw(refused_batches(self.expected), label="commit"))
 
     def refuse_step(self, step: Step) -> None:
         """Commit these records, which the store must refuse."""
