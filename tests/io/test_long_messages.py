@@ -291,6 +291,29 @@ async def test_the_queue_gets_its_room_back_whatever_becomes_of_a_message(networ
     await machine.run(send())
 
 
+@pytest.mark.parametrize("outage", [0.2, 1, 8, 30, 120])
+@virtual
+async def test_a_peer_that_does_not_dial_is_reached_soon_after_an_outage_of_any_length(network, outage):
+    """A joiner or a learner never campaigns, so it waits for the leader's next attempt."""
+    limits = Limits(first_retry_seconds=0.1, last_retry_seconds=2)
+
+    async def beat():
+        async with Transport(Spy(), group="g", peers=PEERS, limits=limits) as net:
+            while joiner is None or joiner.role != (1, 1):
+                net.send([Message(MessageType.MsgHeartbeat, 2, 1, 1)])
+                await asyncio.sleep(0.1)
+
+    joiner = None
+    machine = VirtualMachine(network, 1)
+    machine.start()
+    beating = machine.run(beat())
+    await asyncio.sleep(outage)
+    joiner = Member(network, 2, None)
+    await asyncio.sleep(min(outage, limits.last_retry_seconds) + 0.3)
+    assert joiner.role == (1, 1)
+    await beating
+
+
 def assemble(pieces):
     assembly = Assembly()
     for piece in pieces:
