@@ -11,6 +11,7 @@ Source: docs/ready.md.
 from __future__ import annotations
 
 from collections.abc import Callable
+from inspect import iscoroutinefunction
 from typing import Final, final
 
 from pyraft.core.async_writes import pop_request
@@ -393,6 +394,8 @@ class DrivenNode(Waker):
         return [m for m in messages if m.type is not MSG_SNAP]
 
     def _restore(self, snapshot: Snapshot) -> None:
+        if iscoroutinefunction(self._duties.restore):
+            raise MisuseError(f"{type(self._duties).__name__}.restore is `async def`, but the loop awaits no duty")
         self._duties.restore(snapshot)
         self.conf_state = snapshot.metadata.conf_state
         self._forget_channels()

@@ -27,7 +27,8 @@ class Duties:
 
     def persist(self, write: LogWrite) -> None:
         """Write the content of `write` to disk, then call `write.finish()`: in this method, or later in the thread that
-        runs the loop. The node takes ticks and messages in between.
+        runs the loop. The node takes ticks and messages in between. Write in the order of the calls, because a later
+        write may replace entries of an earlier one.
 
         Without this method, the log is kept only in memory.
         """

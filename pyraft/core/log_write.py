@@ -41,8 +41,8 @@ class LogWrite:
 
     def finish(self) -> None:
         """Report that the write is done. The node goes on at once if this is called within `Duties.persist`, else with
-        the next `ReadyLoop.run`. Several writes of one node may be finished in any order; each counts once those before
-        it are finished, too.
+        the next `ReadyLoop.run`. Several writes of one node must reach the disk in order, but may be reported in any
+        order; each counts once those before it are finished, too.
         """
         if not self.is_finished:
             self.is_finished = True

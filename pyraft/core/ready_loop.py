@@ -14,6 +14,7 @@ Source: docs/ready.md.
 
 from __future__ import annotations
 
+from inspect import iscoroutinefunction
 from typing import Final, final
 
 from pyraft.core.driven_node import DrivenNode
@@ -46,10 +47,15 @@ class ReadyLoop:
 
         `log`: the node's Storage, if it is a MemoryStorage or another WritableStorage. The loop writes to it after
         `Duties.persist` has made the data durable. None: `persist` writes to the node's Storage itself. Raises
-        MisuseError if there is neither a `log` nor a `persist`.
+        MisuseError if there is neither a `log` nor a `persist`, and for a `persist` or `apply` that is `async def`.
         """
         if log is None and type(duties).persist is Duties.persist:
             raise MisuseError(f"{type(duties).__name__} has no persist(), and no log was given: nothing is kept")
+        if log is not None and not hasattr(log, "append"):
+            raise MisuseError(f"the loop cannot write to a {type(log).__name__}; pass None, and save in persist()")
+        for name in ("persist", "apply"):
+            if iscoroutinefunction(getattr(duties, name, None)):
+                raise MisuseError(f"{type(duties).__name__}.{name} is `async def`, but the loop awaits no duty")
         driven = DrivenNode(node, log, duties, self._active)
         self._nodes.append(driven)
         driven.wake()

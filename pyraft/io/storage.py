@@ -92,8 +92,8 @@ class SqliteStorage:
         """Write the snapshot, the entries and the hard state in one transaction, and sync it if `must_sync` is true.
         Call `finish` of a LogWrite afterwards.
 
-        Raises StorageError if the write fails: stop the node. Raises ValueError if the entries leave a gap, and
-        SnapshotOutOfDateError for an older snapshot; nothing is written then.
+        Raises StorageError if the write fails: stop the node. Raises ValueError if the entries leave a gap or the hard
+        state takes back a term or a vote, and SnapshotOutOfDateError for an older snapshot; nothing is written then.
         """
         if not all(hasattr(ready, name) for name in ("snapshot", "entries", "hard_state")):
             raise TypeError(f"ready is {ready!r:.60}; expected a Ready or a LogWrite")
@@ -104,6 +104,7 @@ class SqliteStorage:
         with self._write_lock():
             self._check_fit(snapshot, entries)
             hard_state = self._hard_state if ready.hard_state is None else ready.hard_state
+            _check_promises_kept(self._hard_state, hard_state)
             hard_state = _covering(hard_state, self._snapshot if snapshot is None else snapshot)
             with self._stopping_on_error():
                 if snapshot is None:
@@ -360,6 +361,12 @@ def _log_after(index: int, term: int) -> MemoryStorage:
     log = MemoryStorage()
     log.apply_snapshot(Snapshot(b"", SnapshotMetadata(ConfState(), index, term)))
     return log
+
+
+def _check_promises_kept(stored: HardState, new: HardState) -> None:
+    takes_vote_back = new.term == stored.term and stored.vote not in (0, new.vote)
+    if new.term < stored.term or takes_vote_back:
+        raise ValueError(f"{new} would take back the term or the vote of {stored}; save every Ready, in order")
 
 
 def _covering(state: HardState, snapshot: Snapshot) -> HardState:

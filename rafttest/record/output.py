@@ -7,10 +7,22 @@ text of an error counts if it is the library's own; that of others may differ be
 from __future__ import annotations
 
 import zlib
+from copy import copy
 from enum import Enum, IntEnum
 from typing import Final
 
-from pyraft import CampaignRefusal, NodeFailedError, RaftError, ReadDropReason, Ready, Role, SoftState, TransferRefusal
+from pyraft import (
+    CampaignRefusal,
+    NodeFailedError,
+    ProposalDroppedError,
+    RaftError,
+    ReadDroppedError,
+    ReadDropReason,
+    Ready,
+    Role,
+    SoftState,
+    TransferRefusal,
+)
 from pyraft.core.describe import describe_conf_state, describe_hard_state, describe_message, describe_soft_state, quote
 from raftpb.codec import encode_conf_state, encode_message
 from raftpb.message import ConfState, Entry, HardState, Message
@@ -61,6 +73,8 @@ def of_nothing(answer: object) -> bytes:
 
 def of_error(error: BaseException) -> bytes:
     """An exception that left a call."""
+    if type(error) is ProposalDroppedError or type(error) is ReadDroppedError:
+        error = copy(error)  # made anew from its reason: without the advice, which earlier releases did not give
     text = str(error) if type(error).__module__ in _OWN_MODULES else ""
     return bytes((Form.ERROR,)) + encode_text(type(error).__name__) + encode_text(text)
 

@@ -160,6 +160,28 @@ def test_a_log_may_be_in_a_storage_of_the_application() -> None:
         driven.make_snapshot(b"")
 
 
+def test_a_log_that_the_loop_cannot_write_is_refused() -> None:
+    with pytest.raises(MisuseError, match="pass None, and save in persist"):
+        ReadyLoop().add(RawNode(config_of(1, MemoryStorage())), object(), App())
+
+
+@pytest.mark.parametrize("duty", ["persist", "apply", "restore"])
+def test_a_duty_that_would_have_to_be_awaited_is_not_skipped(duty: str) -> None:
+    async def never_run(self, value): ...
+
+    log, loop = MemoryStorage(), ReadyLoop()
+    node = RawNode(config_of(1, log))
+    snapshot = Snapshot(b"", SnapshotMetadata(ConfState([1, 2]), 5, 1))
+    node.step(Message(MessageType.MsgSnap, 1, 2, 1, snapshot=snapshot))
+
+    def run():
+        loop.add(node, log, type("Awaiting", (App,), {duty: never_run})())
+        loop.run()
+
+    with pytest.raises(MisuseError, match=f"Awaiting.{duty} is `async def`"):
+        run()
+
+
 def test_a_log_needs_a_place() -> None:
     node = RawNode(config_of(1, MemoryStorage()))
     with pytest.raises(MisuseError, match=r"App has no persist\(\), and no log was given"):

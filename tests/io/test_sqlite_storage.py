@@ -237,6 +237,8 @@ def test_bad_input_changes_nothing(tmp_path):
             (ValueError, lambda: log.save(Ready(entries=entries(7, 7)))),
             (ValueError, lambda: log.save(Ready(entries=entries(3, 7)))),
             (ValueError, lambda: log.save(Ready(entries=entries(6, 6, term=0)))),
+            (ValueError, lambda: log.save(Ready(entries=entries(6, 6), hard_state=HardState(0, 0, 4)))),
+            (ValueError, lambda: log.save(Ready(entries=entries(6, 6), hard_state=HardState(1, 2, 4)))),
             (TypeError, lambda: log.keep_snapshot(4, ConfState([1]), "text")),
             (ValueError, lambda: log.keep_snapshot(4, ConfState([1]), b"", keep=-1)),
             (UnavailableError, lambda: log.keep_snapshot(6, ConfState([1]), b"")),
