@@ -11,11 +11,10 @@ Source: docs/ready.md.
 from __future__ import annotations
 
 from collections.abc import Callable
-from inspect import iscoroutinefunction
 from typing import Final, final
 
 from pyraft.core.async_writes import pop_request
-from pyraft.core.duties import Duties
+from pyraft.core.duties import Duties, check_not_async
 from pyraft.core.errors import ConfChangeError, MisuseError, StepError
 from pyraft.core.guard import Waker
 from pyraft.core.log_write import LogWrite
@@ -394,8 +393,7 @@ class DrivenNode(Waker):
         return [m for m in messages if m.type is not MSG_SNAP]
 
     def _restore(self, snapshot: Snapshot) -> None:
-        if iscoroutinefunction(self._duties.restore):
-            raise MisuseError(f"{type(self._duties).__name__}.restore is `async def`, but the loop awaits no duty")
+        check_not_async(self._duties, "restore")
         self._duties.restore(snapshot)
         self.conf_state = snapshot.metadata.conf_state
         self._forget_channels()

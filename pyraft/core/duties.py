@@ -15,11 +15,15 @@ Source: docs/ready.md.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import Final
 
-from pyraft.core.errors import ConfChangeError
+from pyraft.core.errors import ConfChangeError, MisuseError
 from pyraft.core.log_write import LogWrite
 from pyraft.core.ready import AbortedRead, ReadState, RefusedConfChange, SoftState
 from raftpb.message import ConfState, Entry, Message, Snapshot
+
+_CO_COROUTINE: Final = 0x80
+"""As in `inspect`, which the core does not import."""
 
 
 class Duties:
@@ -94,3 +98,10 @@ class Duties:
     def answer_reads(self, reads: Sequence[ReadState]) -> None:
         """Serve these reads from the present state, which is new enough for them."""
         raise NotImplementedError(f"{type(self).__name__} has no answer_reads(), and a read was asked for")
+
+
+def check_not_async(duties: Duties, name: str) -> None:
+    """Raise MisuseError if the method `name` is `async def`: calling it would do nothing, and count as done."""
+    code = getattr(getattr(duties, name, None), "__code__", None)
+    if code is not None and code.co_flags & _CO_COROUTINE:
+        raise MisuseError(f"{type(duties).__name__}.{name} is `async def`, but the loop awaits no duty")

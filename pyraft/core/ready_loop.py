@@ -14,11 +14,10 @@ Source: docs/ready.md.
 
 from __future__ import annotations
 
-from inspect import iscoroutinefunction
 from typing import Final, final
 
 from pyraft.core.driven_node import DrivenNode
-from pyraft.core.duties import Duties
+from pyraft.core.duties import Duties, check_not_async
 from pyraft.core.errors import MisuseError
 from pyraft.core.node_like import NodeProxy
 from pyraft.core.rawnode import RawNode
@@ -53,9 +52,8 @@ class ReadyLoop:
             raise MisuseError(f"{type(duties).__name__} has no persist(), and no log was given: nothing is kept")
         if log is not None and not hasattr(log, "append"):
             raise MisuseError(f"the loop cannot write to a {type(log).__name__}; pass None, and save in persist()")
-        for name in ("persist", "apply"):
-            if iscoroutinefunction(getattr(duties, name, None)):
-                raise MisuseError(f"{type(duties).__name__}.{name} is `async def`, but the loop awaits no duty")
+        check_not_async(duties, "persist")
+        check_not_async(duties, "apply")
         driven = DrivenNode(node, log, duties, self._active)
         self._nodes.append(driven)
         driven.wake()
