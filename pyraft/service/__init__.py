@@ -48,6 +48,7 @@ from pyraft.service.parts.errors import (
     LockTimeoutError,
     StoredValueError,
     TransactionTooLargeError,
+    UnknownFieldsError,
 )
 from pyraft.service.parts.jobs import Turn
 from pyraft.service.parts.keys import Change, Item, Items, Keys, TooManyItemsError, Watch
@@ -98,6 +99,7 @@ __all__ = [
     "Transaction",
     "TransactionTooLargeError",
     "Turn",
+    "UnknownFieldsError",
     "VersionError",
     "Watch",
     "command",

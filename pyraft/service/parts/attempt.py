@@ -16,11 +16,10 @@ from pyraft.host import HostError, NotServedError
 from pyraft.service.callers import Caller
 from pyraft.service.parts import commits
 from pyraft.service.parts.commits import Fences, Outcome, Page, Range, Reads, Verdict, Write, check_count
+from pyraft.service.parts.records import Records
 from pyraft.service.parts.state import PartsState
 from pyraft.service.parts.table import Table, codec_of, whole_key
 from pyraft.service.parts.timing import milliseconds
-from pyraft.service.parts.unknown_fields import keep_unknown
-from pyraft.service.parts.values import Codec
 
 _FEW: Final = 16
 """So many keys are cheaper to send along than to ask for the changes."""
@@ -66,8 +65,7 @@ class Attempt:
         self._written_bytes = 0
         self._size = 0
         """The characters of the keys that were read, and the bytes that unknown fields have added."""
-        self._records: dict[str, Codec | None] = {}
-        """The writes that keep the unknown fields of what they replace; None for keys that were deleted."""
+        self.records = Records()
 
     def check_open(self) -> None:
         """Raise RuntimeError after the end; Rerun after a conflict."""
@@ -88,15 +86,15 @@ class Attempt:
         self.check_open()
         key, codec = whole_key(table, key), codec_of(table)
         length = 0 if ttl is None else milliseconds("ttl", ttl)
-        self._write(key, (codec.encode(key, value), length, len(table.prefix)))
-        if codec.has_records and self._records.get(key, codec):
-            self._records[key] = codec
+        data = codec.encode(key, value)
+        self._write(key, (data, length, len(table.prefix)))
+        self.records.note_set(codec, key, value, data)
 
     def delete(self, table: Table[Any], key: str) -> None:
         """See `Transaction.delete`."""
         self.check_open()
         self._write(key := whole_key(table, key), (None, 0, len(table.prefix)))
-        self._records[key] = None
+        self.records.note_delete(codec_of(table), key)
 
     def _write(self, key: str, write: Write) -> None:
         before = self._writes.get(key)
@@ -262,10 +260,8 @@ class Attempt:
         if not writes:
             await self._ask(caller, (0, {}, []), fences, 0, {}, None)
             return
-        if self._records:
-            self._wanted = {
-                key: writes[key][2] for key, codec in self._records.items() if codec and key not in self._values
-            }
+        if self.records.has_writes:
+            self._wanted = {key: writes[key][2] for key in self.records.needed_keys() if key not in self._values}
             while self._wanted:
                 await self._fetch(caller)
             self._keep_unknown_fields()
@@ -283,12 +279,10 @@ class Attempt:
         self.revision = revision
 
     def _keep_unknown_fields(self) -> None:
-        writes = self._writes
-        for key, codec in self._records.items():
-            data, ttl, table = writes[key]
-            if codec and data is not None and (stored := self._values[key]) is not None:
-                writes[key] = (kept := keep_unknown(codec, stored, data), ttl, table)
-                self._size += len(kept) - len(data)
+        for key, kept in self.records.finish(self._values).items():
+            data, ttl, table = self._writes[key]
+            self._writes[key] = (kept, ttl, table)
+            self._size += len(kept) - len(data or b"")
 
 
 async def find(caller: Caller, *keys: str) -> list[tuple[bytes, int] | None]:

@@ -61,3 +61,19 @@ class StoredValueError(Exception):
 
     def __str__(self) -> str:
         return f"the value of the key {self.key!r} does not fit its table: {self.problem}"
+
+
+class UnknownFieldsError(Exception):
+    """A transaction would lose fields that this program does not know, or could give them to the wrong record. Nothing
+    was changed. `key`: the whole key that was written. `fields`: the stored names of these fields.
+    """
+
+    def __init__(self, key: str, fields: tuple[str, ...], problem: str) -> None:
+        super().__init__(key, fields, problem)
+        self.key = key
+        self.fields = fields
+        self.problem = problem
+
+    def __str__(self) -> str:
+        names = ", ".join(map(repr, self.fields))
+        return f"the key {self.key!r} is not written, because this program does not know {names}: {self.problem}"

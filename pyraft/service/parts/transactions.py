@@ -73,7 +73,7 @@ class Transaction(_Writes):
 
     async def _get(self, table: Table[Any], key: str, default: object) -> Any:
         data = await self._attempt.get(self._caller, key, len(table.prefix))
-        return default if data is None else codec_of(table).decode(key, data)
+        return default if data is None else self._attempt.records.decode(codec_of(table), key, data)
 
     def items(
         self, table: Table[V], prefix: str = "", *, after: str | None = None, limit: int | None = None
@@ -86,7 +86,7 @@ class Transaction(_Writes):
         return read
 
     async def _items(self, table: Table[V], span: tuple[str, int, str | None, int | None]) -> Items[V]:
-        return _as_items(table, await self._attempt.items(self._caller, *span), self._attempt.revision)
+        return _as_items(table, await self._attempt.items(self._caller, *span), self._attempt)
 
     def _close_forgotten(self) -> bool:
         """Return True if a read was never begun."""
@@ -116,14 +116,14 @@ class BlockingTransaction(_Writes):
         """As `Transaction.get`."""
         key = whole_key(table, key)
         data = self._read(lambda client: self._attempt.get(client, key, len(table.prefix)))
-        return default if data is None else codec_of(table).decode(key, data)
+        return default if data is None else self._attempt.records.decode(codec_of(table), key, data)
 
     def items(
         self, table: Table[V], prefix: str = "", *, after: str | None = None, limit: int | None = None
     ) -> Items[V]:
         """As `Transaction.items`."""
         span = _span(table, prefix, after, limit)
-        return _as_items(table, self._read(lambda client: self._attempt.items(client, *span)), self._attempt.revision)
+        return _as_items(table, self._read(lambda client: self._attempt.items(client, *span)), self._attempt)
 
     def _read(self, work: Callable[[Any], Coroutine[Any, Any, R]]) -> R:
         self._attempt.check_open()
@@ -144,10 +144,11 @@ def _span(
     return whole_key(table, prefix), len(table.prefix), None if after is None else whole_key(table, after), limit
 
 
-def _as_items(table: Table[V], listing: Listing, revision: int) -> Items[V]:
-    (pairs, last, more), cut, decode = listing, len(table.prefix), codec_of(table).decode
-    items: Items[V] = Items((key[cut:], decode(key, data)) for key, data in pairs)
-    items.revision, items.more, items.last = revision, more, None if last is None else last[cut:]
+def _as_items(table: Table[V], listing: Listing, attempt: Attempt) -> Items[V]:
+    pairs, last, more = listing
+    cut, codec = len(table.prefix), codec_of(table)
+    items: Items[V] = Items((key[cut:], attempt.records.decode(codec, key, data)) for key, data in pairs)
+    items.revision, items.more, items.last = attempt.revision, more, None if last is None else last[cut:]
     return items
 
 
