@@ -10,13 +10,14 @@ from enum import Enum
 from pathlib import Path
 from typing import Annotated, Any, Generic, Literal, TypedDict, TypeVar
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import msgspec
 import pytest
 from msgspec.msgpack import decode, encode
 
 from pyraft.service import StoredValueError, Table
-from pyraft.service.parts.unknown_fields import keep_unknown
+from pyraft.service.parts.records import Records
 from pyraft.service.parts.values import Codec
 
 pydantic = pytest.importorskip("pydantic")
@@ -208,8 +209,14 @@ def point(x, **more):
         (Cat, {"type": "Cat", "livesLeft": 1, "z": 3}, Cat(), {"type": "Cat", "z": 3}),
         (Cat | Dog, {"type": "Cat", "z": 3}, Dog(), {"type": "Dog", "name": ""}),
         (Row, [1, 3], Row(2), [2, 3]),
-        (Renamed, {"old": 1, "z": 3}, Renamed(new=2), {"new": 2, "z": 3}),
-        (Closed, {"a": 1, "z": 3}, Closed(a=2), {"a": 2}),
+        (Renamed, {"old": 1, "z": 3}, Renamed(new=2), {"old": 2, "z": 3}),
+        (Closed, {"a": "misfit"}, Closed(a=2), {"a": 2}),
+        (
+            Shape,
+            {"centre": point("misfit", z=1)},
+            Shape(Point(2)),
+            {"centre": point(2, z=1), "corners": [], "named": {}},
+        ),
         (
             Shape,
             {
@@ -217,8 +224,8 @@ def point(x, **more):
                 "corners": [point(2, z=2), point(3, z=3)],
                 "named": {"a": point(4, z=4), "b": point(5, z=5)},
             },
-            Shape(Point(6), [Point(3, 0.0), Point(7)], {"a": Point(8)}),
-            {"centre": point(6, z=1), "corners": [point(3, z=3), point(7)], "named": {"a": point(8, z=4)}},
+            Shape(Point(6), [Point(3, 0.0)], {"a": Point(8)}),
+            {"centre": point(6, z=1), "corners": [point(3, z=3)], "named": {"a": point(8, z=4)}},
         ),
         (list[Point], [point(1, z=1), point(2, z=2)], [Point(2)], [point(2, z=2)]),
     ],
@@ -226,4 +233,52 @@ def point(x, **more):
 def test_unknown_fields_are_kept(kind, stored, value, expected):
     codec = Codec(kind)
     assert codec.has_records
-    assert decode(keep_unknown(codec, encode(stored), codec.encode("k", value))) == expected
+    records, data = Records(), codec.encode("k", value)
+    records.note_set(codec, "k", value, data)
+    assert decode(records.finish({"k": encode(stored)}).get("k", data)) == expected
+
+
+BERLIN = ZoneInfo("Europe/Berlin")
+
+
+@dataclass(frozen=True)
+class Visit:
+    at: datetime
+
+
+class Booking(BaseModel):
+    at: datetime
+
+
+@pytest.mark.parametrize(
+    "at",
+    [
+        datetime(2026, 10, 25, 2, 30, tzinfo=BERLIN),
+        datetime(2026, 10, 25, 2, 30, tzinfo=BERLIN, fold=1),
+        datetime(2026, 3, 29, 2, 30, tzinfo=BERLIN),
+    ],
+    ids=["summer", "winter", "skipped"],
+)
+def test_a_local_time_of_a_repeated_hour_is_stored_as_its_moment(at):
+    cases = [
+        (datetime, at, lambda back: back),
+        (Booking, Booking(at=at), lambda back: back.at),
+        (dict[datetime, int], {at: 1}, min),
+        (set[Visit], {Visit(at)}, lambda back: back.pop().at),
+    ]
+    for kind, value, time_in in cases:
+        codec = Codec(kind)
+        assert time_in(codec.decode("k", codec.encode("k", value))).timestamp() == at.timestamp()
+
+
+def test_a_time_that_had_to_be_in_the_future_stays_readable_after_it_has_passed():
+    class Offer(BaseModel):
+        until: pydantic.FutureDatetime
+        price: int = Field(gt=0)
+
+    codec, passed = Codec(list[Offer]), datetime(2020, 1, 1, tzinfo=UTC)
+    offers = codec.decode("k", encode([{"until": passed, "price": 1}]))
+    assert (type(offers[0]), offers[0].until) == (Offer, passed)
+    assert decode(codec.encode("k", offers)) == [{"until": passed, "price": 1}]
+    with pytest.raises(StoredValueError):
+        codec.decode("k", encode([{"until": passed, "price": 0}]))

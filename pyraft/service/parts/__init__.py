@@ -5,7 +5,7 @@
     keys        compare-and-set, expiry, watches
     locks       acquiring, renewing, interrupting
     jobs        turns, claimed under a lock
-    table       a prefix and a type; `values` and `unknown_fields` encode, `table_keys` has the single calls
+    table       a prefix and a type; `values` encodes, `records` keeps unknown fields, `table_keys` has the single calls
     attempt     one run of a transaction; `transactions` repeats it, `commits` judges it, `contention` has it queue
     blocking    all of it for threads
 

@@ -1,44 +1,225 @@
-"""Records: the values that one run of a transaction has read and written, as far as unknown fields depend on them."""
+"""Records: what one run of a transaction has read and written, as far as unknown fields depend on it.
+
+    value_trees       a value beside its plain form
+    stored_records    what a stored value has beyond what the class reads
+    origins           where the objects with unknown fields were read
+    sources           which stored record a written one continues
+    unknown_fields    encodes the written one with what it takes over
+
+Outside of a deploy no record has unknown fields, and `finish` returns after one comparison for each value.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from contextlib import suppress
+from typing import Any, NamedTuple
 
+from msgspec.msgpack import decode
+
+from pyraft.service.parts.origins import ORIGINS, read
+from pyraft.service.parts.sources import Sources, Written
+from pyraft.service.parts.stored_records import ITEM, Stored, StoredValue
 from pyraft.service.parts.unknown_fields import keep_unknown
+from pyraft.service.parts.value_trees import Part
 from pyraft.service.parts.values import Codec
+
+
+class _Read(NamedTuple):
+    codec: Codec
+    key: str
+    data: bytes
+    value: object
+    found: StoredValue | None
+    """None if `value` is encoded as `data`."""
+
+
+class _Set(NamedTuple):
+    codec: Codec
+    key: str
+    data: bytes
+    value: object
+    earlier: _Set | None
+    """The write of this transaction that it replaces."""
+    is_after_delete: bool
 
 
 class Records:
     """Keys are whole keys."""
 
     def __init__(self) -> None:
-        self._written: dict[str, tuple[Codec, bytes] | None] = {}
-        self.has_writes = False
+        self._reads: list[_Read] = []
+        self._own_reads: dict[int, tuple[object, _Set]] = {}
+        """By identity, the objects that were decoded from writes of this transaction."""
+        self._sets: dict[str, _Set] = {}
+        self._deleted: dict[str, Codec] = {}
+
+    @property
+    def has_writes(self) -> bool:
         """True if `finish` has something to do."""
+        return bool(self._sets)
 
     def decode(self, codec: Codec, key: str, data: bytes) -> Any:
         """Return the value that the transaction reads at `key`. Raises StoredValueError."""
-        return codec.decode(key, data)
+        if not codec.has_records:
+            return codec.decode(key, data)
+        if key in self._sets:
+            value = codec.decode(key, data)
+            self._own_reads[id(value)] = (value, self._sets[key])
+            return value
+        value, found = read(codec, key, data)
+        self._reads.append(_Read(codec, key, data, value, found))
+        return value
 
     def note_set(self, codec: Codec, key: str, value: object, data: bytes) -> None:
-        """Note a write."""
-        if codec.has_records and self._written.get(key, codec):
-            self._written[key] = (codec, data)
-            self.has_writes = True
+        """Note that `value`, encoded as `data`, is written."""
+        if codec.has_records:
+            self._sets[key] = _Set(codec, key, data, value, self._sets.get(key), key in self._deleted)
+        else:
+            self._sets.pop(key, None)
 
     def note_delete(self, codec: Codec, key: str) -> None:
         """Note a deletion."""
-        self._written[key] = None
+        self._sets.pop(key, None)
+        self._deleted[key] = codec
 
     def needed_keys(self) -> list[str]:
-        """Return the written and deleted keys whose stored values `finish` needs."""
-        return [key for key, written in self._written.items() if written]
+        """Return the keys whose stored values `finish` needs. A deleted record may be the original of a written one."""
+        replaced = [key for key, write in self._sets.items() if not write.is_after_delete]
+        if not self._deleted:
+            return replaced
+        kinds = {kind for write in self._sets.values() for kind in write.codec.record_kinds}
+        deleted = [key for key, codec in self._deleted.items() if key not in self._sets and kinds & codec.record_kinds]
+        return replaced + deleted
 
     def finish(self, stored: Mapping[str, bytes | None]) -> dict[str, bytes]:
-        """Return the written values that unknown fields change, by key."""
+        """Return the written values that unknown fields change, by key. Raises UnknownFieldsError."""
+        reads = self._reads + self._reads_of_unread(stored)
+        are_regular = all(one.found is None or one.found.is_regular for one in reads)
+        if are_regular and ORIGINS.is_empty() and not any(write.codec.stored_names for write in self._sets.values()):
+            return {}
+        matching = _Matching(reads, self._own_reads, {*self._sets, *self._deleted})
+        writes = [matching.written(write) for write in self._sets.values()]
+        matching.sources.find(writes)
         return {
-            key: keep_unknown(written[0], before, written[1])
-            for key, written in self._written.items()
-            if written and (before := stored[key]) is not None
+            write.key: keep_unknown(self._sets[write.key].codec, write, self._sets[write.key].data) for write in writes
         }
+
+    def _reads_of_unread(self, stored: Mapping[str, bytes | None]) -> list[_Read]:
+        """Decode the needed values that the function has not read, or not as the class that it writes."""
+        known = {(one.key, one.codec) for one in self._reads}
+        reads = []
+        for key in self.needed_keys():
+            write = self._sets.get(key)
+            codec = self._deleted[key] if write is None else write.codec
+            data = stored[key]
+            if data is None or (key, codec) in known:
+                continue
+            try:
+                value = codec.load(data)
+            except Exception:
+                if write is not None and (found := _misfit(write, data)) is not None:
+                    reads.append(_Read(codec, key, data, None, found))
+                continue
+            found = None if codec.dump(value) == data else StoredValue.of(codec, key, value, data)
+            reads.append(_Read(codec, key, data, value, found))
+        return reads
+
+
+def _misfit(write: _Set, data: bytes) -> StoredValue | None:
+    """Compare a value that the class cannot read, as with a new member of an enum, with the one that replaces it."""
+    with suppress(Exception):  # it may not even be MessagePack
+        before, after = decode(data), decode(write.data)
+        if type(before) is not dict or before.keys() & after.keys():
+            return StoredValue(write.key, write.codec.load(write.data), write.data, data, is_misfit=True)
+    return None
+
+
+class _Matching:
+    """Prepares the reads and the writes of a transaction for `Sources`."""
+
+    def __init__(self, reads: list[_Read], own_reads: dict[int, tuple[object, _Set]], changed_keys: set[str]) -> None:
+        self._own_reads = own_reads
+        self._values: dict[tuple[str, Codec], StoredValue] = {}
+        self._origins: dict[int, Stored] = {}
+        self._objects: list[object] = []
+        """Those whose identity counts. They are kept, so that no other object gets the same."""
+        self.sources = Sources(changed_keys, self._origin_of)
+        for one in reads:
+            self._add(one)
+
+    def _add(self, read: _Read) -> None:
+        codec, found = read.codec, read.found
+        if found is None:
+            # The program may have changed the object since. Then only its identity, and that of its fields, are left.
+            is_unchanged = codec.dump(read.value) == read.data
+            found = StoredValue(read.key, read.value if is_unchanged else codec.load(read.data), read.data, read.data)
+        first = self._values.setdefault((read.key, codec), found)
+        if found.is_misfit:
+            return
+        self._objects.append(found)
+        # What a second decoding gives again, such as a small number or a default, says nothing about a copy.
+        again = StoredValue.of(codec, read.key, codec.load(read.data), read.data)
+        constants = {id(value) for value in again.objects.values()}
+        # A key that is read twice has one record, though two objects. Only sets may come in another order.
+        is_alike = [one.part.signature for one in first.parts] == [one.part.signature for one in found.parts]
+        for stored, same in zip(found.parts, first.parts if is_alike else found.parts, strict=True):
+            if stored.part.fields is None:
+                continue
+            value = found.objects[stored.part]
+            objects = {name: found.objects[part] for name, part in stored.part.fields.items()}
+            if stored is found.root and read.found is None and type(read.value) is stored.part.kind:
+                value = read.value
+                objects = {name: _field_of(value, name) for name in objects}
+                self._objects.append(objects)
+            if id(value) not in constants:
+                self._origins[id(value)] = same
+            self.sources.add(same, {name: one for name, one in objects.items() if id(one) not in constants})
+
+    def written(self, write: _Set) -> Written:
+        """Return a write with the parts of its value, as that was at `tx.set`."""
+        codec = write.codec
+        value = write.value if codec.dump(write.value) == write.data else codec.load(write.data)
+        objects: dict[Part, object] = {}
+        root = Part(value, decode(write.data), objects)
+        origin = self._origin_of(write.value, write.key)
+        return Written(write.key, root, objects, self._replaced_by(write), origin, write.is_after_delete)
+
+    def _replaced_by(self, write: _Set) -> Stored | None:
+        """Return the record at the key before `write`: the source of an earlier write, or else the stored one."""
+        if write.earlier is not None:
+            return self._source_of(write.earlier)
+        found = None if write.is_after_delete else self._values.get((write.key, write.codec))
+        return None if found is None else found.root
+
+    def _source_of(self, write: _Set) -> Stored | None:
+        origin = self._origin_of(write.value, write.key)
+        if origin is None:
+            return self._replaced_by(write)
+        return None if write.is_after_delete and origin.key == write.key else origin
+
+    def _origin_of(self, value: object, key: str) -> Stored | None:
+        """Return the record that `value`, which is written to `key`, was read from."""
+        if id(value) in self._own_reads:
+            return self._source_of(self._own_reads[id(value)][1])
+        origin = self._origins.get(id(value))
+        if origin is None and (origin := ORIGINS.get(value)) is not None:
+            return self._as_of_now(origin, key)
+        return origin
+
+    def _as_of_now(self, earlier: Stored, key: str) -> Stored:
+        """Return a record that was read before this transaction as it is now: its unknown fields may have changed."""
+        for (stored_key, _), found in self._values.items():
+            if stored_key != earlier.key:
+                continue
+            here = [one for one in found.parts if one.place == earlier.place and one.part.kind is earlier.part.kind]
+            if here and key == earlier.key and ITEM not in earlier.place:
+                return here[0]
+            equal = [one for one in here if one.part.signature == earlier.part.signature]
+            if equal:
+                return next((one for one in equal if one.unknown == earlier.unknown), equal[0])
+        return earlier
+
+
+def _field_of(record: object, name: Any) -> object:
+    return record.get(name) if isinstance(record, dict) else getattr(record, name, None)

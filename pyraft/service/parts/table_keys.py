@@ -12,6 +12,7 @@ from pyraft.service.parts.blocking import BlockingWatch
 from pyraft.service.parts.contention import Queues
 from pyraft.service.parts.errors import ConflictError
 from pyraft.service.parts.keys import Item, Items, Position, Watch, read_items
+from pyraft.service.parts.origins import read_value
 from pyraft.service.parts.table import Table, codec_of, whole_key
 from pyraft.service.parts.transactions import run_without_effect, until_committed
 
@@ -27,7 +28,7 @@ class TableKeys(Generic[V]):
         self._caller = caller
         self._queues = queues
         self._table = table
-        self._codec = codec_of(table)
+        self._decode = partial(read_value, codec_of(table))
 
     @overload
     async def get(self, key: str) -> V | None: ...
@@ -44,14 +45,14 @@ class TableKeys(Generic[V]):
         """Return the value of `key` with its revision; None if it is absent."""
         key = whole_key(self._table, key)
         (found,) = await find(self._queues().caller, key)
-        return None if found is None else Item(self._codec.decode(key, found[0]), found[1])
+        return None if found is None else Item(self._decode(key, found[0]), found[1])
 
     async def items(self, prefix: str = "", *, after: str | None = None, limit: int | None = None) -> Items[V]:
         """As `Keys.items`."""
         table = self._table
         prefix, after = whole_key(table, prefix), None if after is None else whole_key(table, after)
         await self._queues().check_level()
-        return await read_items(self._caller, prefix, after, limit, len(table.prefix), self._codec.decode)
+        return await read_items(self._caller, prefix, after, limit, len(table.prefix), self._decode)
 
     async def set(self, key: str, value: V, *, ttl: float | None = None, if_revision: int | None = None) -> int:
         """As `Keys.set`. It is a transaction of one write, and raises as `Transaction.set` and `transact`."""
@@ -135,5 +136,5 @@ class BlockingTableKeys(Generic[V]):
 
 
 def _position(table: Table[Any], queues: Callable[[], Queues], prefix: str, after: int | None) -> Position:
-    decode = codec_of(table).decode
+    decode = partial(read_value, codec_of(table))
     return Position(whole_key(table, prefix), after, len(table.prefix), decode, lambda: queues().check_level())

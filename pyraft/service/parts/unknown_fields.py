@@ -1,89 +1,106 @@
-"""Keeping the fields of a stored value that a newer program has written, and this one does not know.
-
-They are what the stored value has, and lacks once it was decoded and encoded again. So no library's rules for names and
-aliases are repeated here.
-"""
+"""Encodes a written value with the unknown fields and the stored names of its sources (`sources`)."""
 
 from __future__ import annotations
 
-from contextlib import suppress
-from typing import Any
+from collections.abc import Container, Hashable, Iterator
+from typing import Any, NamedTuple
 
-from msgspec.msgpack import decode, encode
+from msgspec.msgpack import encode
 
-from pyraft.service.parts.values import Codec, difference, field_names
+from pyraft.service.parts.errors import UnknownFieldsError
+from pyraft.service.parts.sources import Written
+from pyraft.service.parts.value_trees import Part
+from pyraft.service.parts.values import Codec, difference
 
 
-def keep_unknown(codec: Codec, stored: bytes, data: bytes) -> bytes:
-    """Return `data` with the unknown fields of `stored`. For this program it decodes to the same value as before."""
+class _Change(NamedTuple):
+    """In the records of a class: keep the unknown field `name`, or else write `field` under that name."""
+
+    kind: type
+    name: Any
+    field: Hashable = None
+
+
+def keep_unknown(codec: Codec, write: Written, data: bytes) -> bytes:
+    """Return `data` with what `write` takes over. This program decodes it to the same value as before.
+
+    Raises UnknownFieldsError if the class refuses a field that must be kept.
+    """
+    changes = list(dict.fromkeys(change for part in write.root.records() for change in _changes(codec, write, part)))
+    if not changes:
+        return data
+    value = codec.load(data)
+
+    def attempt(chosen: list[_Change]) -> bytes | None:
+        """Return the value with these changes; None if it would be another. Raises what the class raises."""
+        changed = encode(_plain(codec, write, write.root, set(chosen)))
+        return None if difference(value, codec.load(changed)) else changed
+
     try:
-        old = codec.load(stored)
-        if codec.is_form_of(stored, old):
-            return data
-        known = codec.encode("", old)
+        if (changed := attempt(changes)) is not None:
+            return changed
     except Exception:
-        return _keep_of_misfit(codec, stored, data)
-    if type(value := codec.load(data)) is not type(old):
-        return data
-    with suppress(Exception):  # of a value that only its type can decode
-        new = decode(codec.encode("", value))  # in the form of `known`: 0.0 for 0
-        return _checked(codec, value, data, new, _merge(decode(stored), decode(known), new))
-    return data
-
-
-def _keep_of_misfit(codec: Codec, stored: bytes, data: bytes) -> bytes:
-    """The stored value cannot be read, as with a new member of an enum: keep its other top-level fields."""
-    with suppress(Exception):
-        value, old, new = codec.load(data), decode(stored), decode(data)
-        if field_names(value.__class__) is not None and old.keys() & new.keys():
-            return _checked(codec, value, data, new, old | new)
-    return data
-
-
-def _checked(codec: Codec, value: object, data: bytes, new: Any, merged: Any) -> bytes:
-    """Return as much of `merged` as leaves the value what it is: a field may be the former name of a known one."""
-
-    def is_same(plain: object) -> bool:
+        pass
+    # A validator may read what seems unknown, and a class cannot read each name that its fields may have.
+    accepted: list[_Change] = []
+    for change in changes:
         try:
-            return not difference(value, codec.load(encode(plain)))
-        except Exception:
-            return False
-
-    if merged == new:
-        return data
-    if is_same(merged):
-        return encode(merged)
-    if type(merged) is dict:
-        for name, inner in merged.items():
-            if is_same(more := new | {name: inner}):
-                new = more
-    return encode(new)
+            changed = attempt([*accepted, change])
+        except Exception as error:
+            if change.field is None and change.kind is not dict:
+                raise _refused(write.key, change) from error
+            continue
+        if changed is not None:
+            accepted.append(change)
+            data = changed
+        elif change.field is None and type(change.name) is int:
+            raise _refused(write.key, change)
+    return data
 
 
-def _merge(stored: Any, known: Any, new: Any) -> Any:
-    """Return `new` with what `stored` has and `known` lacks."""
-    if not type(stored) is type(known) is type(new) or stored == known:
-        return new
-    if type(new) is dict:
-        merged = {
-            name: _merge(stored[name], known[name], inner) if name in stored and name in known else inner
-            for name, inner in new.items()
-        }
-        return merged | {name: inner for name, inner in stored.items() if name not in known and name not in new}
-    if type(new) is not list:
-        return new
-    if len(stored) > len(known) == len(new):  # a struct that is `array_like`
-        return new + stored[len(new) :]
-    # An item has no name, and its position may be another's now. So only one that is unchanged is recognized.
-    unchanged: dict[bytes, list[Any]] = {}
-    for before, seen in zip(stored, known, strict=False):
-        if _agree(before, seen):
-            unchanged.setdefault(encode(seen), []).append(before)
-    return [_merge(same.pop(0), one, one) if (same := unchanged.get(encode(one))) else one for one in new]
+def _changes(codec: Codec, write: Written, part: Part) -> Iterator[_Change]:
+    for field, name in _stored_names(codec, write, part).items():
+        yield _Change(part.kind, name, field)
+    if (source := write.sources.get(part)) is not None:
+        for name in source.unknown:
+            yield _Change(part.kind, name)
 
 
-def _agree(stored: Any, known: Any) -> bool:
-    """Return False if the two are different items: a set has another order each time."""
-    if type(stored) is type(known) is dict:
-        return all(_agree(stored[name], known[name]) for name in stored.keys() & known.keys())
-    return type(stored) is type(known) is list or bool(stored == known)
+def _stored_names(codec: Codec, write: Written, part: Part) -> dict[Hashable, Any]:
+    """Return the fields that are stored under another name than `part` has. A new record follows its table."""
+    if (source := write.sources.get(part)) is not None:
+        names = {**source.part.names, **source.names}
+    else:
+        names = {field: codec.stored_names.get((part.kind, field), name) for field, name in part.names.items()}
+    return {field: names[field] for field, name in part.names.items() if names.get(field, name) != name}
+
+
+def _plain(codec: Codec, write: Written, part: Part, chosen: Container[_Change]) -> Any:
+    """Return the plain form of `part` with the changes that are `chosen`."""
+    if part.items is not None:
+        return [_plain(codec, write, item, chosen) for item in part.items]
+    if part.fields is None:
+        return part.plain
+    plain = part.plain.copy()
+    for field, inner in part.fields.items():
+        plain[part.names[field]] = _plain(codec, write, inner, chosen)
+    source = write.sources.get(part)
+    unknown = {} if source is None else source.unknown
+    kept = {name: inner for name, inner in unknown.items() if _Change(part.kind, name) in chosen}
+    if type(plain) is list:
+        return plain + list(kept.values())
+    renamed = {
+        part.names[field]: name
+        for field, name in _stored_names(codec, write, part).items()
+        if _Change(part.kind, name, field) in chosen
+    }
+    plain = {renamed.get(name, name): inner for name, inner in plain.items()}
+    return plain | {name: inner for name, inner in kept.items() if name not in plain}
+
+
+def _refused(key: str, change: _Change) -> UnknownFieldsError:
+    problem = (
+        f"{change.kind.__name__} could not read the record with it. Let the class ignore unknown fields, or call "
+        "`tx.delete` for the key before `tx.set` to drop them"
+    )
+    return UnknownFieldsError(key, (str(change.name),), problem)

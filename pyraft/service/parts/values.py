@@ -5,8 +5,10 @@ from __future__ import annotations
 import dataclasses
 import inspect
 import typing
-from collections.abc import Callable, Iterator
+import warnings
+from collections.abc import Callable, Hashable, Iterator
 from contextlib import suppress
+from datetime import UTC, datetime
 from functools import lru_cache, partial
 from importlib import import_module
 from typing import Any, Final
@@ -17,6 +19,7 @@ from msgspec import inspect as info
 from msgspec.msgpack import Decoder, Encoder, decode
 
 from pyraft.service.parts.errors import StoredValueError
+from pyraft.service.parts.field_names import renames_fields
 from pyraft.service.value_types import check_depth, types_in
 
 _PLAIN: Final = frozenset((type(None), bool, int, str, bytes))
@@ -33,13 +36,16 @@ class Codec:
         try:
             parts = list(_parts(annotation, set()))
             if any(map(_needs_pydantic, parts)):
-                self._use_pydantic(annotation)
+                self._use_pydantic(annotation, parts)
             else:
                 self._use_msgspec(annotation)
         except Exception as error:
             raise TypeError(f"a table cannot have values of the type {self._name}: {error}") from None
-        self.has_records = any(map(_is_record, parts))
+        self.record_kinds = frozenset(filter(_is_record, parts))
+        self.has_records = bool(self.record_kinds)
         """True if a stored value may have fields that the type lacks."""
+        self.stored_names: dict[tuple[type, Hashable], Any] = {}
+        """By class and attribute, a name that records of the table were seen to have instead of the encoder's."""
 
     def _use_msgspec(self, annotation: Any) -> None:
         for part in types_in(annotation):
@@ -47,19 +53,28 @@ class Codec:
                 raise TypeError(f"{part.cls!r} is no built-in type, dataclass, msgspec.Struct or pydantic model")
         self._encoders, self.load = [Encoder().encode], Decoder(annotation).decode
 
-    def _use_pydantic(self, annotation: Any) -> None:
+    def _use_pydantic(self, annotation: Any, parts: list[Any]) -> None:
         adapter = import_module("pydantic").TypeAdapter(annotation)
         encode = Encoder(enc_hook=import_module("pydantic_core").to_jsonable_python).encode
+        validate = _validator_without_clock(adapter).validate_python
         options = {"strict": False}  # a set comes as a list, and a Decimal as text
-        if "by_name" in inspect.signature(adapter.validate_python).parameters:
+        reads_names = "by_name" in inspect.signature(adapter.validate_python).parameters
+        if reads_names:
             options |= {"by_name": True, "by_alias": True}
 
         def dump(mode: str, by_alias: bool, value: Any) -> bytes:
             return encode(adapter.dump_python(value, mode=mode, by_alias=by_alias, round_trip=True, warnings=False))
 
+        # An alias in another spelling is for an API, and a version of the class without it must read the record. An
+        # alias that is another word may be the name that an earlier version stored.
+        prefers_alias = not reads_names or any(renames_fields(part) for part in parts if isinstance(part, type))
         # An alias may be for output alone; and only the mode "json" can write a set of models.
-        self._encoders = [partial(dump, mode, by_alias) for mode in ("python", "json") for by_alias in (True, False)]
-        self.load = lambda data: adapter.validate_python(decode(data), **options)
+        self._encoders = [
+            partial(dump, mode, by_alias)
+            for mode in ("python", "json")
+            for by_alias in (prefers_alias, not prefers_alias)
+        ]
+        self.load = lambda data: validate(decode(data), **options)
 
     def encode(self, key: str, value: object) -> bytes:
         """Return the bytes of a value. Raises TypeError unless they decode to the same."""
@@ -78,12 +93,14 @@ class Codec:
             problem = "it is a coroutine; an `await` is missing"
         raise TypeError(f"the value for the key {key!r} cannot be stored as {self._name}: {problem}")
 
-    def is_form_of(self, data: bytes, value: object) -> bool:
-        """Return True if `value` is encoded as `data`. It is quick, and may miss that."""
-        try:
-            return self._encoders[0](value) == data
-        except Exception:
-            return False
+    def dump(self, value: object) -> bytes | None:
+        """Return the bytes of a value without any check; None if it has none."""
+        for encode in self._encoders:
+            try:
+                return encode(value)
+            except Exception:
+                continue
+        return None
 
     def decode(self, key: str, data: bytes) -> Any:
         """Return the value of stored bytes. Raises StoredValueError."""
@@ -91,6 +108,26 @@ class Codec:
             return self.load(data)
         except Exception as error:
             raise StoredValueError(key, f"expected {self._name}: {error}") from error
+
+
+def _validator_without_clock(adapter: Any) -> Any:
+    """Return what validates for `adapter`, but takes any time for a `FutureDatetime`: a stored one will pass."""
+
+    def relaxed(schema: Any) -> Any:
+        if type(schema) is dict:
+            is_time = schema.get("type") in ("date", "datetime")
+            return {name: relaxed(inner) for name, inner in schema.items() if not (is_time and name == "now_op")}
+        return type(schema)(map(relaxed, schema)) if type(schema) in (list, tuple) else schema
+
+    if "'now_op'" not in repr(adapter.core_schema):
+        return adapter
+    validator = import_module("pydantic_core").SchemaValidator
+    try:
+        return validator(relaxed(adapter.core_schema), _use_prebuilt=False)  # a model's own has the constraint
+    except TypeError:
+        message = "with this version of pydantic, a stored FutureDatetime cannot be read once its time has passed"
+        warnings.warn(message, stacklevel=5)
+        return adapter
 
 
 def difference(given: Any, back: Any) -> str:
@@ -102,6 +139,9 @@ def difference(given: Any, back: Any) -> str:
         return f" is a {kind.__name__}, and would come back as a {type(back).__name__}"
     if kind in _PLAIN:
         return "" if given == back else " would come back as another value"
+    if isinstance(given, datetime) and given.utcoffset() is not None and back.utcoffset() is not None:
+        # `==` is False between two zones for a time that the clocks repeat or skip (PEP 495).
+        return "" if given.astimezone(UTC) == back.astimezone(UTC) else " would come back as another moment"
     if isinstance(given, (list, tuple)) and len(given) == len(back):
         for index, one in enumerate(given):
             if found := difference(one, back[index]):
@@ -116,8 +156,9 @@ def difference(given: Any, back: Any) -> str:
     if isinstance(given, dict | set | frozenset) and len(given) == len(back):
         keys = {key: key for key in back}
         for key in given:
-            found = difference(key, keys[key]) if key in keys else " would not come back"
-            if found or (isinstance(given, dict) and (found := difference(given[key], back[key]))):
+            same = [keys[key]] if key in keys else [other for other in back if not difference(key, other)]
+            found = difference(key, same[0]) if same else " would not come back"
+            if found or (isinstance(given, dict) and (found := difference(given[key], back[same[0]]))):
                 return f"[{key!r}]{found}"
         return ""
     return "" if given == back else " would come back as another value"
@@ -136,7 +177,7 @@ def field_names(kind: Any) -> tuple[str, ...] | None:
 
 
 def _parts(annotation: Any, seen: set[int]) -> Iterator[Any]:
-    """Yield an annotation and all within it, but not what is within a class of pydantic."""
+    """Yield an annotation and all within it."""
     yield annotation
     origin = typing.get_origin(annotation)
     inner = [*typing.get_args(annotation), *([origin] if origin else [])]
@@ -146,6 +187,10 @@ def _parts(annotation: Any, seen: set[int]) -> Iterator[Any]:
         if _is_record(annotation):
             with suppress(NameError):  # the encoder says which
                 inner += typing.get_type_hints(annotation, include_extras=True).values()
+    elif not origin and id(annotation) not in seen and _is_record(annotation):
+        seen.add(id(annotation))
+        fields = getattr(annotation, "__pydantic_fields__", None) or getattr(annotation, "model_fields", {})
+        inner += [field.annotation for field in fields.values()]
     for one in inner:
         yield from _parts(one, seen)
 

@@ -1,0 +1,186 @@
+"""What a stored value holds beyond what this program's class reads from it: unknown fields, and other names.
+
+A stored value is compared with the encoding of the object that was decoded from it. Mostly the two are equal, and
+nothing more is done.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from typing import Any
+
+from msgspec.msgpack import decode
+
+from pyraft.service.parts.field_names import fields_of, has_model_validator, spelling
+from pyraft.service.parts.value_trees import Part, array_length
+from pyraft.service.parts.values import Codec
+
+Place = tuple[Hashable, ...]
+"""The fields that lead to a part. An item of a collection has no name, so ITEM stands for any position."""
+ITEM = ...
+
+
+class Stored:
+    """A part of the stored value at `key`, as this program has read it."""
+
+    __slots__ = ("doubt", "fields", "items", "key", "names", "part", "place", "unknown", "unread")
+
+    def __init__(self, part: Part, key: str, place: Place) -> None:
+        self.part = part
+        self.key = key
+        self.place = place
+        self.fields: dict[Hashable, Stored] = {}
+        self.items: list[Stored] = []
+        self.unknown: dict[Any, Any] = {}
+        """The fields that the class lacks, by name; those of an array by position."""
+        self.names: dict[Hashable, Any] = {}
+        """The stored name of each field that the class would write under another."""
+        self.unread: list[str] = []
+        """Other spellings of fields that are missing: the class has taken its defaults in their place."""
+        self.doubt: tuple[list[Any], str] | None = None
+        """Names that no write of this part can keep, and why."""
+
+    def walk(self) -> list[Stored]:
+        """Return this part and all within it."""
+        found = [self]
+        for one in found:  # the list grows meanwhile
+            found += [*one.fields.values(), *one.items]
+        return found
+
+
+class StoredValue:
+    """A stored value and the objects that were decoded from it."""
+
+    def __init__(self, key: str, value: object, known: bytes, data: bytes, *, is_misfit: bool = False) -> None:
+        """`value` was decoded from `data`, and is encoded as `known`.
+
+        `is_misfit`: `data` cannot be decoded, and `value` is the one that replaces it; only its shape counts.
+        """
+        self.objects: dict[Part, object] = {}
+        self.is_misfit = is_misfit
+        self.root = Stored(Part(value, decode(known), self.objects), key, ())
+        self._compare(self.root, decode(data))
+        self.parts = self.root.walk()
+        self.is_regular = not any(one.unknown or one.names or one.unread or one.doubt for one in self.parts)
+        """True if a write of the object stores all of it, and under the same names."""
+
+    @staticmethod
+    def of(codec: Codec, key: str, value: object, data: bytes) -> StoredValue:
+        """Return the stored value `data`, from which `value` was just decoded."""
+        return StoredValue(key, value, codec.dump(value) or data, data)
+
+    def _compare(self, stored: Stored, plain: Any) -> None:
+        part = stored.part
+        if type(plain) is not type(part.plain):
+            return
+        if part.items is not None:
+            self._compare_items(stored, plain)
+        elif part.fields is not None and _has_same_tag(part, plain):
+            names = _match_names(stored, plain) if type(plain) is dict else _match_positions(stored, plain)
+            for field, inner in part.fields.items():
+                if inner.fields is not None or inner.items is not None:
+                    stored.fields[field] = Stored(inner, stored.key, (*stored.place, field))
+                    self._compare(stored.fields[field], plain[names[field]] if field in names else None)
+
+    def _compare_items(self, stored: Stored, plain: list[Any]) -> None:
+        """A set has another order each time, and a validator may sort, drop or change items."""
+        items = stored.part.items or []
+        left = dict(enumerate(plain))
+        positions: list[int | None] = []
+        for index, item in enumerate(items):
+            is_in_place = index in left and _agree(left[index], item.plain)
+            found = index if is_in_place else next((at for at in left if _agree(left[at], item.plain)), None)
+            positions.append(found)
+            if found is not None:
+                del left[found]
+        is_set = issubclass(stored.part.kind, set | frozenset)
+        is_ordered = not (is_set or self.is_misfit)
+        for index, (item, position) in enumerate(zip(items, positions, strict=True)):
+            stored.items.append(Stored(item, stored.key, (*stored.place, ITEM)))
+            if position is not None:
+                self._compare(stored.items[-1], plain[position])
+            elif is_ordered and len(items) == len(plain) and index in left:
+                self._compare(stored.items[-1], left.pop(index))
+        if not is_ordered and (names := _names_beyond(items, list(left.values()))):
+            stored.doubt = (names, "it cannot tell which items of a stored collection they belong to")
+
+
+def _has_same_tag(part: Part, plain: Any) -> bool:
+    """Return False if `plain` is of another member of a union of structs."""
+    config = getattr(part.kind, "__struct_config__", None)
+    if config is None or config.tag is None:
+        return True
+    return bool(
+        (plain.get(config.tag_field, config.tag) if type(plain) is dict else next(iter(plain), None)) == config.tag
+    )
+
+
+def _match_positions(stored: Stored, plain: list[Any]) -> dict[Hashable, Any]:
+    length = array_length(stored.part.kind)
+    stored.unknown = dict(enumerate(plain[length:], length))
+    return {field: position for field, position in stored.part.names.items() if position < len(plain)}
+
+
+def _match_names(stored: Stored, plain: dict[Any, Any]) -> dict[Hashable, Any]:
+    """Note the unknown fields and the other names of a record. Return the stored name of each field that it has."""
+    part = stored.part
+    declared = {field.attribute: field.names for field in fields_of(part.kind) or ()}
+    known = {*part.plain, *(name for names in declared.values() for name in names)}
+    stored.unknown = {name: inner for name, inner in plain.items() if name not in known}
+    spellings = {spelling(name): name for name in stored.unknown}
+    found: dict[Hashable, Any] = {}
+    for field, own_name in part.names.items():
+        present = [name for name in dict.fromkeys((*declared.get(str(field), ()), own_name)) if name in plain]
+        other = spellings.pop(spelling(field), None) if spellings else None
+        if other is None and not present and has_model_validator(part.kind):
+            other = _renamed_by_validator(stored, part.plain[own_name])
+            present = [] if other is None else [other]
+        elif other is not None and other in stored.unknown:
+            _note_other_spelling(stored, other, part.plain[own_name], present)
+        if present:
+            found[field] = present[0]
+        if len(present) == 1 and present[0] != own_name:
+            stored.names[field] = present[0]
+    for attribute in declared.keys() - part.names.keys():  # the encoder leaves out a field that has its default
+        if (other := spellings.get(spelling(attribute))) is not None:
+            stored.unread.append(other)
+    return found
+
+
+def _note_other_spelling(stored: Stored, other: str, value: Any, present: list[Any]) -> None:
+    """Deal with a stored name like `seatsLeft`, where the class has `seats_left` and has read `value`."""
+    is_same = _agree(stored.unknown.pop(other), value)
+    if present and not is_same:
+        stored.doubt = ([other], f"it is another spelling of {present[0]!r}, and the two have different values")
+    elif not present and is_same:
+        present.append(other)
+    elif not present:
+        stored.unread.append(other)
+
+
+def _renamed_by_validator(stored: Stored, value: Any) -> Any:
+    """Return the one unknown name that has the value of a missing field. A write checks that the class reads it."""
+    names = [name for name, inner in stored.unknown.items() if _agree(inner, value)]
+    return names[0] if len(names) == 1 else None
+
+
+def _agree(stored: Any, known: Any) -> bool:
+    """Return True if the two plain forms may be of the same value, apart from fields that only one has."""
+    if type(stored) is type(known) is dict:
+        theirs = {spelling(name): inner for name, inner in stored.items()}
+        return all(_agree(theirs[name], inner) for own, inner in known.items() if (name := spelling(own)) in theirs)
+    if type(stored) is type(known) is list:
+        # A set has any order, and a record that is stored as an array may have more fields.
+        is_in_order = len(stored) >= len(known) and all(map(_agree, stored, known))
+        return is_in_order or (len(stored) == len(known) and all(any(_agree(a, b) for a in stored) for b in known))
+    return bool(stored == known)
+
+
+def _names_beyond(items: list[Part], plains: list[Any]) -> list[Any]:
+    """Return the names in `plains` that the records among `items` do not have."""
+    known = {spelling(name) for item in items if type(item.plain) is dict for name in item.plain}
+    known |= {spelling(name) for item in items for field in fields_of(item.kind) or () for name in field.names}
+    names = [name for plain in plains if type(plain) is dict for name in plain if spelling(name) not in known]
+    lengths = [array_length(item.kind) for item in items if item.fields is not None and type(item.plain) is list]
+    names += [max(lengths) for plain in plains if lengths and type(plain) is list and len(plain) > max(lengths)]
+    return list(dict.fromkeys(names))

@@ -1,0 +1,277 @@
+"""Which record gets the fields that a program does not know, case by case. Each case is one transaction."""
+
+import gc
+from copy import deepcopy
+from dataclasses import dataclass, field, replace
+
+import msgspec
+import pytest
+
+from pyraft.service import Service, StoredValueError, Table, UnknownFieldsError
+from pyraft.service.parts.origins import ORIGINS
+from rafttest.service import run, start_cluster
+
+pydantic = pytest.importorskip("pydantic")
+
+
+@dataclass
+class Line:
+    item: str
+    count: int
+
+
+@dataclass
+class Order:
+    customer: str
+    status: str
+    total: int
+    lines: list[Line] = field(default_factory=list)
+
+
+@dataclass
+class Account:
+    balance: int
+
+
+def order(customer, total, *lines, **more):
+    return {"customer": customer, "status": "open", "total": total, "lines": list(lines), **more}
+
+
+TEA, JAM = {"item": "tea", "count": 1, "note": "green"}, {"item": "jam", "count": 2, "note": "plum"}
+ANN, BOB = order("Ann", 10, TEA, JAM, address="A"), order("Bob", 20, address="B")
+ORDERS = Table("t/", Order)
+
+
+def outcome(function, stored=None):
+    """Return the plain values after `function` has run as a transaction, or else the error that it has raised."""
+    stored = {"a": ANN, "b": BOB} if stored is None else stored
+
+    async def main():
+        node = (await start_cluster(Service(), size=1, replay=False))[1].node
+        for key, plain in stored.items():
+            await node.kv.set(f"t/{key}", plain)
+        try:
+            await (function(node) if function.__name__.startswith("calls_") else node.transact(function))
+        except (UnknownFieldsError, StoredValueError) as error:
+            assert await node.kv.items("t/") == {f"t/{key}": plain for key, plain in stored.items()}
+            return error
+        return {key[2:]: plain for key, plain in (await node.kv.items("t/")).items()}
+
+    return run(main())
+
+
+CASES = {}
+
+
+def gives(expected, stored=None):
+    def note(function):
+        CASES[function.__name__] = (function, stored, expected)
+
+    return note
+
+
+@gives({"c": ANN, "b": BOB})
+async def move(tx):
+    tx.set(ORDERS, "c", await tx.get(ORDERS, "a"))
+    tx.delete(ORDERS, "a")
+
+
+@gives({"c": ANN | {"status": "paid"}, "b": BOB})
+async def move_a_changed_copy(tx):
+    tx.set(ORDERS, "c", replace(deepcopy(await tx.get(ORDERS, "a")), status="paid"))
+    tx.delete(ORDERS, "a")
+
+
+@gives({"d": ANN, "b": BOB})
+async def move_twice(tx):
+    for source, target in ("ac", "cd"):
+        tx.set(ORDERS, target, await tx.get(ORDERS, source))
+        tx.delete(ORDERS, source)
+
+
+@gives({"c": ANN, "b": BOB})
+async def calls_move(node):
+    value = await node.table(ORDERS).get("a")
+    await node.table(ORDERS).delete("a")
+    await node.table(ORDERS).set("c", value)
+
+
+@gives({"a": ANN | {"address": "newer", "total": 11}, "b": BOB})
+async def calls_write_back_what_has_changed_meanwhile(node):
+    value = await node.table(ORDERS).get("a")
+    await node.kv.set("t/a", ANN | {"address": "newer"})
+    value.total += 1
+    await node.table(ORDERS).set("a", value)
+
+
+@gives({"a": order("Bob", 20), "b": ANN}, {"a": ANN, "b": order("Bob", 20)})
+async def swap_with_a_record_without_any(tx):
+    both = await tx.items(ORDERS)
+    tx.set(ORDERS, "a", both["b"])
+    tx.set(ORDERS, "b", both["a"])
+
+
+@gives(UnknownFieldsError)
+async def swap_copies(tx):
+    both = await tx.items(ORDERS)
+    tx.set(ORDERS, "a", replace(both["b"], total=1))
+    tx.set(ORDERS, "b", replace(both["a"], total=2))
+
+
+@gives(
+    {"a": {"balance": 1001, "tax": 1}, "b": {"balance": 1000, "tax": 2}},
+    {"a": {"balance": 1000, "tax": 1}, "b": {"balance": 1001, "tax": 2}},
+)
+async def transfer_that_looks_like_a_swap(tx):
+    accounts = Table("t/", Account)
+    both = await tx.items(accounts)
+    tx.set(accounts, "a", Account(both["a"].balance + 1))
+    tx.set(accounts, "b", Account(both["b"].balance - 1))
+
+
+@gives({"a": order("Cy", 5, address="A"), "b": BOB})
+async def fresh_object(tx):
+    tx.set(ORDERS, "a", Order("Cy", "open", 5))
+
+
+@gives(UnknownFieldsError)
+async def fresh_object_where_the_record_has_left(tx):
+    tx.set(ORDERS, "c", await tx.get(ORDERS, "b"))
+    tx.set(ORDERS, "b", Order("Cy", "open", 5))
+
+
+@gives({"a": ANN, "b": order("Cy", 5), "c": BOB})
+async def fresh_object_after_a_delete(tx):
+    tx.set(ORDERS, "c", await tx.get(ORDERS, "b"))
+    tx.delete(ORDERS, "b")
+    tx.set(ORDERS, "b", Order("Cy", "open", 5))
+
+
+@gives({"a": order("Ann", 10, {"item": "tea", "count": 1}, {"item": "jam", "count": 2}), "b": BOB})
+async def delete_first(tx):
+    value = await tx.get(ORDERS, "a")
+    tx.delete(ORDERS, "a")
+    tx.set(ORDERS, "a", value)
+
+
+@gives({"b": BOB, "c": order("Cy", 5)})
+async def delete_one_and_create_another(tx):
+    tx.delete(ORDERS, "a")
+    tx.set(ORDERS, "c", Order("Cy", "open", 5))
+
+
+@gives(UnknownFieldsError)
+async def copy_beside_its_original(tx):
+    tx.set(ORDERS, "c", replace(await tx.get(ORDERS, "b"), total=5))
+
+
+@gives({"a": ANN, "b": BOB, "c": BOB | {"total": 5}})
+async def copy_after_the_object(tx):
+    tx.set(ORDERS, "c", value := await tx.get(ORDERS, "b"))
+    tx.set(ORDERS, "c", replace(value, total=5))
+
+
+@gives({"a": ANN | {"lines": [JAM | {"count": 7}, {"item": "oil", "count": 9}]}, "b": BOB | {"lines": [TEA]}})
+async def change_and_move_items(tx):
+    both = await tx.items(ORDERS)
+    both["b"].lines.append(both["a"].lines.pop(0))
+    both["a"].lines[0].count = 7
+    both["a"].lines.append(Line("oil", 9))
+    for key, value in both.items():
+        tx.set(ORDERS, key, value)
+
+
+@gives({"a": ANN | {"lines": [JAM | {"count": 3}, TEA | {"count": 2}]}, "b": BOB})
+async def copy_items(tx):
+    value = await tx.get(ORDERS, "a")
+    tx.set(ORDERS, "a", replace(value, lines=[replace(line, count=line.count + 1) for line in value.lines[::-1]]))
+
+
+@gives(UnknownFieldsError)
+async def fresh_item_that_may_be_a_changed_one(tx):
+    tx.set(ORDERS, "a", Order("Ann", "open", 10, [Line("tea", 5), Line("jam", 2)]))
+
+
+class Closed(pydantic.BaseModel, extra="forbid"):
+    balance: int
+
+
+@gives(UnknownFieldsError, {"a": {"balance": 1, "tax": 1}})
+async def class_that_forbids_them(tx):
+    tx.set(Table("t/", Closed), "a", Closed(balance=2))
+
+
+class Plain(pydantic.BaseModel):
+    seats_left: int = 0
+
+
+class Camel(Plain, alias_generator=pytest.importorskip("pydantic.alias_generators").to_camel): ...
+
+
+class Short(pydantic.BaseModel):
+    seats_left: int = pydantic.Field(0, alias="left")
+
+
+class Migrating(pydantic.BaseModel):
+    seats_left: int = 0
+
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def take_the_old_name(cls, plain):
+        return {"seats_left": plain.get("free", 0)} | plain
+
+
+class CamelStruct(msgspec.Struct, rename="camel"):
+    seats_left: int = 0
+
+
+@pytest.mark.parametrize(
+    ("kind", "stored", "expected"),
+    [
+        (Camel, {"seats_left": 9}, {"seats_left": 8}),
+        (Camel, {"seatsLeft": 9}, {"seatsLeft": 8}),
+        (Camel, {"seatsLeft": 9, "seats_left": 100}, {"seats_left": 8}),
+        (Short, {"seats_left": 9}, {"seats_left": 8}),
+        (Short, {"left": 9}, {"left": 8}),
+        (Migrating, {"free": 9}, {"free": 8}),
+        (Plain, {"seatsLeft": 9, "seats_left": 9}, {"seats_left": 8}),
+        (Plain, {"seatsLeft": 5, "seats_left": 9}, UnknownFieldsError),
+        (Plain, {"seatsLeft": 9}, StoredValueError),
+        (CamelStruct, {"seats_left": 9}, StoredValueError),
+    ],
+)
+def test_a_field_has_one_stored_name_which_new_records_get_too(kind, stored, expected):
+    table = Table("t/", kind)
+
+    async def sell(tx):
+        show = await tx.get(table, "a")
+        show.seats_left -= 1
+        tx.set(table, "a", show)
+        new = kind()
+        new.seats_left = 8
+        tx.set(table, "b", new)
+
+    result = outcome(sell, {"a": stored})
+    assert type(result) is expected if isinstance(expected, type) else result == {"a": expected, "b": expected}
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_unknown_fields_stay_with_their_record_or_nothing_is_written(name):
+    function, stored, expected = CASES[name]
+    result = outcome(function, stored)
+    assert type(result) is expected if expected is UnknownFieldsError else result == expected
+
+
+@pytest.mark.parametrize("kind", [Account, msgspec.defstruct("Account", [("balance", int)])])
+def test_objects_that_nobody_has_are_forgotten(kind):
+    async def calls_read(node):
+        table = node.table(Table("t/", kind))
+        kept = await table.get("a")
+        for _ in range(70):
+            await table.get("a")
+        await table.set("b", kept)
+
+    plain = {"balance": 1, "tax": 1}
+    assert outcome(calls_read, {"a": plain}) == {"a": plain, "b": plain}
+    gc.collect()
+    assert any(ORIGINS.is_empty() for _ in range(20))
