@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import sys
 import weakref
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from pyraft.service.parts.errors import StoredValueError
-from pyraft.service.parts.stored_records import Stored, StoredValue
+from pyraft.service.parts.stored_records import Stored, StoredValue, differences
 from pyraft.service.parts.values import Codec
 
 _FEW: Final = 64
@@ -63,12 +63,32 @@ class Origins:
 ORIGINS: Final = Origins()
 
 
-def read(codec: Codec, key: str, data: bytes) -> tuple[Any, StoredValue | None]:
-    """Return the value of stored bytes, and how they differ from its encoding, if they do. Raises StoredValueError."""
+class Read(NamedTuple):
+    """The `value` that was decoded from the `data` at `key`."""
+
+    codec: Codec
+    key: str
+    data: bytes
+    value: Any
+    known: bytes
+    """What `value` was encoded as at that time."""
+    found: StoredValue | None
+    """None if `data` has no unknown fields and no other names."""
+
+
+def examine(codec: Codec, key: str, data: bytes) -> Read:
+    """Decode a record, and compare it with what is stored. Raises StoredValueError."""
     value = codec.decode(key, data)
-    if not codec.has_records or codec.dump(value) == data:
-        return value, None
-    found = StoredValue.of(codec, key, value, data)
+    known = codec.dump(value) or data
+    return Read(codec, key, data, value, known, differences(key, value, known, data))
+
+
+def read(codec: Codec, key: str, data: bytes) -> Read:
+    """Decode a record for the program, and note where its objects come from. Raises StoredValueError."""
+    result = examine(codec, key, data)
+    found = result.found
+    if found is None:
+        return result
     for stored in found.parts:
         if stored.unread:
             kind = stored.part.kind.__name__
@@ -80,9 +100,9 @@ def read(codec: Codec, key: str, data: bytes) -> tuple[Any, StoredValue | None]:
         for stored in found.parts:
             if stored.part.fields is not None:
                 ORIGINS.add(found.objects[stored.part], stored)
-    return value, found
+    return result
 
 
 def read_value(codec: Codec, key: str, data: bytes) -> Any:
     """Return the value of stored bytes, outside a transaction. Raises StoredValueError."""
-    return read(codec, key, data)[0]
+    return read(codec, key, data).value if codec.has_records else codec.decode(key, data)

@@ -17,21 +17,13 @@ from typing import Any, NamedTuple
 
 from msgspec.msgpack import decode
 
-from pyraft.service.parts.origins import ORIGINS, read
+from pyraft.service.parts.errors import StoredValueError
+from pyraft.service.parts.origins import ORIGINS, Read, examine, read
 from pyraft.service.parts.sources import Sources, Written
 from pyraft.service.parts.stored_records import ITEM, Stored, StoredValue
 from pyraft.service.parts.unknown_fields import keep_unknown
 from pyraft.service.parts.value_trees import Part
 from pyraft.service.parts.values import Codec
-
-
-class _Read(NamedTuple):
-    codec: Codec
-    key: str
-    data: bytes
-    value: object
-    found: StoredValue | None
-    """None if `value` is encoded as `data`."""
 
 
 class _Set(NamedTuple):
@@ -48,11 +40,12 @@ class Records:
     """Keys are whole keys."""
 
     def __init__(self) -> None:
-        self._reads: list[_Read] = []
+        self._reads: list[Read] = []
         self._own_reads: dict[int, tuple[object, _Set]] = {}
         """By identity, the objects that were decoded from writes of this transaction."""
         self._sets: dict[str, _Set] = {}
         self._deleted: dict[str, Codec] = {}
+        self._written_kinds: set[type] = set()
 
     @property
     def has_writes(self) -> bool:
@@ -67,14 +60,14 @@ class Records:
             value = codec.decode(key, data)
             self._own_reads[id(value)] = (value, self._sets[key])
             return value
-        value, found = read(codec, key, data)
-        self._reads.append(_Read(codec, key, data, value, found))
-        return value
+        self._reads.append(read(codec, key, data))
+        return self._reads[-1].value
 
     def note_set(self, codec: Codec, key: str, value: object, data: bytes) -> None:
         """Note that `value`, encoded as `data`, is written."""
         if codec.has_records:
             self._sets[key] = _Set(codec, key, data, value, self._sets.get(key), key in self._deleted)
+            self._written_kinds |= codec.record_kinds
         else:
             self._sets.pop(key, None)
 
@@ -88,9 +81,12 @@ class Records:
         replaced = [key for key, write in self._sets.items() if not write.is_after_delete]
         if not self._deleted:
             return replaced
-        kinds = {kind for write in self._sets.values() for kind in write.codec.record_kinds}
-        deleted = [key for key, codec in self._deleted.items() if key not in self._sets and kinds & codec.record_kinds]
+        deleted = [key for key, codec in self._deleted.items() if key not in self._sets and self._is_related(codec)]
         return replaced + deleted
+
+    def _is_related(self, codec: Codec) -> bool:
+        """Return True if values of `codec` may have records of a class that the transaction writes."""
+        return not self._written_kinds.isdisjoint(codec.record_kinds)
 
     def finish(self, stored: Mapping[str, bytes | None]) -> dict[str, bytes]:
         """Return the written values that unknown fields change, by key. Raises UnknownFieldsError."""
@@ -98,6 +94,7 @@ class Records:
         are_regular = all(one.found is None or one.found.is_regular for one in reads)
         if are_regular and ORIGINS.is_empty() and not any(write.codec.stored_names for write in self._sets.values()):
             return {}
+        reads = [one for one in reads if self._is_related(one.codec)]
         matching = _Matching(reads, self._own_reads, {*self._sets, *self._deleted})
         writes = [matching.written(write) for write in self._sets.values()]
         matching.sources.find(writes)
@@ -105,7 +102,7 @@ class Records:
             write.key: keep_unknown(self._sets[write.key].codec, write, self._sets[write.key].data) for write in writes
         }
 
-    def _reads_of_unread(self, stored: Mapping[str, bytes | None]) -> list[_Read]:
+    def _reads_of_unread(self, stored: Mapping[str, bytes | None]) -> list[Read]:
         """Decode the needed values that the function has not read, or not as the class that it writes."""
         known = {(one.key, one.codec) for one in self._reads}
         reads = []
@@ -116,13 +113,10 @@ class Records:
             if data is None or (key, codec) in known:
                 continue
             try:
-                value = codec.load(data)
-            except Exception:
+                reads.append(examine(codec, key, data))
+            except StoredValueError:
                 if write is not None and (found := _misfit(write, data)) is not None:
-                    reads.append(_Read(codec, key, data, None, found))
-                continue
-            found = None if codec.dump(value) == data else StoredValue.of(codec, key, value, data)
-            reads.append(_Read(codec, key, data, value, found))
+                    reads.append(Read(codec, key, data, None, write.data, found))
         return reads
 
 
@@ -138,7 +132,7 @@ def _misfit(write: _Set, data: bytes) -> StoredValue | None:
 class _Matching:
     """Prepares the reads and the writes of a transaction for `Sources`."""
 
-    def __init__(self, reads: list[_Read], own_reads: dict[int, tuple[object, _Set]], changed_keys: set[str]) -> None:
+    def __init__(self, reads: list[Read], own_reads: dict[int, tuple[object, _Set]], changed_keys: set[str]) -> None:
         self._own_reads = own_reads
         self._values: dict[tuple[str, Codec], StoredValue] = {}
         self._origins: dict[int, Stored] = {}
@@ -148,18 +142,18 @@ class _Matching:
         for one in reads:
             self._add(one)
 
-    def _add(self, read: _Read) -> None:
+    def _add(self, read: Read) -> None:
         codec, found = read.codec, read.found
         if found is None:
             # The program may have changed the object since. Then only its identity, and that of its fields, are left.
-            is_unchanged = codec.dump(read.value) == read.data
-            found = StoredValue(read.key, read.value if is_unchanged else codec.load(read.data), read.data, read.data)
+            value = read.value if codec.dump(read.value) == read.known else codec.load(read.data)
+            found = StoredValue(read.key, value, read.known, read.data)
         first = self._values.setdefault((read.key, codec), found)
         if found.is_misfit:
             return
         self._objects.append(found)
         # What a second decoding gives again, such as a small number or a default, says nothing about a copy.
-        again = StoredValue.of(codec, read.key, codec.load(read.data), read.data)
+        again = StoredValue(read.key, codec.load(read.data), read.known, read.known)
         constants = {id(value) for value in again.objects.values()}
         # A key that is read twice has one record, though two objects. Only sets may come in another order.
         is_alike = [one.part.signature for one in first.parts] == [one.part.signature for one in found.parts]

@@ -13,7 +13,6 @@ from msgspec.msgpack import decode
 
 from pyraft.service.parts.field_names import fields_of, has_model_validator, spelling
 from pyraft.service.parts.value_trees import Part, array_length
-from pyraft.service.parts.values import Codec
 
 Place = tuple[Hashable, ...]
 """The fields that lead to a part. An item of a collection has no name, so ITEM stands for any position."""
@@ -64,11 +63,6 @@ class StoredValue:
         self.is_regular = not any(one.unknown or one.names or one.unread or one.doubt for one in self.parts)
         """True if a write of the object stores all of it, and under the same names."""
 
-    @staticmethod
-    def of(codec: Codec, key: str, value: object, data: bytes) -> StoredValue:
-        """Return the stored value `data`, from which `value` was just decoded."""
-        return StoredValue(key, value, codec.dump(value) or data, data)
-
     def _compare(self, stored: Stored, plain: Any) -> None:
         part = stored.part
         if type(plain) is not type(part.plain):
@@ -103,6 +97,24 @@ class StoredValue:
                 self._compare(stored.items[-1], left.pop(index))
         if not is_ordered and (names := _names_beyond(items, list(left.values()))):
             stored.doubt = (names, "it cannot tell which items of a stored collection they belong to")
+
+
+def differences(key: str, value: object, known: bytes, data: bytes) -> StoredValue | None:
+    """Return the stored value `data` if it has more than `known`, the encoding of the `value` decoded from it."""
+    if known == data or not _has_more(decode(data), decode(known)):
+        return None
+    return StoredValue(key, value, known, data)
+
+
+def _has_more(stored: Any, known: Any) -> bool:
+    """Return False if all names of `stored` are in `known`, as with a record that only lacks a newer field."""
+    if type(stored) is dict:
+        return type(known) is not dict or any(
+            name not in known or _has_more(inner, known[name]) for name, inner in stored.items()
+        )
+    if type(stored) is list:
+        return type(known) is not list or len(stored) > len(known) or any(map(_has_more, stored, known))
+    return False
 
 
 def _has_same_tag(part: Part, plain: Any) -> bool:
