@@ -108,7 +108,7 @@ async def _timeout_or_suspend(seconds: float) -> AsyncIterator[None]:
     def look() -> None:
         nonlocal timer
         if suspended() - slept < _RETRY_SECONDS:
-            timer = loop.call_later(_LOOK_SECONDS, look)
+            timer = loop.call_later(_LOOK_SECONDS, look)  # noqa: F821 - it is deleted after its last call
         elif not limit.expired():
             limit.reschedule(0)
 
@@ -119,3 +119,4 @@ async def _timeout_or_suspend(seconds: float) -> AsyncIterator[None]:
         finally:
             if timer is not None:
                 timer.cancel()
+            del look  # It names itself, which would leave a reference cycle for each renewal.

@@ -288,6 +288,7 @@ class ConnectedClient:
 
     def answer(self, request: _Request) -> None:
         """Send the answer with the others of this turn."""
+        request.pending = None  # They refer to each other.
         self._answers.append(request)
         if not self._is_due:
             self._is_due = True
@@ -360,6 +361,7 @@ class ConnectedClient:
         for request in self._requests:
             if request.pending is not None:
                 self.group.forget_request(request.pending)
+                request.pending = None
             if request.code is None:
                 request.code = Code.UNKNOWN
             if request.release is not None:

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
+from itertools import count
 from typing import Final, cast
 
 from pyraft.host import Group, HostError, NewerVersionError, NotServedError, RequestRefusedError, VersionError
@@ -62,7 +64,9 @@ class Port:
         self._is_ready = is_ready
         self._waiters = waiters
         self._is_founding = is_founding
-        self._held: dict[Callable[[], None], None] = {}
+        self._numbers = count()
+        self._held: dict[int, tuple[asyncio.TimerHandle, Callable[[], None], Callable[[], None]]] = {}
+        """By number: the timer of a held query, what removes it from the waiters, and what answers it."""
 
     def check(self, request: bytes) -> None:
         """Raise ValueError for a command that must not reach the log; NotServedError while that cannot be known."""
@@ -100,28 +104,30 @@ class Port:
 
     def hold(self, request: bytes, answer: Callable[[], None]) -> Callable[[], None] | None:
         """See `pyraft.host.connected_client.Hold`. Raises ValueError."""
-
-        def release() -> None:
-            if release in self._held and remove is not None:
-                del self._held[release]
-                timer.cancel()
-                remove()
-                answer()
-
         method = self._method_of(request)
         if not method.part or not self._is_ready():
             return None
+        number = next(self._numbers)
+        release = partial(self._release, number)  # A closure that names itself would leave a cycle for each read.
         remove = self._waiters.add(method.name.partition(".")[2], method.arguments(request), release)
         if remove is None:
             return None
         timer = asyncio.get_running_loop().call_later(_HOLD_SECONDS, release)
-        self._held[release] = None
+        self._held[number] = (timer, remove, answer)
         return release
+
+    def _release(self, number: int) -> None:
+        """Answer a held query, unless it has been answered."""
+        if number in self._held:
+            timer, remove, answer = self._held.pop(number)
+            timer.cancel()
+            remove()
+            answer()
 
     def release_all(self) -> None:
         """Answer the queries that are held, so that their clients go to the next leader."""
-        for release in list(self._held):
-            release()
+        for number in list(self._held):
+            self._release(number)
 
     def _method_of(self, request: bytes) -> Method:
         try:
