@@ -192,6 +192,7 @@ class ShardClient:
             reason = f"no session was opened in {round(self._seconds, 2)} s"
         except NotServedError as error:
             reason = error.reason
+            error.__traceback__ = None  # `opening` has the error, so this frame would be in a cycle with it.
         raise NotServedError(reason, may_still_happen=False)
 
     def _note_opened(self, slot: int, opening: asyncio.Future[_Session]) -> None:
@@ -284,6 +285,7 @@ class ShardClient:
             request.cancel()
             if looking is not None:
                 looking.cancel()
+            del request  # It has the error, whose traceback has this frame: that would be a cycle.
 
     def _is_elsewhere(self, slot: int, reply: Reply) -> bool:
         """Return True if the slot was not served, and note where it may be. While a group receives records, the one

@@ -190,14 +190,7 @@ class AdminServer:
         try:
             return await self._dispatch(request)
         except Exception as error:
-            problem = _problem_of(error)
-            if request.writer.output_size:  # a part of the answer has left: it must not pass for all of it
-                logger.warning("the answer to %s %s was cut off: %s", request.method, request.path_qs, error)
-                request.protocol.force_close()
-            response = answer_json({"error": str(problem), "code": problem.code}, problem.status)
-            if problem.status == HTTPStatus.UNAUTHORIZED:
-                response.headers["WWW-Authenticate"] = "Bearer"
-            return response
+            return _answer_error(request, error)
 
     def _check(self, request: web.Request, needed: Role) -> Caller:
         caller = self._guard.check(request, needed, self.url)
@@ -232,6 +225,18 @@ class AdminServer:
         first = min(self._host.groups, default=None)
         group = self._operations.group(Query(first) if query.group is None else query)
         return await self._overview.serve(request, group, of_all=query.all)
+
+
+def _answer_error(request: web.Request, error: Exception) -> web.Response:
+    """Return the answer that says `error`. A variable for it in the frame that caught it would make a cycle."""
+    problem = _problem_of(error)
+    if request.writer.output_size:  # a part of the answer has left: it must not pass for all of it
+        logger.warning("the answer to %s %s was cut off: %s", request.method, request.path_qs, error)
+        request.protocol.force_close()
+    response = answer_json({"error": str(problem), "code": problem.code}, problem.status)
+    if problem.status == HTTPStatus.UNAUTHORIZED:
+        response.headers["WWW-Authenticate"] = "Bearer"
+    return response
 
 
 def _problem_of(error: Exception) -> ProblemError:

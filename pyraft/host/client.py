@@ -301,6 +301,7 @@ class Client:
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait([self._task])
+            self._task = None  # It keeps its CancelledError, whose traceback refers to this client.
         for connection in list(self._open_ones):
             await connection.wait_ended()
 

@@ -190,6 +190,7 @@ class Group:
             return await pending.done
         except BaseException:
             self._requests.outbox.forget(pending)
+            del pending  # Its future has the error, whose traceback has this frame: that would be a cycle.
             raise
 
     async def propose_all(self, requests: Sequence[bytes], *, term: int = 0) -> list[bytes]:
@@ -219,7 +220,10 @@ class Group:
         if (applied or unclear) and failures[0] not in unclear:
             text = f"{applied} of {len(requests)} requests were applied; another was not: {failures[0]}"
             raise NotServedError(text, may_still_happen=True) from failures[0]
-        raise failures[0]
+        try:
+            raise failures[0]
+        finally:
+            del series, failures, unclear  # They have the error, as in `propose`.
 
     def submit(self, data: bytes) -> None:
         """Propose `data` and do not wait for the outcome. The node tries until the request is applied or the group is
@@ -289,6 +293,7 @@ class Group:
             return await pending.done
         finally:
             self._requests.outbox.forget(pending)
+            del pending  # As in `propose`.
 
     # -- versions
 

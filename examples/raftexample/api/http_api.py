@@ -116,11 +116,7 @@ class HttpApi:
                 raise NotServedError("this node is shutting down", may_still_happen=False)
             return await self._dispatch(asked)
         except Exception as error:
-            problem = problem_of(error)
-            if isinstance(error, NotLeaderError) and error.client_address:
-                problem.status = HTTPStatus.TEMPORARY_REDIRECT
-                problem.headers = {"Location": error.client_address + target}
-            return answer_problem(problem)
+            return _answer_error(error, target)
 
     def begin(self, method: str, path: str, headers: Mapping[str, str], body: bytes, answer: Answer) -> bool:
         """Begin to answer a GET or a PUT of a single key, whose path has no query, without a task; `answer` is called
@@ -190,6 +186,15 @@ class HttpApi:
     async def _snapshot(self, _: Asked) -> web.Response:
         """Bring the state to the disk of this node."""
         return answer_json({"index": await self._group.snapshot(seconds=30.0)})
+
+
+def _answer_error(error: Exception, target: str) -> web.Response:
+    """Return the answer that says `error`. A variable for it in the frame that caught it would make a cycle."""
+    problem = problem_of(error)
+    if isinstance(error, NotLeaderError) and error.client_address:
+        problem.status = HTTPStatus.TEMPORARY_REDIRECT
+        problem.headers = {"Location": error.client_address + target}
+    return answer_problem(problem)
 
 
 def _is_id(text: str) -> bool:

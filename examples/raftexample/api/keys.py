@@ -139,8 +139,8 @@ class KeysApi:
     ) -> None:
         """Answer a GET whose read is done. Never raises: the caller is the event loop."""
         try:
-            reader.result()
-            response = self._found(key, headers)
+            failure = reader.exception()  # If it were raised here, it would be in a cycle with this frame.
+            response = _problem(failure) if isinstance(failure, Exception) else self._found(key, headers)
         except Exception as error:
             response = _problem(error)
         answer(response)

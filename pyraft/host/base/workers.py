@@ -141,7 +141,10 @@ async def outlive(work: Awaitable[T]) -> T:
         except asyncio.CancelledError:
             working.add_done_callback(lambda done: done.cancelled() or done.exception())
             raise
-    return working.result()
+    try:
+        return working.result()
+    finally:
+        del work, working  # They have the error, whose traceback has this frame: that would be a cycle.
 
 
 async def or_close(opening: asyncio.Future[C]) -> C:

@@ -81,7 +81,7 @@ class Acceptor:
 
     def _make_connection(self, closings: int) -> Connection:
         connection = Connection(self._limits, HELLO_BYTES, self._open_ones)
-        connection.when_made(lambda place: self._accept(connection, place, closings))
+        connection.when_made(lambda made, place: self._accept(made, place, closings))
         return connection
 
     def _accept(self, connection: Connection, place: str, closings: int) -> None:

@@ -42,7 +42,7 @@ class Connection(asyncio.Protocol):
         """The longest frame that is taken, as its `length` counts."""
         self.is_writable = False
         self._on_writable: Callable[[], None] = _nothing
-        self._on_made: Callable[[str], None] | None = None
+        self._on_made: Callable[[Connection, str], None] | None = None
         self.certificate_names: list[str] = []
         """The names that the peer has proved; none without TLS. They stay when it has hung up: what it said before is
         still read."""
@@ -85,10 +85,13 @@ class Connection(asyncio.Protocol):
 
     def when_writable(self, call: Callable[[], None]) -> None:
         """Call `call`, and no earlier one, whenever writing is resumed."""
-        self._on_writable = call
+        if not self._ended.done():
+            self._on_writable = call
 
-    def when_made(self, call: Callable[[str], None]) -> None:
-        """Call `call` with the place of the other side once it is open."""
+    def when_made(self, call: Callable[[Connection, str], None]) -> None:
+        """Call `call` with this connection and the place of the other side once it is open. A `call` that referred to
+        the connection itself would leave a cycle after each failed TLS handshake.
+        """
         self._on_made = call
 
     # -- its beginning
@@ -98,14 +101,16 @@ class Connection(asyncio.Protocol):
         ends, and `wait_ended` returns. Neither loop calls `connection_lost` for every opening that fails.
         """
         self._open_ones[self] = None
-        task = asyncio.ensure_future(opening)
-        task.add_done_callback(self._note_opened)
+        tasks = [asyncio.ensure_future(opening)]
+        tasks[0].add_done_callback(self._note_opened)
         try:
-            await outlive(task)
+            await outlive(tasks[0])
         except asyncio.CancelledError:
             self.end(ConnectionResetError("hung up"))
-            cancel_later(task)
+            cancel_later(tasks[0])
             raise
+        finally:
+            tasks.clear()  # Its error refers to this frame, which would make a cycle. mypyc has no `del` here.
 
     def _note_opened(self, task: asyncio.Future[object]) -> None:
         if task.cancelled() or task.exception() is not None:
@@ -168,7 +173,7 @@ class Connection(asyncio.Protocol):
         work = 0
         while self._buffer and self._take is not None and self._reason is None and not self._is_finished:
             if self._is_held:
-                return
+                break
             if work >= _WORK_A_TURN:
                 self._is_continuing = True
                 self._pause_reading()
@@ -184,6 +189,13 @@ class Connection(asyncio.Protocol):
             work += self._take(*frame)
         if not self._is_held:
             self._resume_reading()
+        if self._transport is None:
+            self._forget_receiver()
+
+    def _forget_receiver(self) -> None:
+        """Drop the receiver once no frame can follow. It refers to this connection, so the two would be a cycle."""
+        if self._ended.done() and not self._is_continuing:
+            self._take = None
 
     def _pause_reading(self) -> None:
         if not self._is_paused and self._transport is not None and not self._transport.is_closing():
@@ -276,6 +288,10 @@ class Connection(asyncio.Protocol):
         """Hang up at once, without waiting for what is unsent."""
         if self._reason is None:
             self._reason = reason
+        # A reason that was raised, as by `read`, has frames that refer to this connection: that would be a cycle.
+        self._reason.__traceback__ = None
+        if self._ended.done():
+            self._ended.result().__traceback__ = None
         if self._transport is not None:
             abort(self._transport)
 
@@ -334,7 +350,7 @@ class Connection(asyncio.Protocol):
         elif self._on_made is not None:
             call, self._on_made = self._on_made, None
             place = transport.get_extra_info("peername")
-            call(str(place[0] if isinstance(place, tuple) else place or "somewhere"))
+            call(self, str(place[0] if isinstance(place, tuple) else place or "somewhere"))
 
     def data_received(self, data: bytes | bytearray | memoryview) -> None:
         """See asyncio.Protocol."""
@@ -377,10 +393,12 @@ class Connection(asyncio.Protocol):
                 timer.cancel()
         self._transport = None
         self._open_ones.pop(self, None)
-        exc = None if exc is None else as_os_error(exc)
+        exc = None if exc is None else as_os_error(exc).with_traceback(None)  # As in `end`.
         self._ended.set_result(self._reason or exc or ConnectionResetError("the peer has closed the connection"))
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
+        self._on_writable = _nothing
+        self._forget_receiver()
 
     def _unsent(self) -> int:
         return self._transport.get_write_buffer_size() if self._transport is not None else 0

@@ -218,6 +218,8 @@ async def _take_over(opening: Awaitable[object]) -> None:
         cancel_later(task)
         await asyncio.wait([task])
         raise
+    finally:
+        del task  # Its error refers to this frame, which would make a cycle.
 
 
 def cancel_later(task: asyncio.Future[object], turns: int = _TURNS_TO_OPEN) -> None:
