@@ -15,7 +15,21 @@ _LOOK_SECONDS: Final = 0.25
 
 
 class LockLostError(Exception):
-    """The holder of a lock could not renew it in time. Somebody else may have it now."""
+    """The holder of a lock could not renew it in time. Somebody else may have it now.
+
+    `may_still_happen`: True if what the lock's block has sent may have been applied, or may be later, such as a commit
+    that was interrupted. False if a fence has refused the transaction, or the block has not begun.
+    """
+
+    may_still_happen = True  # for a subclass that does not call __init__
+
+    def __init__(self, *args: object, may_still_happen: bool = True) -> None:
+        super().__init__(*args)
+        self.may_still_happen = may_still_happen
+
+    def __str__(self) -> str:
+        # An exception that is thrown into a thread has no arguments.
+        return super().__str__() or "a lock of this thread is lost; what its block has sent may have been applied"
 
 
 def now() -> float:

@@ -26,13 +26,14 @@ from pyraft.service.schema import GROUP, Schema
 from pyraft.service.settings import addresses_from_env
 from pyraft.service.state import State
 from pyraft.service.threads import Signal, new_selector, real_ident, real_lock, start_thread
+from pyraft.service.wrong_statement import NeedsAsyncWith, NeedsWith
 
 _ASK_AGAIN_SECONDS: Final = 0.05
 _CLOSED: Final = "the client is closed"
 _RELEASES: Final = ("parts.release", "parts.end_turn")
 
 
-class AsyncClient(AsyncParts):
+class AsyncClient(AsyncParts, NeedsAsyncWith):
     """A client for asyncio. `state`: the service's class, if more than the ready-made parts are used. `addresses`: the
     client ports of its nodes; by default PYRAFT_ADDRESSES, or else the one local node. `seconds`: the time for which a
     call is tried. `tls`: by default PYRAFT_CREDENTIAL, PYRAFT_SECRET (each also with _FILE) or PYRAFT_TLS_*.
@@ -260,7 +261,7 @@ class _LoopThread:
             await asyncio.wait(tasks)
 
 
-class BlockingClient(BlockingParts):
+class BlockingClient(BlockingParts, NeedsWith):
     """A client for blocking code; `connect` makes it. Any number of threads may share it, and so may the processes that
     are forked later. It starts one background thread in each process that calls it.
     """

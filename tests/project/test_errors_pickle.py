@@ -50,6 +50,8 @@ def sample(kind):
     if not inspect.isfunction(kind.__init__):
         return kind("text")
     _, *parameters = inspect.signature(kind.__init__).parameters.values()
+    if parameters and parameters[0].kind is inspect.Parameter.VAR_POSITIONAL:
+        return kind("text")
     return kind(**{one.name: SAMPLES[getattr(one.annotation, "__name__", one.annotation)] for one in parameters})
 
 

@@ -7,7 +7,7 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, contextmanager, suppress
 
 import pytest
 
@@ -133,6 +133,190 @@ def test_a_client_that_is_closed_interrupts_its_holders(client):
         closing.start()
         spin_until(lambda: False)
     closing.join()
+
+
+@contextmanager
+def wrapped(block):
+    with block as value:
+        yield value
+
+
+class Wrapper:
+    def __init__(self, block):
+        self.block = block
+        self.stack = ExitStack()
+
+    def __enter__(self):
+        return self.stack.enter_context(self.block)
+
+    def __exit__(self, *exception):
+        return self.stack.__exit__(*exception)
+
+
+def in_plain_block(block, work):
+    with block:
+        try:
+            raise KeyError
+        except KeyError:
+            work()
+
+
+def in_context_manager(block, work):
+    with wrapped(Wrapper(block)):
+        work()
+
+
+def on_exit_stack(block, work):
+    with ExitStack() as stack:
+        stack.enter_context(wrapped(block))
+        work()
+
+
+def in_generator_before_its_yield(block, work):
+    def rows():
+        with block:
+            work()
+        yield
+
+    list(rows())
+
+
+def in_loop_over_generator(block, work):
+    def rows():
+        with block:
+            yield
+
+    for _ in rows():
+        work()
+
+
+def beside_a_coroutine(block, work):
+    async def hold():
+        with block:
+            await asyncio.sleep(0)
+
+    coroutine = hold()
+    coroutine.send(None)
+    try:
+        work()
+    finally:
+        coroutine.close()
+
+
+INSIDE = [in_plain_block, in_context_manager, on_exit_stack, in_generator_before_its_yield]
+
+
+@pytest.mark.parametrize("kind", ["lock", "turn"])
+@pytest.mark.parametrize("enter", INSIDE)
+def test_a_thread_inside_the_block_is_interrupted(client, kind, enter):
+    closing = threading.Thread(target=client.close)
+
+    def work():
+        closing.start()
+        spin_until(lambda: False)
+
+    with pytest.raises(LockLostError, match=r"closed.*may have been applied") as caught:
+        enter(getattr(client, kind)(enter.__name__, ttl=60), work)
+    closing.join()
+    assert caught.value.may_still_happen
+
+
+@pytest.mark.parametrize("enter", [*INSIDE, in_loop_over_generator, beside_a_coroutine])
+def test_a_thread_that_the_block_needs_does_not_wait_for_itself(client, enter):
+    with pytest.raises(RuntimeError, match="wait for itself"):
+        enter(client.lock("self", ttl=60), client.lock("self", timeout=1).__enter__)
+
+
+def test_a_lock_that_is_not_lost_leaves_the_error_of_another_as_it_is(node, client):
+    other = connect(addresses=node.address)
+    closing = threading.Thread(target=other.close)
+    with pytest.raises(LockLostError, match="closed"), other.lock("outer", ttl=60), client.lock("inner", ttl=60):
+        closing.start()
+        spin_until(lambda: False)
+    closing.join()
+
+
+def entered_by_call(block):
+    return block.__enter__(), lambda: block.__exit__(None, None, None)
+
+
+def entered_on_stack(block):
+    with ExitStack() as stack:
+        return stack.enter_context(block), stack.pop_all().close
+
+
+def entered_as_dependency(block):
+    return entered_by_call(wrapped(block))
+
+
+def entered_in_coroutine(block):
+    async def hold():
+        with block as value:
+            values.append(value)
+            await asyncio.sleep(0)
+
+    values, coroutine = [], hold()
+    coroutine.send(None)
+    return values[0], lambda: coroutine.send(None)
+
+
+PASSED_ON = [entered_by_call, entered_on_stack, entered_as_dependency]
+
+
+@pytest.mark.parametrize("kind", ["lock", "turn"])
+@pytest.mark.parametrize("enter", [*PASSED_ON, entered_in_coroutine])
+def test_only_the_thread_that_leaves_a_block_that_was_passed_on_learns_of_the_loss(client, kind, enter):
+    value, leave = enter(getattr(client, kind)(enter.__name__, ttl=60))
+    with ThreadPoolExecutor(2) as pool:
+        pool.submit(client.close)
+        spin_until(lambda: not getattr(value, "lock", value).is_held)
+        time.sleep(0.02)
+        assert isinstance(pool.submit(leave).exception(), LockLostError)
+
+
+@pytest.mark.parametrize("enter", PASSED_ON)
+def test_a_thread_waits_for_a_block_that_it_has_passed_on(client, enter):
+    first, leave = enter(client.lock("passed", ttl=60))
+    (leaving := threading.Timer(0.03, leave)).start()
+    with client.lock("passed", ttl=60):
+        assert not first.is_held
+    leaving.join()
+
+
+def test_a_generator_that_is_dropped_releases_its_lock(client):
+    def rows():
+        with wrapped(client.lock("dropped", ttl=600)):
+            yield
+
+    def read_one():
+        unfinished = rows()
+        for _ in unfinished:
+            break
+
+    read_one()
+    with client.lock("dropped", timeout=0) as lock:
+        assert lock.is_held
+
+
+@pytest.mark.parametrize("is_main", [True, False])
+def test_the_loss_reaches_no_other_greenlet_of_the_thread(client, is_main):
+    greenlet = pytest.importorskip("greenlet").greenlet
+    closing = threading.Thread(target=client.close)
+    events = []
+
+    def other(lock):
+        closing.start()
+        spin_until(lambda: not lock.is_held)
+        time.sleep(0.02)
+        events.append("undisturbed")
+
+    def hold():
+        with pytest.raises(LockLostError), client.lock(f"greenlet {is_main}", ttl=60) as lock:
+            greenlet(other).switch(lock)
+
+    hold() if is_main else greenlet(hold).switch()
+    closing.join()
+    assert events == ["undisturbed"]
 
 
 def test_turns_are_counted(client):

@@ -3,7 +3,7 @@
     state       what is replicated, and the commands
     timing      the leader's steps of time; waiting for a change
     keys        compare-and-set, expiry, watches
-    locks       acquiring, renewing, interrupting
+    locks       acquiring, renewing, interrupting; `holders` and `with_blocks` tell who is inside a block
     jobs        turns, claimed under a lock
     table       a prefix and a type; `values` encodes, `records` keeps unknown fields, `table_keys` has the single calls
     attempt     one run of a transaction; `transactions` repeats it, `commits` judges it, `contention` has it queue
@@ -27,7 +27,7 @@ from pyraft.service.parts.blocking_turn import BlockingTurn
 from pyraft.service.parts.contention import Queues
 from pyraft.service.parts.jobs import Job, Turn, name_job, run_job, take_turn
 from pyraft.service.parts.keys import Keys
-from pyraft.service.parts.locks import LEAST_TTL, Locks, UsedOnce
+from pyraft.service.parts.locks import LEAST_TTL, AsyncWithBlock, Locks
 from pyraft.service.parts.state import PartsState
 from pyraft.service.parts.table import Table, V
 from pyraft.service.parts.table_keys import BlockingTableKeys, TableKeys
@@ -77,7 +77,7 @@ class AsyncParts(Caller):
         many seconds; 0: if the lock is not free. If it cannot be renewed in time, the block is cancelled, and
         LockLostError is raised in its place. It is not reentrant (RuntimeError). Raises as `call`, too.
         """
-        return UsedOnce(self._locks.hold(name, ttl, timeout))
+        return AsyncWithBlock(partial(self._locks.hold, name, ttl, timeout))
 
     def turn(self, name: str, *, every: float | None = None, ttl: float = 5.0) -> AbstractAsyncContextManager[Turn]:
         """Wait for the next turn of the job `name`, and have it for an `async with` block.
@@ -85,7 +85,8 @@ class AsyncParts(Caller):
         Of all who wait, one gets it: when the last turn has ended, and began at least `every` seconds ago. `ttl` and
         the errors are those of `lock`.
         """
-        return UsedOnce(take_turn(self._locks, name, every, ttl))
+        locks = self._locks
+        return AsyncWithBlock(lambda holder: take_turn(locks, name, every, ttl, owner=holder))
 
     @cached_property
     def _locks(self) -> Locks:
@@ -126,8 +127,9 @@ class BlockingParts(BlockingCaller):
 
         If the lock is lost, LockLostError is raised in the block as KeyboardInterrupt would be, but only when a call
         that blocks has returned. `interrupt=False`: raise it only from `check()`, and at the end of the block.
+        The same holds where the thread is not known to be inside the block, as in a FastAPI dependency.
         """
-        return BlockingHold(self, lambda client, thread: client._locks.hold(name, ttl, timeout, thread), interrupt)
+        return BlockingHold(self, lambda client, holder: client._locks.hold(name, ttl, timeout, holder), interrupt)
 
     def turn(
         self, name: str, *, every: float | None = None, ttl: float = 5.0, interrupt: bool = True

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import os
-import threading
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractAsyncContextManager, suppress
 from types import TracebackType
@@ -14,14 +14,18 @@ from typing import Any, Final, Generic, TypeVar
 from pyraft.blocks import LockLostError
 from pyraft.host import HostError
 from pyraft.service.callers import BlockingCaller
+from pyraft.service.parts.holders import LOOK_AGAIN_SECONDS, Holder, ThreadHolder
 from pyraft.service.parts.keys import Change, Item, Items, Keys, Position
+from pyraft.service.parts.locks import MAY_BE_APPLIED
 from pyraft.service.parts.timing import milliseconds
 from pyraft.service.threads import real_lock
+from pyraft.service.wrong_statement import NeedsFor, NeedsWith, OneBlock
 
 T = TypeVar("T")
 
 _LEAST_WATCH_SECONDS: Final = 0.1
-_CLOSED: Final = "the client was closed, and renews the lock no more"
+_CLOSED: Final = f"the client was closed, and renews the lock no more; {MAY_BE_APPLIED}"
+_NOT_BEGUN: Final = "the lock was lost before its block began"
 
 
 class BlockingKeys:
@@ -58,7 +62,7 @@ class BlockingKeys:
         return BlockingWatch(self._run, Position(prefix, after), timeout)
 
 
-class BlockingWatch(Generic[T]):
+class BlockingWatch(NeedsFor, Generic[T]):
     """`Watch` for `for`."""
 
     def __init__(self, run: Callable[..., Any], position: Position, timeout: float | None) -> None:
@@ -88,13 +92,13 @@ class BlockingWatch(Generic[T]):
         return batch
 
 
-class BlockingHold(Generic[T]):
+class BlockingHold(NeedsWith, OneBlock, Generic[T]):
     """A `with` block for which a task in the client's thread is in an `async with` block. To be used once."""
 
     def __init__(
-        self, client: BlockingCaller, open: Callable[[Any, object], AbstractAsyncContextManager[T]], interrupt: bool
+        self, client: BlockingCaller, open: Callable[[Any, Holder], AbstractAsyncContextManager[T]], interrupt: bool
     ) -> None:
-        """`open` takes the asyncio client and the identity of the calling thread."""
+        """`open` takes the asyncio client and the holder."""
         self._client = client
         self._open = open
         self._interrupts = interrupt
@@ -103,23 +107,25 @@ class BlockingHold(Generic[T]):
         self._is_over = asyncio.Event()
         self._mutex = real_lock()
         """Guards what follows, so that a thread is interrupted only within its block."""
-        self._inside = 0
-        """The thread that is in the block."""
+        self._holder: ThreadHolder | None = None
+        """Set while the block is open."""
         self._has_left = False
         self._loss = ""
 
     def __enter__(self) -> T:
         if self._process:
             raise RuntimeError("this has been used in a `with` before; call lock() or turn() for each block")
-        self._process, thread = os.getpid(), threading.get_ident()
+        self._process = os.getpid()
+        holder = ThreadHolder(sys._getframe())
         try:
-            value = self._client.run(lambda client: self._begin(client, thread))
+            value = self._client.run(lambda client: self._begin(client, holder))
             with self._mutex:
                 if self._loss:
-                    raise LockLostError(self._loss)
-                self._inside = thread
+                    raise LockLostError(_NOT_BEGUN, may_still_happen=False)
+                self._holder = holder
         except BaseException:  # also KeyboardInterrupt: nothing may go on renewing
             self._leave(asyncio.Task.cancel)
+            holder.forget()
             raise
         return value
 
@@ -131,7 +137,7 @@ class BlockingHold(Generic[T]):
         self._leave(lambda _: self._is_over.set())
         with suppress(HostError):  # the client is closed
             self._client.run(lambda _: self._wait_ended())
-        if isinstance(error, LockLostError) and not error.args:
+        if self._loss and isinstance(error, LockLostError) and not error.args:
             error.args = (self._loss,)
         elif error is None and self._loss:
             raise LockLostError(self._loss)
@@ -139,19 +145,23 @@ class BlockingHold(Generic[T]):
     def _leave(self, end: Callable[[asyncio.Task[None]], object]) -> None:
         """Be interrupted no more, and have the client's thread `end` the task."""
         with self._mutex:
-            self._inside, self._has_left, task = 0, True, self._task
+            if self._holder is not None:
+                self._holder.forget()
+            self._holder = None
+            self._has_left = True
+            task = self._task
         if task is not None:
             with suppress(RuntimeError):  # its loop is closed
                 task.get_loop().call_soon_threadsafe(end, task)
 
     # -- in the client's thread
 
-    async def _begin(self, client: Any, thread: int) -> T:
+    async def _begin(self, client: Any, holder: Holder) -> T:
         entered: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         with self._mutex:
             if self._has_left:
                 raise asyncio.CancelledError
-            self._task = asyncio.create_task(self._hold(client, self._open(client, thread), entered))
+            self._task = asyncio.create_task(self._hold(client, self._open(client, holder), entered))
         self._task.add_done_callback(lambda _: entered.cancel())
         return await entered
 
@@ -162,7 +172,7 @@ class BlockingHold(Generic[T]):
                 try:
                     await self._is_over.wait()
                 except asyncio.CancelledError:
-                    if client._locks.is_closed and self._inside:  # no release while the thread is in its block
+                    if client._locks.is_closed and self._holder:  # no release while the thread is in its block
                         self._lose(_CLOSED)
                         await self._is_over.wait()
                     raise
@@ -180,11 +190,22 @@ class BlockingHold(Generic[T]):
             await asyncio.wait([self._task])
 
     def _lose(self, reason: str) -> None:
-        """Note the loss, and raise LockLostError in the holder's thread as soon as that runs Python code."""
+        """Note the loss, and interrupt the holder."""
         with self._mutex:
             if self._loss:
                 return
             self._loss = reason
-            if self._inside and self._interrupts:
-                thread = ctypes.c_ulong(self._inside)
+        if self._interrupts:
+            self._interrupt()
+
+    def _interrupt(self) -> None:
+        """Raise LockLostError in the holder's thread as soon as that runs Python code inside the block."""
+        with self._mutex:
+            holder = self._holder
+            if holder is None or not holder.can_be_interrupted:
+                return
+            if holder.is_inside():
+                thread = ctypes.c_ulong(holder.thread)
                 ctypes.pythonapi.PyThreadState_SetAsyncExc(thread, ctypes.py_object(LockLostError))
+            else:
+                asyncio.get_running_loop().call_later(LOOK_AGAIN_SECONDS, self._interrupt)

@@ -17,7 +17,7 @@ class BlockingTurn(BlockingHold[Turn]):
         self._outcome = outcome = Outcome()
         super().__init__(
             client,
-            lambda inner, thread: take_turn(inner._locks, name, every, ttl, owner=thread, outcome=outcome),
+            lambda inner, holder: take_turn(inner._locks, name, every, ttl, owner=holder, outcome=outcome),
             interrupt,
         )
 

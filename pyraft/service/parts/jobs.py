@@ -17,7 +17,8 @@ from typing import Final
 from pyraft.blocks import Held, LockLostError
 from pyraft.host import HostError
 from pyraft.service.callers import LocalNode
-from pyraft.service.parts.locks import LEAST_TTL, Locks
+from pyraft.service.parts.holders import Holder
+from pyraft.service.parts.locks import LEAST_TTL, MAY_BE_APPLIED, Locks
 from pyraft.service.parts.noting import Outcome
 from pyraft.service.parts.state import PartsState
 from pyraft.service.parts.timing import milliseconds
@@ -27,7 +28,7 @@ from pyraft.util.signatures import signature_of
 logger = logging.getLogger(__name__)
 
 _RETRY_SECONDS: Final = 1.0
-_LOST: Final = "the lock could not be renewed in time"
+_LOST: Final = f"the lock could not be renewed in time; {MAY_BE_APPLIED}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +73,7 @@ async def take_turn(
     ttl: float,
     *,
     term: int = 0,
-    owner: object = None,
+    owner: Holder | None = None,
     outcome: Outcome | None = None,
 ) -> AsyncIterator[Turn]:
     """Wait for a turn of a job, and have it for a block. `term`: claim it only while this node leads that term.

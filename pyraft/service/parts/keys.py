@@ -20,6 +20,7 @@ from pyraft.service.parts.state import PartsState
 from pyraft.service.parts.timing import milliseconds
 from pyraft.service.parts.waiting import wait_for
 from pyraft.service.value_types import check_depth
+from pyraft.service.wrong_statement import NeedsAsyncFor
 
 if TYPE_CHECKING:  # a bare `Item` stays valid; Python itself takes a default only from 3.13 on
     V = TypeVar("V", default=Any)
@@ -150,7 +151,7 @@ def _decode(key: str, data: bytes) -> Any:
     return msgspec.msgpack.decode(data)
 
 
-class Watch(Generic[V]):
+class Watch(NeedsAsyncFor, Generic[V]):
     """An endless iterator of changes. It needs no closing, and can be used further after a NotServedError.
 
     Raises HistoryLostError if the next change is not kept any more, or the service was restored from a backup.
@@ -181,7 +182,7 @@ class Watch(Generic[V]):
         return _Batches(self._caller, self._position)
 
 
-class _Batches:
+class _Batches(NeedsAsyncFor):
     """No generator, so that it can be used further after an error."""
 
     def __init__(self, caller: Caller, position: Position) -> None:

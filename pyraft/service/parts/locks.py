@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
@@ -16,11 +17,13 @@ from pyraft.blocks import Held, LockLostError, keep_renewed, now, suspended
 from pyraft.host import HostError, NotServedError
 from pyraft.service.callers import Caller
 from pyraft.service.parts.errors import LockTimeoutError
+from pyraft.service.parts.holders import LOOK_AGAIN_SECONDS, Holder, OwnTask, TaskHolder
 from pyraft.service.parts.keyed_lock import KeyedLock
 from pyraft.service.parts.noting import NotingCalls, Outcome
 from pyraft.service.parts.state import PartsState, Place
 from pyraft.service.parts.timing import milliseconds
 from pyraft.service.parts.waiting import wait_for
+from pyraft.service.wrong_statement import NeedsAsyncWith, OneBlock
 
 T = TypeVar("T")
 
@@ -29,6 +32,7 @@ logger = logging.getLogger(__name__)
 RELIED_ON: Final = 0.8
 """The share of `ttl` that a holder relies on. The rest allows each clock to run 10 % too fast or too slow."""
 LEAST_TTL: Final = 0.1
+MAY_BE_APPLIED: Final = "what its block has sent may have been applied"
 _RELEASE_SECONDS: Final = 1.0
 """How long the end of a block, or a waiter that gives up, waits for the release. It goes on afterwards."""
 _CLOSE_SECONDS: Final = 2.0
@@ -43,20 +47,30 @@ class _Use:
     interrupt: Callable[[], object]
 
 
-class UsedOnce(Generic[T]):
-    """A lock or turn that explains a second `async with`, which an `asyncio.Lock` would allow."""
+class AsyncWithBlock(NeedsAsyncWith, OneBlock, Generic[T]):
+    """A lock or turn for one `async with`. It explains a second one, which an `asyncio.Lock` would allow."""
 
-    def __init__(self, block: AbstractAsyncContextManager[T]) -> None:
-        self._block = block
+    _holder: TaskHolder
+    _block: AbstractAsyncContextManager[T]
+
+    def __init__(self, open: Callable[[Holder], AbstractAsyncContextManager[T]]) -> None:
+        self._open = open
         self._is_used = False
 
     async def __aenter__(self) -> T:
         if self._is_used:
             raise RuntimeError("this has been used in an `async with` before; call lock() or turn() for each block")
         self._is_used = True
-        return await self._block.__aenter__()
+        self._holder = TaskHolder(sys._getframe())
+        self._block = self._open(self._holder)
+        try:
+            return await self._block.__aenter__()
+        except BaseException:
+            self._holder.forget()
+            raise
 
     async def __aexit__(self, *exception: Any) -> bool | None:
+        self._holder.forget()
         return await self._block.__aexit__(*exception)
 
 
@@ -67,6 +81,8 @@ class Locks:
         self.caller = caller
         self.calls = NotingCalls(caller)
         self._gates = KeyedLock()
+        self._holders: dict[tuple[asyncio.AbstractEventLoop, str], Holder] = {}
+        """Who has passed the gate of each lock."""
         self._tasks: set[asyncio.Task[Any]] = set()
         self._unfinished: dict[asyncio.Future[Any], _Use | None] = {}
         """What closing waits for: the end of each use, and the tasks that release tokens."""
@@ -99,9 +115,9 @@ class Locks:
 
     @asynccontextmanager
     async def hold(
-        self, name: str, ttl: float, timeout: float | None, owner: object = None, outcome: Outcome | None = None
+        self, name: str, ttl: float, timeout: float | None, owner: Holder | None = None, outcome: Outcome | None = None
     ) -> AsyncIterator[Held]:
-        """Hold a lock for a block; see `AsyncParts.lock`. `owner`: who asks, if that is not the running task.
+        """Hold a lock for a block; see `AsyncParts.lock`. `owner`: who asks, if the block is the application's.
         `outcome`: that of a turn, which is logged with the release.
         """
         milliseconds("ttl", ttl, LEAST_TTL)
@@ -117,7 +133,7 @@ class Locks:
                     use = _Use(asyncio.current_task(), lambda: None if limit.expired() else limit.reschedule(0))
                     stack.callback(self._end_use, end := asyncio.get_running_loop().create_future())
                     self._unfinished[end] = use
-                    await stack.enter_async_context(self._pass_gate(name, owner or use.task, timeout != 0))
+                    await stack.enter_async_context(self._pass_gate(name, owner or OwnTask(), timeout != 0))
                     held, renewal = await self._acquire(name, ttl, timeout != 0)
             except TimeoutError:
                 if self.is_closed:
@@ -127,7 +143,7 @@ class Locks:
             if self.is_closed:
                 renewal.cancel()
             try:
-                async with _interrupted(held, renewal):
+                async with _interrupted(held, renewal, owner):
                     yield held
             finally:
                 await self._leave(held, renewal, outcome)
@@ -146,14 +162,20 @@ class Locks:
         if patience > 0:
             await asyncio.wait([release], timeout=patience)
 
-    def _pass_gate(self, name: str, owner: object, waits: bool) -> AbstractAsyncContextManager[None]:
+    @asynccontextmanager
+    async def _pass_gate(self, name: str, owner: Holder, waits: bool) -> AsyncIterator[None]:
         """Keep the other callers of this process away from the lock. Raises TimeoutError unless it `waits`."""
-        callers = self._gates.users(name)
-        if callers and not waits:
+        if self._gates.users(name) and not waits:
             raise TimeoutError
-        if owner in callers:
+        key = (asyncio.get_running_loop(), name)
+        if key in self._holders and self._holders[key].would_block(owner):
             raise RuntimeError(f"this caller has the lock {name!r} already, and would wait for itself")
-        return self._gates.hold(name, owner)
+        async with self._gates.hold(name, owner):
+            self._holders[key] = owner
+            try:
+                yield
+            finally:
+                del self._holders[key]
 
     async def _acquire(self, name: str, ttl: float, waits: bool) -> tuple[Held, asyncio.Task[None]]:
         """Return the lock, and the task that renews it. Raises TimeoutError unless it `waits`."""
@@ -227,30 +249,53 @@ class Locks:
         return task
 
 
+class _Interruption:
+    """Cancels the running task, but only while it waits inside the block of its lock."""
+
+    def __init__(self, held: Held, owner: Holder | None) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        self._task = task
+        self._held = held
+        self._owner = owner
+        self._earlier_cancellations = task.cancelling()
+        self._has_cancelled = False
+        self._is_over = False
+
+    def interrupt(self, _: object = None) -> None:
+        """Mark the lock as lost, and cancel the task now, or when it is back in the block."""
+        if self._is_over:
+            return
+        self._held.until = 0.0
+        if not isinstance(self._owner, TaskHolder) or self._owner.is_inside():
+            self._has_cancelled = self._task.cancel()
+        elif not self._task.done():
+            self._task.get_loop().call_later(LOOK_AGAIN_SECONDS, self.interrupt)
+
+    def end(self) -> bool:
+        """Take the cancellation back. Return True if there was one, and nobody else has cancelled the task."""
+        self._is_over = True
+        return self._has_cancelled and self._task.uncancel() <= self._earlier_cancellations
+
+
 @asynccontextmanager
-async def _interrupted(held: Held, renewal: asyncio.Task[None]) -> AsyncIterator[None]:
+async def _interrupted(held: Held, renewal: asyncio.Task[None], owner: Holder | None) -> AsyncIterator[None]:
     """Cancel the block when `renewal` ends, and raise LockLostError in its place, as `asyncio.timeout` does."""
-    is_inside = True
 
     def lost() -> LockLostError:
         why = f"is renewed no more: {_CLOSED}" if renewal.cancelled() else "could not be renewed in time"
-        return LockLostError(f"the lock {held.name!r} with token {held.token} {why}; another may have it now")
+        return LockLostError(
+            f"the lock {held.name!r} with token {held.token} {why}; another may have it now, and {MAY_BE_APPLIED}"
+        )
 
-    def interrupt(_: object) -> None:
-        if is_inside:
-            held.until = 0.0
-            limit.reschedule(0)
-
+    interruption = _Interruption(held, owner)
+    renewal.add_done_callback(interruption.interrupt)
     try:
-        async with asyncio.timeout(None) as limit:
-            renewal.add_done_callback(interrupt)
-            try:
-                yield
-            finally:
-                is_inside = False
-    except TimeoutError as error:
-        if not limit.expired():
-            raise
-        raise lost() from error.__cause__
+        yield
+    except BaseException as error:
+        if interruption.end() and isinstance(error, asyncio.CancelledError):
+            raise lost() from error
+        raise
+    interruption.end()
     if not held.is_held:
         raise lost()

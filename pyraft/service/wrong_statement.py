@@ -1,0 +1,69 @@
+"""Base classes that explain a `with` or `for` which has an `async` too many or too few.
+
+Type checkers do not see the methods, so that they still report the mistake.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NoReturn
+
+_FOR_BLOCKING: Final = "blocking code needs a client from pyraft.service.connect()"
+_FOR_ASYNCIO: Final = "asyncio code needs a Service or an AsyncClient"
+
+
+class NeedsAsyncWith:
+    """An object for `async with`."""
+
+    if not TYPE_CHECKING:
+
+        def __enter__(self) -> NoReturn:
+            raise TypeError(f"this is for asyncio: write `async with`; {_FOR_BLOCKING}")
+
+        def __exit__(self, *_: object) -> None:
+            """Python looks for this method before it calls `__enter__`."""
+
+
+class NeedsWith:
+    """An object for `with`."""
+
+    if not TYPE_CHECKING:
+
+        async def __aenter__(self) -> NoReturn:
+            raise TypeError(f"this is for blocking code: write `with`, without `async`; {_FOR_ASYNCIO}")
+
+        async def __aexit__(self, *_: object) -> None:
+            """Python looks for this method before it calls `__aenter__`."""
+
+
+class NeedsAsyncFor:
+    """An object for `async for`."""
+
+    if not TYPE_CHECKING:
+
+        def __iter__(self) -> NoReturn:
+            raise TypeError(f"this is for asyncio: write `async for`; {_FOR_BLOCKING}")
+
+        __next__ = __iter__
+
+
+class NeedsFor:
+    """An object for `for`."""
+
+    if not TYPE_CHECKING:
+
+        def __aiter__(self) -> NoReturn:
+            raise TypeError(f"this is for blocking code: write `for`, without `async`; {_FOR_ASYNCIO}")
+
+        __anext__ = __aiter__
+
+
+class OneBlock:
+    """A lock or turn, which is no iterator."""
+
+    if not TYPE_CHECKING:
+
+        def __iter__(self) -> NoReturn:
+            statement = "async with" if isinstance(self, NeedsAsyncWith) else "with"
+            raise TypeError(f"a lock or turn is for one block: write `{statement}`, inside `while True` to repeat it")
+
+        __aiter__ = __iter__
