@@ -18,7 +18,7 @@ from typing import Any, Concatenate, Final
 
 from pyraft.host import Client, NotServedError, TlsFiles
 from pyraft.service.callers import P, R, S
-from pyraft.service.credentials import client_tls_from_env
+from pyraft.service.credentials import SharedTls, client_tls_from_env
 from pyraft.service.parts import STATES, AsyncParts, BlockingParts
 from pyraft.service.parts.contention import Queues
 from pyraft.service.port import error_of
@@ -55,6 +55,8 @@ class AsyncClient(AsyncParts, NeedsAsyncWith):
         self._seconds = seconds
         addresses = addresses_from_env() if addresses is None else addresses
         tls = client_tls_from_env() if tls is None else tls
+        if isinstance(tls, TlsFiles):  # `Client` refuses anything else
+            tls = SharedTls(tls)
         self._make = partial(Client, addresses, group=GROUP, seconds=seconds, tls=tls, random=random)
         self._make()  # raises for what cannot work
         self._clients: dict[tuple[int, asyncio.AbstractEventLoop], Client] = {}

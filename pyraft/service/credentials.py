@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import ssl
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, TypeVar
@@ -19,6 +20,23 @@ _TLS: Final = ("TLS_CERTIFICATE", "TLS_KEY", "TLS_AUTHORITY")
 
 VARIABLES: Final = ("SECRET", "SECRET_FILE", "CREDENTIAL", "CREDENTIAL_FILE", *_TLS)
 """The variables that are read here, without their prefix."""
+
+
+class SharedTls(TlsFiles):
+    """Gives all connections of a client one context, which keeps the last files that could be used. With a context of
+    its own, a forked worker or a second event loop would fail while a file is empty or missing.
+    """
+
+    __setattr__ = object.__setattr__  # TlsFiles is frozen
+
+    def __init__(self, tls: TlsFiles) -> None:
+        super().__init__(tls.certificate, tls.key, tls.authority, tls.node_name)
+        self._context = tls.renewing_context(is_server=False)
+
+    def renewing_context(self, is_server: bool, *, needs_certificate: bool = True) -> ssl.SSLContext:
+        """Return the client's context."""
+        assert not is_server
+        return self._context
 
 
 def secret_from_env(environ: Mapping[str, str] | None = None) -> Secret | None:

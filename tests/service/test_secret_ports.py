@@ -48,6 +48,52 @@ async def answer(method, address, path, context, **more):
         return response.status
 
 
+WORKERS = """
+import asyncio, os, sys
+from pathlib import Path
+from pyraft.host import Credential, Secret, TlsFiles
+from pyraft.service import AsyncClient, connect
+
+address, secret, *credentials = sys.argv[1:]
+files = [credentials[1]] * 3
+kinds = [Secret.from_file(secret).for_client(), Credential.from_file(credentials[0]), TlsFiles(*files)]
+blocking = [connect(None, address, tls=tls) for tls in kinds]
+clients = [AsyncClient(None, address, tls=tls) for tls in kinds]
+
+async def read():
+    return [await client.kv.get("key") for client in clients]
+
+first_loop = asyncio.new_event_loop()
+print(first_loop.run_until_complete(read()), flush=True)
+for spoil in (lambda path: path.write_text(""), Path.unlink):
+    for path in (secret, *credentials):
+        spoil(Path(path))
+    if not (child := os.fork()):
+        print([client.kv.get("key") for client in blocking], flush=True)
+        os._exit(0)
+    os.waitpid(child, 0)
+print(asyncio.run(read()), flush=True)
+"""
+
+
+@pytest.mark.slow
+def test_forked_workers_and_other_loops_keep_the_last_files_that_could_be_used(tmp_path):
+    texts = {tmp_path / "secret": TEXT, tmp_path / "credential": SECRET.credential()}
+    texts[tmp_path / "pem"] = SECRET.credential()
+    for path, text in texts.items():
+        path.touch(0o600)
+        path.write_text(text)
+
+    async def scenario():
+        async with one_node(tmp_path) as (_, settings):
+            command = [sys.executable, "-c", WORKERS, settings.client_listen, *texts]
+            done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, timeout=60)
+        assert done.stdout == "[1, 1, 1]\n" * 4, done.stderr
+        assert "the old ones stay in use" in done.stderr
+
+    run(scenario())
+
+
 @pytest.mark.slow
 def test_a_worker_can_call_and_can_neither_administer_nor_join(tmp_path, worker_files, caplog):
     async def scenario():
