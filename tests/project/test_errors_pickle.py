@@ -25,6 +25,7 @@ SAMPLES = {
     "RefusalCode": "version",
     "bool": True,
     "list[bytes]": [b"reply"],
+    "tuple[str, ...]": ("name",),
     "HTTPStatus": HTTPStatus.CONFLICT,
     "Path": Path("somewhere"),
     "BaseException": OSError("cause"),

@@ -289,9 +289,9 @@ class Connection(asyncio.Protocol):
         if self._reason is None:
             self._reason = reason
         # A reason that was raised, as by `read`, has frames that refer to this connection: that would be a cycle.
-        self._reason.__traceback__ = None
+        self._reason.with_traceback(None)
         if self._ended.done():
-            self._ended.result().__traceback__ = None
+            self._ended.result().with_traceback(None)
         if self._transport is not None:
             abort(self._transport)
 
