@@ -1,0 +1,101 @@
+"""A worker of ca95568 and one of today write the same records in turn."""
+
+import json
+import subprocess
+import sys
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+
+import pytest
+from released_code import FOURTH, TODAY, start
+
+from pyraft.processes import Child, Supervisor, free_ports
+from pyraft.service import connect
+
+pytest.importorskip("pydantic")
+pytestmark = pytest.mark.long
+
+WORKER = Path(__file__).parent / "programs" / "table_worker.py"
+either_first = pytest.mark.parametrize(("first", "second"), [(FOURTH, TODAY), (TODAY, FOURTH)])
+
+
+def ask(process, *request):
+    print(json.dumps(request), file=process.stdin, flush=True)
+    answer = json.loads(process.stdout.readline())
+    assert "error" not in answer, request
+    return answer["result"]
+
+
+@pytest.fixture(scope="module")
+def address(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("tables")
+    (folder / "empty.py").write_text("from pyraft.service import Service\n\napp = Service()\n")
+    peers, clients = (f"127.0.0.1:{port}" for port in free_ports(2))
+    settings = {"PYRAFT_DATA_DIR": "data", "PYRAFT_LISTEN": peers, "PYRAFT_CLIENT_LISTEN": clients}
+    node = Child([sys.executable, "-m", "pyraft", "serve", "empty:app"], folder / "log", folder, settings)
+    with Supervisor({1: node}) as nodes:
+        nodes.start(1)
+        yield clients
+
+
+@pytest.fixture(scope="module")
+def workers(address):
+    with ExitStack() as stack:
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+        processes = {one: stack.enter_context(start(one, [WORKER, address], **pipes)) for one in (FOURTH, TODAY)}
+        yield {version: partial(ask, process) for version, process in processes.items()}
+
+
+@pytest.fixture(scope="module")
+def stored(address):
+    with connect(addresses=[address]) as client:
+        yield lambda key: client.kv.get(f"records/{key}")
+
+
+@pytest.fixture
+def key(request):
+    return request.node.name
+
+
+def count_in_turn(key, stored, *programs):
+    """Each program is a worker and the name of its class. The first creates the record."""
+    (creator, kind), *_ = programs
+    creator("create", kind, key)
+    size = len(stored(key))
+    for count, (writer, written) in enumerate([*reversed(programs)] * 2, start=2):
+        writer("count", written, key)
+        for reader, kind in programs:
+            assert reader("read", kind, key)[:2] == [count, 7], stored(key)
+        assert len(stored(key)) == size, f"a field has two names, or none: {stored(key)}"
+        assert list(stored(key).values()).count(count) == 1
+
+
+@either_first
+@pytest.mark.parametrize("kind", ["Plain", "Aliased", "AliasedForOutput", "AliasedForInput", "Data", "Renamed"])
+def test_both_count_in_the_same_field(workers, stored, key, kind, first, second):
+    count_in_turn(key, stored, (workers[first], kind), (workers[second], kind))
+
+
+def test_both_count_in_a_record_that_the_release_has_stored_in_camel_case(workers, stored, key):
+    count_in_turn(key, stored, (workers[FOURTH], "Camel"), (workers[TODAY], "Camel"))
+
+
+@pytest.mark.parametrize("kind", ["Camel", "Aliased"])
+def test_aliases_that_come_with_the_new_library_leave_the_releases_records_readable_for_it(workers, stored, key, kind):
+    count_in_turn(key, stored, (workers[FOURTH], "Plain"), (workers[TODAY], kind))
+
+
+@either_first
+@pytest.mark.parametrize(("wide", "narrow"), [("Wide", "Plain"), ("WideData", "Data")])
+def test_each_keeps_the_fields_that_only_the_other_knows(workers, stored, key, wide, narrow, first, second):
+    count_in_turn(key, stored, (workers[first], wide), (workers[second], narrow))
+    assert workers[first]("read", wide, key) == [5, 7, "top", "line"]
+
+
+@pytest.mark.parametrize(("wide", "narrow"), [("Wide", "Plain"), ("WideData", "Data")])
+def test_a_program_that_has_removed_a_field_moves_what_the_release_has_stored(workers, stored, key, wide, narrow):
+    workers[FOURTH]("create", wide, key)
+    workers[TODAY]("move", narrow, key, f"{key}-moved")
+    assert stored(key) is None
+    assert workers[FOURTH]("read", wide, f"{key}-moved") == [1, 7, "top", "line"]
