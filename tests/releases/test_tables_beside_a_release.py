@@ -72,13 +72,11 @@ def count_in_turn(key, stored, *programs):
 
 
 @either_first
-@pytest.mark.parametrize("kind", ["Plain", "Aliased", "AliasedForOutput", "AliasedForInput", "Data", "Renamed"])
+@pytest.mark.parametrize(
+    "kind", ["Plain", "Camel", "Aliased", "AliasedForOutput", "AliasedForInput", "Data", "Renamed"]
+)
 def test_both_count_in_the_same_field(workers, stored, key, kind, first, second):
     count_in_turn(key, stored, (workers[first], kind), (workers[second], kind))
-
-
-def test_both_count_in_a_record_that_the_release_has_stored_in_camel_case(workers, stored, key):
-    count_in_turn(key, stored, (workers[FOURTH], "Camel"), (workers[TODAY], "Camel"))
 
 
 @pytest.mark.parametrize("kind", ["Camel", "Aliased"])

@@ -252,4 +252,11 @@ def assert_mostly_done(outcomes):
 
 @pytest.mark.long
 def test_no_field_is_lost_doubled_or_given_to_another_record():
-    assert_mostly_done(play(range(41, 105)))
+    assert_mostly_done(play(range(120)))
+
+
+@pytest.mark.long
+@pytest.mark.extended
+@pytest.mark.parametrize("first", range(1000, 5000, 500))
+def test_many_more_applications(first):
+    assert_mostly_done(play(range(first, first + 500)))
