@@ -230,14 +230,14 @@ class CamelStruct(msgspec.Struct, rename="camel"):
     [
         (Camel, {"seats_left": 9}, {"seats_left": 8}),
         (Camel, {"seatsLeft": 9}, {"seatsLeft": 8}),
-        (Camel, {"seatsLeft": 9, "seats_left": 100}, {"seats_left": 8}),
+        (Camel, {"seatsLeft": 9, "seats_left": 100}, {"seatsLeft": 8}),
         (Short, {"seats_left": 9}, {"seats_left": 8}),
         (Short, {"left": 9}, {"left": 8}),
         (Migrating, {"free": 9}, {"free": 8}),
         (Plain, {"seatsLeft": 9, "seats_left": 9}, {"seats_left": 8}),
         (Plain, {"seatsLeft": 5, "seats_left": 9}, UnknownFieldsError),
-        (Plain, {"seatsLeft": 9}, StoredValueError),
-        (CamelStruct, {"seats_left": 9}, StoredValueError),
+        (Plain, {"seatsLeft": 9}, {"seatsLeft": 8}),
+        (CamelStruct, {"seats_left": 9}, {"seats_left": 8}),
     ],
 )
 def test_a_field_has_one_stored_name_which_new_records_get_too(kind, stored, expected):
@@ -253,6 +253,30 @@ def test_a_field_has_one_stored_name_which_new_records_get_too(kind, stored, exp
 
     result = outcome(sell, {"a": stored})
     assert type(result) is expected if isinstance(expected, type) else result == {"a": expected, "b": expected}
+
+
+@dataclass
+class Show:
+    seats_left: int
+    prices: dict[str, int]
+
+
+@pytest.mark.parametrize("kind", [list[Show], dict[str, Show | None]])
+def test_a_required_field_is_read_in_another_spelling_but_the_keys_of_a_dict_stay(kind):
+    table = Table("t/", kind)
+
+    def stored(seats):
+        show = {"seatsLeft": seats, "prices": {"seatsLeft": 1}}
+        return {"a": [show] if kind == list[Show] else {"Prices": show}}
+
+    async def sell(tx):
+        shows = await tx.get(table, "a")
+        show = shows[0 if kind == list[Show] else "Prices"]
+        assert show == Show(9, {"seatsLeft": 1})
+        show.seats_left -= 1
+        tx.set(table, "a", shows)
+
+    assert outcome(sell, stored(9)) == stored(8)
 
 
 @pytest.mark.parametrize("name", CASES)

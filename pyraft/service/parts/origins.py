@@ -70,6 +70,8 @@ class Read(NamedTuple):
     key: str
     data: bytes
     value: Any
+    readable: bytes
+    """`data` with the names that the class reads."""
     known: bytes
     """What `value` was encoded as at that time."""
     found: StoredValue | None
@@ -78,9 +80,21 @@ class Read(NamedTuple):
 
 def examine(codec: Codec, key: str, data: bytes) -> Read:
     """Decode a record, and compare it with what is stored. Raises StoredValueError."""
-    value = codec.decode(key, data)
-    known = codec.dump(value) or data
-    return Read(codec, key, data, value, known, differences(key, value, known, data))
+    try:
+        first = _examine(codec, key, data, data)
+    except StoredValueError:
+        if (readable := codec.readable(data)) is data:
+            raise
+    else:
+        if first.found is None or (readable := codec.readable(data)) is data:
+            return first
+    return _examine(codec, key, data, readable)
+
+
+def _examine(codec: Codec, key: str, data: bytes, readable: bytes) -> Read:
+    value = codec.decode(key, readable)
+    known = codec.dump(value) or readable
+    return Read(codec, key, data, value, readable, known, differences(key, value, known, data))
 
 
 def read(codec: Codec, key: str, data: bytes) -> Read:
@@ -90,11 +104,6 @@ def read(codec: Codec, key: str, data: bytes) -> Read:
     if found is None:
         return result
     for stored in found.parts:
-        if stored.unread:
-            kind = stored.part.kind.__name__
-            raise StoredValueError(
-                key, f"{kind} does not read the stored name {stored.unread[0]!r}; give it that alias"
-            )
         codec.stored_names.update({(stored.part.kind, field): name for field, name in stored.names.items()})
     if any(stored.unknown or stored.doubt for stored in found.parts):
         for stored in found.parts:

@@ -18,11 +18,12 @@ from typing import Any, NamedTuple
 from msgspec.msgpack import decode
 
 from pyraft.service.parts.errors import StoredValueError
+from pyraft.service.parts.field_names import spelling
 from pyraft.service.parts.origins import ORIGINS, Read, examine, read
 from pyraft.service.parts.sources import Sources, Written
 from pyraft.service.parts.stored_records import ITEM, Stored, StoredValue
 from pyraft.service.parts.unknown_fields import keep_unknown
-from pyraft.service.parts.value_trees import Part
+from pyraft.service.parts.value_trees import Part, containers_in
 from pyraft.service.parts.values import Codec
 
 
@@ -41,6 +42,8 @@ class Records:
 
     def __init__(self) -> None:
         self._reads: list[Read] = []
+        self._containers: dict[int, list[object]] = {}
+        """By the identity of a value that was read: the objects within it, before the function could move them."""
         self._own_reads: dict[int, tuple[object, _Set]] = {}
         """By identity, the objects that were decoded from writes of this transaction."""
         self._sets: dict[str, _Set] = {}
@@ -60,8 +63,11 @@ class Records:
             value = codec.decode(key, data)
             self._own_reads[id(value)] = (value, self._sets[key])
             return value
-        self._reads.append(read(codec, key, data))
-        return self._reads[-1].value
+        result = read(codec, key, data)
+        self._reads.append(result)
+        if codec.has_inner_records and result.found is None:
+            self._containers[id(result.value)] = containers_in(result.value)
+        return result.value
 
     def note_set(self, codec: Codec, key: str, value: object, data: bytes) -> None:
         """Note that `value`, encoded as `data`, is written."""
@@ -95,7 +101,9 @@ class Records:
         if are_regular and ORIGINS.is_empty() and not any(write.codec.stored_names for write in self._sets.values()):
             return {}
         reads = [one for one in reads if self._is_related(one.codec)]
-        matching = _Matching(reads, self._own_reads, {*self._sets, *self._deleted})
+        matching = _Matching(self._own_reads, {*self._sets, *self._deleted})
+        for one in reads:
+            matching.add(one, self._containers.get(id(one.value), [one.value]))
         writes = [matching.written(write) for write in self._sets.values()]
         matching.sources.find(writes)
         return {
@@ -116,7 +124,7 @@ class Records:
                 reads.append(examine(codec, key, data))
             except StoredValueError:
                 if write is not None and (found := _misfit(write, data)) is not None:
-                    reads.append(Read(codec, key, data, None, write.data, found))
+                    reads.append(Read(codec, key, data, None, write.data, write.data, found))
         return reads
 
 
@@ -124,7 +132,7 @@ def _misfit(write: _Set, data: bytes) -> StoredValue | None:
     """Compare a value that the class cannot read, as with a new member of an enum, with the one that replaces it."""
     with suppress(Exception):  # it may not even be MessagePack
         before, after = decode(data), decode(write.data)
-        if type(before) is not dict or before.keys() & after.keys():
+        if type(before) is not dict or set(map(spelling, before)) & set(map(spelling, after)):
             return StoredValue(write.key, write.codec.load(write.data), write.data, data, is_misfit=True)
     return None
 
@@ -132,28 +140,29 @@ def _misfit(write: _Set, data: bytes) -> StoredValue | None:
 class _Matching:
     """Prepares the reads and the writes of a transaction for `Sources`."""
 
-    def __init__(self, reads: list[Read], own_reads: dict[int, tuple[object, _Set]], changed_keys: set[str]) -> None:
+    def __init__(self, own_reads: dict[int, tuple[object, _Set]], changed_keys: set[str]) -> None:
         self._own_reads = own_reads
         self._values: dict[tuple[str, Codec], StoredValue] = {}
         self._origins: dict[int, Stored] = {}
         self._objects: list[object] = []
         """Those whose identity counts. They are kept, so that no other object gets the same."""
         self.sources = Sources(changed_keys, self._origin_of)
-        for one in reads:
-            self._add(one)
 
-    def _add(self, read: Read) -> None:
+    def add(self, read: Read, containers: list[object]) -> None:
+        """Take a value that was read, and what `containers_in` returned for it then."""
         codec, found = read.codec, read.found
+        as_read: dict[int, object] = {}
         if found is None:
-            # The program may have changed the object since. Then only its identity, and that of its fields, are left.
-            value = read.value if codec.dump(read.value) == read.known else codec.load(read.data)
-            found = StoredValue(read.key, value, read.known, read.data)
+            # The program may have changed its objects since, so fresh ones stand for them.
+            fresh = codec.load(read.readable)
+            found = StoredValue(read.key, fresh, read.known, read.data)
+            as_read = {id(stand_in): one for stand_in, one in zip(containers_in(fresh), containers, strict=False)}
         first = self._values.setdefault((read.key, codec), found)
         if found.is_misfit:
             return
         self._objects.append(found)
         # What a second decoding gives again, such as a small number or a default, says nothing about a copy.
-        again = StoredValue(read.key, codec.load(read.data), read.known, read.known)
+        again = StoredValue(read.key, codec.load(read.readable), read.known, read.known)
         constants = {id(value) for value in again.objects.values()}
         # A key that is read twice has one record, though two objects. Only sets may come in another order.
         is_alike = [one.part.signature for one in first.parts] == [one.part.signature for one in found.parts]
@@ -162,8 +171,8 @@ class _Matching:
                 continue
             value = found.objects[stored.part]
             objects = {name: found.objects[part] for name, part in stored.part.fields.items()}
-            if stored is found.root and read.found is None and type(read.value) is stored.part.kind:
-                value = read.value
+            if type(as_read.get(id(value))) is stored.part.kind:
+                value = as_read[id(value)]
                 objects = {name: _field_of(value, name) for name in objects}
                 self._objects.append(objects)
             if id(value) not in constants:

@@ -59,6 +59,7 @@ class Sources:
         """By a field, and the identity of the object that was decoded for it."""
         self._own_objects: dict[Stored, list[object]] = {}
         self._written_as_objects: set[Stored] = set()
+        self._written_signatures: set[Hashable] = set()
         self._continued: set[Stored] = set()
         self._without_place: deque[tuple[Written, Part]] = deque()
 
@@ -77,6 +78,7 @@ class Sources:
     def find(self, writes: list[Written]) -> None:
         """Fill in the `sources` of each write. Raises UnknownFieldsError."""
         for write in writes:
+            self._written_signatures.update(part.signature for part in write.root.records())
             origins = (self._origin(write, part) for part in write.root.records())
             self._written_as_objects.update(origin for origin in origins if origin is not None)
         self._continued.update(self._written_as_objects)
@@ -106,17 +108,18 @@ class Sources:
             is_dropped = write.is_after_delete and origin.key == write.key
             self._continue(write, part, None if is_dropped else origin)
         elif replaced is not None and replaced.part.kind is part.kind:
-            self._continue(write, part, replaced if self._is_rewrite(write, part, replaced) else None)
+            self._continue(write, part, replaced, is_certain=self._is_rewrite(write, part, replaced))
         else:
             self._without_place.append((write, part))
 
-    def _continue(self, write: Written, part: Part, source: Stored | None) -> None:
+    def _continue(self, write: Written, part: Part, source: Stored | None, *, is_certain: bool = True) -> None:
+        """Without `is_certain`, the records within `part` must find their own sources."""
         if source is not None:
             _check_no_doubt(write, source)
             write.sources[part] = source
             self._continued.add(source)
         for name, inner in (part.fields or {}).items():
-            self._visit(write, inner, None if source is None else source.fields.get(name))
+            self._visit(write, inner, source.fields.get(name) if source is not None and is_certain else None)
 
     def _visit_items(self, write: Written, items: list[Part], replaced: Stored | None) -> None:
         """An item has no name, and its position may be another's now. So only an unchanged one has a place."""
@@ -153,13 +156,15 @@ class Sources:
                 raise _error(write, [replaced], "its record has moved, and the new one may or may not continue it")
             return False
         likeness = part.likeness(replaced.part)
-        for other in [*shared, *self._equal(part)]:
+        # Copies that went through JSON share no object. Two that are each equal to the other's record may be a swap.
+        is_exchanged = not is_copy and replaced.part.signature in self._written_signatures
+        for other in [*shared, *(self._equal(part) if is_exchanged else ())]:
             other_likeness = part.likeness(other.part)
             is_closer = other_likeness > likeness or (other_likeness == likeness and other in shared and not is_copy)
             if is_closer and other is not replaced:
                 if other.unknown != replaced.unknown:
                     raise _error(write, [replaced, other], f"the record may be a copy of the one at {other.key!r}")
-                return not _differ([replaced, other])  # the records within it must find their own sources
+                return not _differ([replaced, other])
         return True
 
     def _original(self, write: Written, part: Part) -> Stored | None:

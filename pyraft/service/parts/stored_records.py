@@ -22,7 +22,7 @@ ITEM = ...
 class Stored:
     """A part of the stored value at `key`, as this program has read it."""
 
-    __slots__ = ("doubt", "fields", "items", "key", "names", "part", "place", "unknown", "unread")
+    __slots__ = ("doubt", "fields", "items", "key", "names", "part", "place", "unknown")
 
     def __init__(self, part: Part, key: str, place: Place) -> None:
         self.part = part
@@ -34,8 +34,6 @@ class Stored:
         """The fields that the class lacks, by name; those of an array by position."""
         self.names: dict[Hashable, Any] = {}
         """The stored name of each field that the class would write under another."""
-        self.unread: list[str] = []
-        """Other spellings of fields that are missing: the class has taken its defaults in their place."""
         self.doubt: tuple[list[Any], str] | None = None
         """Names that no write of this part can keep, and why."""
 
@@ -60,7 +58,7 @@ class StoredValue:
         self.root = Stored(Part(value, decode(known), self.objects), key, ())
         self._compare(self.root, decode(data))
         self.parts = self.root.walk()
-        self.is_regular = not any(one.unknown or one.names or one.unread or one.doubt for one in self.parts)
+        self.is_regular = not any(one.unknown or one.names or one.doubt for one in self.parts)
         """True if a write of the object stores all of it, and under the same names."""
 
     def _compare(self, stored: Stored, plain: Any) -> None:
@@ -71,6 +69,8 @@ class StoredValue:
             self._compare_items(stored, plain)
         elif part.fields is not None and _has_same_tag(part, plain):
             names = _match_names(stored, plain) if type(plain) is dict else _match_positions(stored, plain)
+            if self.is_misfit and stored.unknown and len(names) < len(part.fields):
+                stored.doubt = (list(stored.unknown), "the record lacks a field, and may have it under that name")
             for field, inner in part.fields.items():
                 if inner.fields is not None or inner.items is not None:
                     stored.fields[field] = Stored(inner, stored.key, (*stored.place, field))
@@ -136,44 +136,35 @@ def _match_positions(stored: Stored, plain: list[Any]) -> dict[Hashable, Any]:
 def _match_names(stored: Stored, plain: dict[Any, Any]) -> dict[Hashable, Any]:
     """Note the unknown fields and the other names of a record. Return the stored name of each field that it has."""
     part = stored.part
-    declared = {field.attribute: field.names for field in fields_of(part.kind) or ()}
+    declared: dict[Hashable, tuple[str, ...]] = {field.attribute: field.names for field in fields_of(part.kind) or ()}
     known = {*part.plain, *(name for names in declared.values() for name in names)}
     stored.unknown = {name: inner for name, inner in plain.items() if name not in known}
     spellings = {spelling(name): name for name in stored.unknown}
     found: dict[Hashable, Any] = {}
-    for field, own_name in part.names.items():
-        present = [name for name in dict.fromkeys((*declared.get(str(field), ()), own_name)) if name in plain]
-        other = spellings.pop(spelling(field), None) if spellings else None
-        if other is None and not present and has_model_validator(part.kind):
-            other = _renamed_by_validator(stored, part.plain[own_name])
-            present = [] if other is None else [other]
-        elif other is not None and other in stored.unknown:
-            _note_other_spelling(stored, other, part.plain[own_name], present)
+    # An encoder may leave out a field that has its default.
+    for field in {**declared, **part.names}:
+        own_name = part.names.get(field)
+        names = declared.get(field, ())
+        present = [name for name in dict.fromkeys((*names, own_name)) if name is not None and name in plain]
+        others = [spellings.pop(key) for key in dict.fromkeys(map(spelling, (field, *names))) if key in spellings]
+        for other in others:
+            value = stored.unknown.pop(other)
+            if present and not _agree(value, plain[present[0]]):
+                stored.doubt = ([other], f"it is another spelling of {present[0]!r}, and has another value")
+            present.append(other)
+        if not present and own_name is not None and has_model_validator(part.kind):
+            present = _renamed_by_validator(stored, part.plain[own_name])
         if present:
             found[field] = present[0]
-        if len(present) == 1 and present[0] != own_name:
+        if len(present) == 1 and present[0] != (names[0] if own_name is None else own_name):
             stored.names[field] = present[0]
-    for attribute in declared.keys() - part.names.keys():  # the encoder leaves out a field that has its default
-        if (other := spellings.get(spelling(attribute))) is not None:
-            stored.unread.append(other)
     return found
 
 
-def _note_other_spelling(stored: Stored, other: str, value: Any, present: list[Any]) -> None:
-    """Deal with a stored name like `seatsLeft`, where the class has `seats_left` and has read `value`."""
-    is_same = _agree(stored.unknown.pop(other), value)
-    if present and not is_same:
-        stored.doubt = ([other], f"it is another spelling of {present[0]!r}, and the two have different values")
-    elif not present and is_same:
-        present.append(other)
-    elif not present:
-        stored.unread.append(other)
-
-
-def _renamed_by_validator(stored: Stored, value: Any) -> Any:
-    """Return the one unknown name that has the value of a missing field. A write checks that the class reads it."""
+def _renamed_by_validator(stored: Stored, value: Any) -> list[Any]:
+    """Return the unknown name with the value of a missing field, if only one has it. A write checks that it is read."""
     names = [name for name, inner in stored.unknown.items() if _agree(inner, value)]
-    return names[0] if len(names) == 1 else None
+    return names if len(names) == 1 else []
 
 
 def _agree(stored: Any, known: Any) -> bool:

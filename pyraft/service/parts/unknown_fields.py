@@ -34,7 +34,7 @@ def keep_unknown(codec: Codec, write: Written, data: bytes) -> bytes:
     def attempt(chosen: list[_Change]) -> bytes | None:
         """Return the value with these changes; None if it would be another. Raises what the class raises."""
         changed = encode(_plain(codec, write, write.root, set(chosen)))
-        return None if difference(value, codec.load(changed)) else changed
+        return None if difference(value, codec.load(codec.readable(changed))) else changed
 
     try:
         if (changed := attempt(changes)) is not None:

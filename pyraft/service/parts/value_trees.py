@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Hashable, Iterator
+from collections.abc import Hashable, Iterable, Iterator
 from typing import Any, Final
 
 from msgspec.msgpack import encode
@@ -11,6 +11,7 @@ from msgspec.msgpack import encode
 from pyraft.service.parts.field_names import Field, fields_of, spelling
 
 _COLLECTIONS: Final = (list, tuple, set, frozenset, deque)
+_SCALARS: Final = frozenset((type(None), bool, int, float, str, bytes))
 
 
 class Part:
@@ -66,6 +67,21 @@ class Part:
         mine, others = self.fields or {}, other.fields or {}
         equal = sum(mine[field].signature == others[field].signature for field in mine.keys() & others.keys())
         return equal / max(len(mine), len(others), 1)
+
+
+def containers_in(value: object) -> list[object]:
+    """Return `value` and the records, dicts and collections within it, in an order that depends only on the value."""
+    found = [value]
+    for one in found:  # the list grows meanwhile
+        kind: Any = type(one)
+        if isinstance(one, dict):
+            inner: Iterable[object] = one.values()
+        elif isinstance(one, _COLLECTIONS):
+            inner = one
+        else:
+            inner = [getattr(one, field.attribute, None) for field in fields_of(kind) or ()]
+        found += [part for part in inner if type(part) not in _SCALARS]
+    return found
 
 
 def _fields_in(value: object, plain: Any) -> list[tuple[Hashable, Any, object]] | None:

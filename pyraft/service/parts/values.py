@@ -16,10 +16,10 @@ from typing import Any, Final
 import msgspec
 from msgspec import UNSET
 from msgspec import inspect as info
-from msgspec.msgpack import Decoder, Encoder, decode
+from msgspec.msgpack import Decoder, Encoder, decode, encode
 
 from pyraft.service.parts.errors import StoredValueError
-from pyraft.service.parts.field_names import renames_fields
+from pyraft.service.parts.spellings import respelled
 from pyraft.service.value_types import check_depth, types_in
 
 _PLAIN: Final = frozenset((type(None), bool, int, str, bytes))
@@ -31,12 +31,13 @@ class Codec:
 
     def __init__(self, annotation: Any) -> None:
         self._name = annotation.__name__ if isinstance(annotation, type) else repr(annotation)
+        self._annotation = annotation
         self._encoders: list[Callable[[Any], bytes]]
         self.load: Callable[[bytes], Any]
         try:
             parts = list(_parts(annotation, set()))
             if any(map(_needs_pydantic, parts)):
-                self._use_pydantic(annotation, parts)
+                self._use_pydantic(annotation)
             else:
                 self._use_msgspec(annotation)
         except Exception as error:
@@ -44,6 +45,7 @@ class Codec:
         self.record_kinds = frozenset(filter(_is_record, parts))
         self.has_records = bool(self.record_kinds)
         """True if a stored value may have fields that the type lacks."""
+        self.has_inner_records = sum(map(_is_record, parts)) > _is_record(annotation)
         self.stored_names: dict[tuple[type, Hashable], Any] = {}
         """By class and attribute, a name that records of the table were seen to have instead of the encoder's."""
 
@@ -53,35 +55,27 @@ class Codec:
                 raise TypeError(f"{part.cls!r} is no built-in type, dataclass, msgspec.Struct or pydantic model")
         self._encoders, self.load = [Encoder().encode], Decoder(annotation).decode
 
-    def _use_pydantic(self, annotation: Any, parts: list[Any]) -> None:
+    def _use_pydantic(self, annotation: Any) -> None:
         adapter = import_module("pydantic").TypeAdapter(annotation)
-        encode = Encoder(enc_hook=import_module("pydantic_core").to_jsonable_python).encode
+        encoder = Encoder(enc_hook=import_module("pydantic_core").to_jsonable_python).encode
         validate = _validator_without_clock(adapter).validate_python
         options = {"strict": False}  # a set comes as a list, and a Decimal as text
-        reads_names = "by_name" in inspect.signature(adapter.validate_python).parameters
-        if reads_names:
+        if "by_name" in inspect.signature(adapter.validate_python).parameters:
             options |= {"by_name": True, "by_alias": True}
 
         def dump(mode: str, by_alias: bool, value: Any) -> bytes:
-            return encode(adapter.dump_python(value, mode=mode, by_alias=by_alias, round_trip=True, warnings=False))
+            return encoder(adapter.dump_python(value, mode=mode, by_alias=by_alias, round_trip=True, warnings=False))
 
-        # An alias in another spelling is for an API, and a version of the class without it must read the record. An
-        # alias that is another word may be the name that an earlier version stored.
-        prefers_alias = not reads_names or any(renames_fields(part) for part in parts if isinstance(part, type))
         # An alias may be for output alone; and only the mode "json" can write a set of models.
-        self._encoders = [
-            partial(dump, mode, by_alias)
-            for mode in ("python", "json")
-            for by_alias in (prefers_alias, not prefers_alias)
-        ]
+        self._encoders = [partial(dump, mode, by_alias) for mode in ("python", "json") for by_alias in (True, False)]
         self.load = lambda data: validate(decode(data), **options)
 
     def encode(self, key: str, value: object) -> bytes:
         """Return the bytes of a value. Raises TypeError unless they decode to the same."""
         problem = ""
-        for encode in self._encoders:
+        for encoder in self._encoders:
             try:
-                data = encode(value)
+                data = encoder(value)
                 decode(data)  # as `kv` and the operators' tools do
                 check_depth(data)
                 if not (found := difference(value, self.load(data))):
@@ -95,12 +89,20 @@ class Codec:
 
     def dump(self, value: object) -> bytes | None:
         """Return the bytes of a value without any check; None if it has none."""
-        for encode in self._encoders:
+        for encoder in self._encoders:
             try:
-                return encode(value)
+                return encoder(value)
             except Exception:
                 continue
         return None
+
+    def readable(self, data: bytes) -> bytes:
+        """Return stored bytes with each field in the spelling that the class reads; `data` itself if it has that."""
+        with suppress(Exception):  # `load` says what is wrong
+            plain = decode(data)
+            if (changed := respelled(plain, [self._annotation])) != plain:
+                return encode(changed)
+        return data
 
     def decode(self, key: str, data: bytes) -> Any:
         """Return the value of stored bytes. Raises StoredValueError."""
