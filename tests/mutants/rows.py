@@ -49,6 +49,7 @@ FILES: Final = (
     "service.toml",
     "parts_time.toml",
     "watches.toml",
+    "contention.toml",
     "holders.toml",
     "fitness.toml",
     "ways_out.toml",

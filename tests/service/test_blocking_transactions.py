@@ -49,12 +49,16 @@ def test_mistakes_and_interruptions_commit_nothing(client):
     async def asynchronous(tx):
         tx.set(numbers, "never", 1)
 
+    async def generator(tx):
+        yield tx.set(numbers, "never", 1)
+
     def interrupted(tx):
         tx.set(numbers, "never", 1)
         raise KeyboardInterrupt
 
-    with pytest.raises(TypeError, match="plain `def`"):
-        client.transact(asynchronous)
+    for function in (asynchronous, generator):
+        with pytest.raises(TypeError, match="plain `def`"):
+            client.transact(function)
     with pytest.raises(RuntimeError, match="nested"):
         client.transact(lambda tx: client.transact(interrupted))
     with pytest.raises(RuntimeError, match="has ended"):

@@ -15,7 +15,7 @@ from pyraft.blocks import History, Keyspace, Leases, now
 from pyraft.service import NotServedError
 from pyraft.service.machine import Machine
 from pyraft.service.parts import contention, jobs, locks, timing
-from pyraft.service.parts.attempt import Attempt
+from pyraft.service.parts.attempt import Attempt, HotName
 from pyraft.service.parts.feeds import Feeds
 from pyraft.service.parts.state import PartsState
 from pyraft.service.parts.timing import milliseconds
@@ -188,7 +188,7 @@ def after_an_unknown_outcome(patch, react):
 
 
 def unknown_outcome_counts_as_a_conflict(patch):
-    after_an_unknown_outcome(patch, lambda attempt: setattr(attempt, "conflict", ("", "")))
+    after_an_unknown_outcome(patch, lambda attempt: setattr(attempt, "conflict", HotName(True, "", "")))
 
 
 def unknown_outcome_counts_as_no_effect(patch):
@@ -213,6 +213,7 @@ def fence_trusts_the_clock_of_the_holder(patch):
 
 def hot_key_is_never_locked(patch):
     patch.setattr(contention, "CONFLICTS_BEFORE_LOCK", 1000)
+    patch.setattr(contention, "SLOW_RUN_SECONDS", 1000)
 
 
 def has(options, *faults):

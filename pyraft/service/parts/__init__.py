@@ -6,7 +6,8 @@
     locks       acquiring, renewing, interrupting; `holders` and `with_blocks` tell who is inside a block
     jobs        turns, claimed under a lock
     table       a prefix and a type; `values` encodes, `records` keeps unknown fields, `table_keys` has the single calls
-    attempt     one run of a transaction; `transactions` repeats it, `commits` judges it, `contention` has it queue
+    attempt     one run of a transaction; `transactions` repeats it, `commits` judges it, `ranges` has its pages
+    contention  which transaction runs next at a hot key; `hot_locks` and `lock_holder` have the locks for that
     blocking    all of it for threads
 
 The classes here give them to `Service` and to the clients.

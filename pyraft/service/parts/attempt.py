@@ -9,13 +9,14 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable, Iterable
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from pyraft.blocks import Held, LockLostError
 from pyraft.host import HostError, NotServedError
 from pyraft.service.callers import Caller
 from pyraft.service.parts import commits
-from pyraft.service.parts.commits import Fences, Outcome, Page, Range, Reads, Verdict, Write, check_count
+from pyraft.service.parts.commits import Fences, Outcome, Page, Reads, Verdict, Write, check_count
+from pyraft.service.parts.ranges import ReadRanges, Span
 from pyraft.service.parts.records import Records
 from pyraft.service.parts.state import PartsState
 from pyraft.service.parts.table import Table, codec_of, whole_key
@@ -25,6 +26,9 @@ _FEW: Final = 16
 """So many keys are cheaper to send along than to ask for the changes."""
 _SURELY_SMALL: Final = commits.MAX_COMMIT_BYTES // 8
 """So many characters and bytes are within the limit, whatever UTF-8 and MessagePack add."""
+_MOST_INNER_NAMES: Final = 8
+_NO_RANGES: Final = ReadRanges()
+"""Stays empty."""
 
 Listing = tuple[list[tuple[str, bytes]], str | None, bool]
 """Whole keys with values, the last key that was looked at, and whether more follow."""
@@ -34,17 +38,32 @@ class Rerun(BaseException):
     """What a transaction has read has changed, so its function runs again. Let this pass."""
 
 
+class HotName(NamedTuple):
+    """A key or a prefix at which transactions can queue. Prefixes sort before keys."""
+
+    is_key: bool
+    text: str
+    table: str
+    """The prefix of its table."""
+
+    def whole_table(self) -> HotName:
+        """Return the name of its table."""
+        return HotName(False, self.table, self.table)
+
+
 class Attempt:
     """Its coroutines run on the caller's loop; the rest may run in the thread of a blocking caller."""
 
     # Most transactions have none of these, and each container costs them a percent.
     _hot: frozenset[str] = frozenset()
     _fences: tuple[tuple[str, int], ...] = ()
+    _ranges = _NO_RANGES
+    _is_prepared = False
 
     def __init__(self) -> None:
         self.is_open = True
-        self.conflict: tuple[str, str] | None = None
-        """Once the run is in vain: the key or prefix to queue at, and the prefix of its table."""
+        self.conflict: HotName | None = None
+        """Once the run is lost: the key or prefix to queue at."""
         self.is_hot = False
         """True if the conflict is that another has the lock of that name."""
         self.failure: HostError | None = None
@@ -54,8 +73,6 @@ class Attempt:
         self._process = os.getpid()
         self._epoch = 0
         self._keys: dict[str, int] = {}
-        self._ranges: dict[tuple[str, str | None, str | None], Range] = {}
-        self._range_keys = 0
         self._values: dict[str, bytes | None] = {}
         self._tables: dict[str, int] = {}
         """For each key and prefix that was asked for: the length of its table's prefix."""
@@ -135,47 +152,93 @@ class Attempt:
     async def items(self, caller: Caller, prefix: str, table: int, after: str | None, limit: int | None) -> Listing:
         """Return the keys below a whole prefix, or a page of them."""
         self.check_open()
-        found: dict[str, bytes | None] = {}
-        last, more = after, True
         self._tables[prefix] = table
+        if self._ranges is _NO_RANGES:
+            self._ranges = ReadRanges()
         async with self._reading:
-            while more and (last == after or (after is None and limit is None)):
-                self.check_open()
-                pairs, more = await self._fetch_page(caller, prefix, last, limit)
-                found.update(pairs)
-                last = pairs[-1][0] if pairs else last
+            stored, last, more = await self._fetch_pages(caller, prefix, after, limit)
         self.check_open()
-        for key, write in self._writes.copy().items():
-            if _covers((prefix, after, last if more else None), key):
-                found[key] = write[0]
-        pairs = sorted((key, value) for key, value in found.items() if value is not None)
+        pairs = self._with_own_writes(Span(prefix, after, last if more else None), stored)
         if limit is not None and len(pairs) > limit:
             return pairs[:limit], pairs[limit - 1][0], True
-        return pairs, last if more else pairs[-1][0] if pairs else after, more
+        return pairs, pairs[-1][0] if pairs else after, more
+
+    def _with_own_writes(self, span: Span, stored: list[tuple[str, bytes]]) -> list[tuple[str, bytes]]:
+        found: dict[str, bytes | None] = dict(stored)
+        for key, write in self._writes.copy().items():
+            if span.covers(key):
+                found[key] = write[0]
+        return sorted((key, value) for key, value in found.items() if value is not None)
+
+    async def _fetch_pages(self, caller: Caller, prefix: str, after: str | None, limit: int | None) -> Listing:
+        """Read stored keys until they make a page, and a key follows that the transaction has not deleted."""
+        stored: list[tuple[str, bytes]] = []
+        last, kept = after, 0
+        while True:
+            self.check_open()
+            rest = Span(prefix, last, None)
+            deleted = {key for key, write in self._writes.copy().items() if write[0] is None and rest.covers(key)}
+            count = commits.MAX_RANGE_KEYS + 1
+            if limit is not None:
+                count = min(count, max(0, limit - kept) + len(deleted))
+            pairs, following = await self._fetch_page(caller, prefix, last, count)
+            stored += pairs
+            kept += sum(key not in deleted for key, _ in pairs)
+            last = pairs[-1][0] if pairs else last
+            if following is None:
+                return stored, last, False
+            is_paged = after is not None or limit is not None
+            if is_paged and kept and following not in deleted:
+                return stored, last, True
 
     def _check_reads(self) -> None:
-        check_count(len(self._keys) + len(self._wanted) + len(self._ranges) + 1, commits.MAX_READS, "reads")
+        check_count(len(self._keys) + len(self._wanted) + len(self._ranges.spans) + 1, commits.MAX_READS, "reads")
 
     async def _fetch_page(
-        self, caller: Caller, prefix: str, after: str | None, limit: int | None
-    ) -> tuple[list[tuple[str, bytes]], bool]:
-        most = commits.MAX_RANGE_KEYS + 1
-        page = await self._fetch(caller, (prefix, after, min(limit or most, most)))
+        self, caller: Caller, prefix: str, after: str | None, limit: int
+    ) -> tuple[list[tuple[str, bytes]], str | None]:
+        """Return a page of the stored keys, and the key that follows it."""
+        page = await self._fetch(caller, (prefix, after, limit))
         assert page is not None
         pairs, newest, following = page
-        if (span := (prefix, after, following)) not in self._ranges:
-            count = len(pairs) + (following is not None)
+        span = Span(prefix, after, following)
+        keys = [key for key, _ in pairs]
+        if following is not None:
+            keys.append(following)
+            if pairs and self._ranges.count_with(span, keys) == commits.MAX_RANGE_KEYS + 1:
+                return await self._fetch_last_page(caller, span, keys)
+        if not self._ranges.touching(span):
             self._check_reads()
-            check_count(self._range_keys + count, commits.MAX_RANGE_KEYS, "keys in the ranges that it reads")
-            self._ranges[span] = (*span, count, newest)
-            self._range_keys += count
-            self._values.update(pairs)
-        return pairs, following is not None
+        self._ranges.add(span, keys, newest)
+        self._values.update(pairs)
+        return pairs, following
+
+    async def _fetch_last_page(
+        self, caller: Caller, span: Span, keys: list[str]
+    ) -> tuple[list[tuple[str, bytes]], str | None]:
+        """Read a page that fills the limit of ranges. The key that follows has no room there, and is read by itself."""
+        *_, last, following = keys
+        table = self._tables[span.prefix]
+        self._check_reads()
+        self._wanted.update({last: table, following: table})
+        page = await self._fetch(caller, (span.prefix, span.after, len(keys) - 2))
+        assert page is not None
+        pairs, newest, found_last = page
+        while self._wanted:
+            await self._fetch(caller)
+        value = self._values[last]
+        if found_last != last or value is None or self._values[following] is None:
+            self._take((Outcome.RANGE_CHANGED, span.prefix))
+        assert value is not None
+        pairs.append((last, value))
+        self._ranges.add(Span(span.prefix, span.after, last), (key for key, _ in pairs), newest)
+        self._values.update(pairs)
+        return pairs, following
 
     async def _fetch(self, caller: Caller, page: tuple[str, str | None, int] | None = None) -> Page | None:
         """Read the first of the wanted keys, and a page. Raises Rerun."""
         wanted, changed = self._wanted.copy(), None
-        if len(self._keys) + len(self._ranges) + self._range_keys > _FEW:
+        if len(self._keys) + len(self._ranges.spans) + self._ranges.key_count > _FEW:
             answer = await self._ask(caller, (self._epoch, {}, []), [], self.revision, wanted, page)
             changed = answer[5]
         if changed is None:
@@ -209,16 +272,16 @@ class Attempt:
         return answer
 
     def _reads(self) -> Reads:
-        return self._epoch, self._keys, list(self._ranges.values())
+        return self._epoch, self._keys, self._ranges.as_sent() if self._ranges.spans else []
 
     def _judge(self, changed: Iterable[str]) -> Verdict:
-        prefixes = tuple({span[0] for span in self._ranges})
+        prefixes = tuple({span.prefix for span in self._ranges.spans})
         for key in changed:
             if key in self._keys:
                 return Outcome.KEY_CHANGED, key
-            for span in self._ranges if key.startswith(prefixes) else ():
-                if _covers(span, key):
-                    return Outcome.RANGE_CHANGED, span[0]
+            for span in self._ranges.spans if key.startswith(prefixes) else ():
+                if span.covers(key):
+                    return Outcome.RANGE_CHANGED, span.prefix
         return commits.DONE
 
     def _take(self, verdict: Verdict) -> None:
@@ -228,15 +291,56 @@ class Attempt:
             return
         if outcome is Outcome.FENCE_LOST:
             raise LockLostError(f"the lock {name!r} is not held any more, so the transaction has no effect")
-        if outcome is Outcome.HOT:
-            self.is_hot = True
-            table = next(write[2] for key, write in self._writes.items() if key.startswith(name))
+        if outcome is Outcome.OTHER_EPOCH:
+            name = next(iter(self._tables), "")
+        if outcome is Outcome.RANGE_CHANGED:
+            self.conflict = self._range_name(name)
         else:
-            if outcome is Outcome.OTHER_EPOCH:
-                name = next(iter(self._tables), "")
-            table = self._tables.get(name, 0)
-        self.conflict = (commits.scopes(name, table)[-1] if outcome is Outcome.RANGE_CHANGED else name, name[:table])
+            self.conflict = HotName(True, name, name[: self._tables.get(name, 0)])
         raise Rerun
+
+    # -- names to queue at
+
+    def _range_name(self, prefix: str) -> HotName:
+        table = self._tables.get(prefix, 0)
+        return HotName(False, commits.scopes(prefix, table)[-1], prefix[:table])
+
+    def _written_name(self, text: str) -> HotName:
+        """Return the name of a written key, or of one of its scopes."""
+        for key, (_, _, table) in self._writes.items():
+            if text in commits.scopes(key, table):
+                return HotName(False, text, key[:table])
+        return HotName(True, text, text[: self._writes[text][2]])
+
+    def range_names(self) -> list[HotName]:
+        """Return the names whose locks keep writers from the ranges that were read."""
+        return [self._range_name(span.prefix) for span in self._ranges.spans]
+
+    def inner_names(self, name: HotName) -> list[HotName]:
+        """Return the widest prefixes below `name` of the keys that were read. Such a prefix may be another table's,
+        whose writers look for no lock above their table.
+        """
+        keys = [key for key in self._values if key.startswith(name.text)]
+        inner = {scope for key in keys for scope in commits.scopes(key, len(name.text))[1:]}
+        widest = sorted(inner, key=lambda scope: (scope.count("/"), scope))[:_MOST_INNER_NAMES]
+        return [HotName(False, scope, name.table) for scope in widest]
+
+    def has_read(self, key: str) -> bool:
+        """Return True if the stored value of a whole key was read."""
+        return key in self._values
+
+    def writes_below(self, prefix: str) -> bool:
+        """Return True if a key with this prefix is written."""
+        return any(key.startswith(prefix) for key in self._writes)
+
+    def rewrites(self, name: str) -> bool:
+        """Return True if it writes what it has read of that key, or from the beginning of that prefix. Any two such
+        transactions conflict, so a queue of them makes nobody wait who could have run beside the others.
+        """
+        if self.has_read(name) and name in self._writes:
+            return True
+        spans = [span for span in self._ranges.spans if span.prefix == name and span.after is None]
+        return any(span.covers(key) for span in spans for key in self._writes)
 
     # -- the end
 
@@ -245,11 +349,11 @@ class Attempt:
         """False if `commit` has nothing to do."""
         return bool(self._writes or self._fences)
 
-    async def commit(
-        self, caller: Caller, queued: list[str], locked: list[str], has_queue: Callable[[str], bool] | None
-    ) -> None:
-        """Apply the writes. `queued`, `locked`: the names at which it has its turn in this process, and in the cluster.
-        `has_queue`: whether others of this process wait at a name. Raises Rerun, LockLostError, and as `call`.
+    async def commit(self, caller: Caller, held: list[str], must_queue: Callable[[str], bool] | None) -> HotName | None:
+        """Apply the writes; or return the name whose lock holds them up, and then it may be called again.
+
+        `held`: the names whose locks it has. `must_queue`: whether others of this process are ahead at a name.
+        Raises Rerun, LockLostError, and as `call`.
         """
         if self._reading.locked():  # a read that the function has left behind must not report a conflict afterwards
             async with self._reading:
@@ -259,24 +363,37 @@ class Attempt:
         fences, writes = list(self._fences), self._writes
         if not writes:
             await self._ask(caller, (0, {}, []), fences, 0, {}, None)
-            return
-        if self.records.has_writes:
+            return None
+        if self.records.has_writes and not self._is_prepared:
+            self._is_prepared = True
             self._wanted = {key: writes[key][2] for key in self.records.needed_keys() if key not in self._values}
             while self._wanted:
                 await self._fetch(caller)
             self._keep_unknown_fields()
         reads = self._reads()
-        if fences or locked or self._ranges or self._size + self._written_bytes > _SURELY_SMALL:
-            commits.check_limits(reads, fences, writes, locked)
-        for key, write in writes.items() if self._hot or has_queue else ():
-            if (name := commits.hot_name(key, write[2], locked, self._hot.__contains__)) is not None:
-                self._take((Outcome.HOT, name))
-            if has_queue and (name := commits.hot_name(key, write[2], queued, has_queue)) is not None:
-                self.conflict = (name, key[: write[2]])
-                raise Rerun
-        verdict, revision = await caller.call(PartsState.commit, reads, fences, writes, locked)
-        self._take(verdict)
+        if fences or held or reads[2] or self._size + self._written_bytes > _SURELY_SMALL:
+            commits.check_limits(reads, fences, writes, held)
+        if (self._hot or must_queue) and (name := self._look_for_queues(held, must_queue)):
+            return name
+        verdict, revision = await caller.call(PartsState.commit, reads, fences, writes, held)
+        if outcome := verdict[0]:
+            if outcome is Outcome.HOT:
+                return self._written_name(verdict[1])
+            self._take(verdict)
         self.revision = revision
+        return None
+
+    def _look_for_queues(self, held: list[str], must_queue: Callable[[str], bool] | None) -> HotName | None:
+        """Spare the log a commit that would be refused, or would jump a queue of this process. Raises Rerun."""
+        hot, self._hot = self._hot, frozenset()  # After a wait, what the reads have said of locks is out of date.
+        for key, (_, _, table) in self._writes.items():
+            if (name := commits.hot_name(key, table, held, hot.__contains__)) is not None:
+                return self._written_name(name)
+            for name in (*commits.scopes(key, table), key):
+                if must_queue and must_queue(name) and (name == key or self.rewrites(name)):
+                    self.conflict = self._written_name(name)
+                    raise Rerun
+        return None
 
     def _keep_unknown_fields(self) -> None:
         for key, kept in self.records.finish(self._values).items():
@@ -298,8 +415,3 @@ def _without_effect(error: HostError) -> HostError:
     if isinstance(error, NotServedError) and error.may_still_happen:
         return NotServedError(error.reason, may_still_happen=False)
     return error
-
-
-def _covers(span: tuple[str, str | None, str | None], key: str) -> bool:
-    prefix, after, last = span
-    return key.startswith(prefix) and (after is None or key > after) and (last is None or key <= last)

@@ -159,7 +159,7 @@ def scopes(key: str, table: int) -> list[str]:
 
 
 def hot_name(key: str, table: int, held: Container[str], is_hot: Callable[[str], bool]) -> str | None:
-    """Return the name at which a writer of a key must queue, if it has its turn at `held`. The widest name decides."""
+    """Return the name at which a writer of a key must queue, if it has the locks `held`. The widest name decides."""
     for name in (*scopes(key, table), key):
         if name in held:
             break

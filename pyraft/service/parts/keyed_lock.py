@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
-_Key = tuple[int, asyncio.AbstractEventLoop, str]
+LoopKey = tuple[int, asyncio.AbstractEventLoop, str]
 
 
 @dataclass(slots=True)
@@ -21,7 +21,7 @@ class KeyedLock:
     """Lets the tasks of one event loop have a name one after the other, in the order in which they came."""
 
     def __init__(self) -> None:
-        self._queues: dict[_Key, _Queue] = {}
+        self._queues: dict[LoopKey, _Queue] = {}
 
     def __bool__(self) -> bool:
         """Return True if any name is in use."""
@@ -29,13 +29,13 @@ class KeyedLock:
 
     def users(self, name: str) -> Collection[object]:
         """Return those in the running loop who hold `name` or wait for it."""
-        queue = self._queues.get(_key(name))
+        queue = self._queues.get(loop_key(name))
         return () if queue is None else queue.users
 
     @asynccontextmanager
     async def hold(self, name: str, user: object) -> AsyncIterator[None]:
         """Hold `name` for a block. `user` stands for the caller, and must not be among the name's `users` yet."""
-        key = _key(name)
+        key = loop_key(name)
         queue = self._queues.setdefault(key, _Queue())
         queue.users.add(user)
         try:
@@ -47,6 +47,6 @@ class KeyedLock:
                 del self._queues[key]
 
 
-def _key(name: str) -> _Key:
-    # A client may be forked, or used by several loops, and an `asyncio.Lock` works within one loop only.
+def loop_key(name: str) -> LoopKey:
+    """Return `name` for the running loop. A client may be forked or used by several loops, which share no waiting."""
     return os.getpid(), asyncio.get_running_loop(), name

@@ -148,6 +148,21 @@ class Locks:
             finally:
                 await self._leave(held, renewal, outcome)
 
+    @asynccontextmanager
+    async def join(self, name: str, ttl: float) -> AsyncIterator[None]:
+        """Have a token in the queue of a lock for a block, without waiting until the token is first."""
+        if self.is_closed:
+            raise NotServedError(_CLOSED, may_still_happen=False)
+        slept, asked_at = suspended(), now()
+        token, _ = await self._enqueue(name, ttl, True)
+        held = Held(name, token, asked_at + RELIED_ON * ttl, slept=slept)
+        renewal = self._start(self._renew(held, ttl))
+        try:
+            yield
+        finally:
+            if not renewal.get_loop().is_closed():
+                self._give_up(held, renewal)
+
     def _end_use(self, end: asyncio.Future[None]) -> None:
         del self._unfinished[end]
         if not end.get_loop().is_closed():

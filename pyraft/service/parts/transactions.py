@@ -6,6 +6,7 @@ import asyncio
 import inspect
 import os
 import sys
+import time
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from contextvars import ContextVar
@@ -15,7 +16,7 @@ from pyraft.blocks import Held, LockLostError
 from pyraft.host import HostError, NotServedError
 from pyraft.service.callers import BlockingCaller, Caller
 from pyraft.service.parts.attempt import Attempt, Listing, Rerun
-from pyraft.service.parts.contention import Queues, Turns
+from pyraft.service.parts.contention import HotKeyWait, Queues
 from pyraft.service.parts.keys import Items
 from pyraft.service.parts.table import Readable, Table, codec_of, whole_key
 
@@ -185,14 +186,15 @@ async def run_function(
 
 async def until_committed(queues: Queues, run: Callable[[Attempt], Awaitable[R]]) -> tuple[R, Attempt]:
     """Run attempts until one is committed; return it, and its result."""
-    turns, task = Turns(queues), asyncio.current_task()
+    loop = asyncio.get_running_loop()
+    waiting, task = HotKeyWait(queues, loop.time()), asyncio.current_task(loop)
     try:
         while True:
             attempt, cancelling = Attempt(), task.cancelling() if task else 0
             try:
                 result = await run(attempt)
             except BaseException as error:
-                if not _is_in_vain(attempt, error):
+                if not _should_retry(attempt, error):
                     raise
                 if sys.version_info < (3, 13) and isinstance(error, BaseExceptionGroup):
                     if task and task.cancelling() > cancelling:
@@ -200,52 +202,52 @@ async def until_committed(queues: Queues, run: Callable[[Attempt], Awaitable[R]]
             finally:
                 attempt.is_open = False
             if _is_ready(attempt):
-                await turns.commit(attempt)
+                await waiting.commit(attempt)
             if attempt.conflict is None:
                 if not attempt.revision:
                     await queues.check_level()
                 return result, attempt
             if task and task.cancelling() > cancelling:  # the function has swallowed it, perhaps with the conflict
                 raise asyncio.CancelledError
-            await turns.wait(attempt)
+            await waiting.wait(attempt)
     except GeneratorExit:  # its loop is gone
-        turns = Turns(queues)
+        waiting = HotKeyWait(queues, 0.0)
         raise
     finally:
-        if turns.has_places:
-            await turns.leave()
+        if waiting.has_places:
+            await waiting.leave()
 
 
 def transact_blocking(client: BlockingCaller, queues: Queues, function: Callable[..., R], args: Any, kwargs: Any) -> R:
     """See `BlockingParts.transact`."""
     _check_not_nested()
-    turns, process, has_waited = Turns(queues), os.getpid(), False
+    waiting, process, has_waited = HotKeyWait(queues, time.monotonic()), os.getpid(), False
     try:
         while True:
             token = _RUNNING.set(attempt := Attempt())
             try:
                 result = function(BlockingTransaction(client, attempt), *args, **kwargs)
-                if inspect.isawaitable(result) or inspect.isgenerator(result):
+                if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):
                     getattr(result, "close", bool)()
                     raise TypeError(f"expected a plain `def`, got {function!r}; `async def` is for an AsyncClient")
             except BaseException as error:
-                if not _is_in_vain(attempt, error):
+                if not _should_retry(attempt, error):
                     raise
             finally:
                 attempt.is_open = False
                 _RUNNING.reset(token)
             if _is_ready(attempt):
-                client.run(lambda _: turns.commit(attempt))
+                client.run(lambda _: waiting.commit(attempt))
             if attempt.conflict is None:
                 if not attempt.revision:
                     run_without_effect(client, lambda _: queues.check_level())
                 return result
             has_waited = True
-            run_without_effect(client, lambda _: turns.wait(attempt))
+            run_without_effect(client, lambda _: waiting.wait(attempt))
     finally:
         if has_waited and os.getpid() == process:
             with suppress(HostError):  # the client is closed
-                client.run(lambda _: turns.leave())
+                client.run(lambda _: waiting.leave())
 
 
 def _check_not_nested() -> None:
@@ -253,10 +255,10 @@ def _check_not_nested() -> None:
         raise RuntimeError("transactions cannot be nested; pass `tx` to the inner function instead")
 
 
-def _is_in_vain(attempt: Attempt, error: BaseException) -> bool:
+def _should_retry(attempt: Attempt, error: BaseException) -> bool:
     """Return True if the function runs again although it has raised: after a conflict, unless it was interrupted."""
     if isinstance(error, BaseExceptionGroup):
-        return all(_is_in_vain(attempt, inner) for inner in error.exceptions)
+        return all(_should_retry(attempt, inner) for inner in error.exceptions)
     is_interrupted = isinstance(error, LockLostError) or not isinstance(error, Exception | Rerun)
     return attempt.conflict is not None and not is_interrupted
 

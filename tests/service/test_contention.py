@@ -1,0 +1,191 @@
+"""Contention ends with its cause: reports beside writers, in virtual time."""
+
+import asyncio
+from contextlib import asynccontextmanager, suppress
+from itertools import count
+
+import pytest
+
+from pyraft.service import ContentionError, Service, Table
+from pyraft.service.parts.state import PartsState
+from rafttest.service import run, start_cluster
+
+pytestmark = pytest.mark.slow
+
+accounts, orders, totals = Table("accounts/", int), Table("orders/", int), Table("totals/", int)
+
+
+def now():
+    return asyncio.get_running_loop().time()
+
+
+def on_node(test):
+    async def main():
+        await test(await start_cluster(Service(), size=1, replay=False))
+
+    run(main())
+
+
+async def add(tx, table, key):
+    tx.set(table, key, await tx.get(table, key, 0) + 1)
+
+
+async def add_in_range(tx, table, key):
+    tx.set(table, key, sum((await tx.items(table, key)).values()) + 1)
+
+
+async def overwrite(tx, table, key):
+    tx.set(table, "w", 1)
+
+
+async def report(tx, seconds, *tables):
+    total = 0
+    for table in tables:
+        total += sum((await tx.items(table)).values())
+        await asyncio.sleep(seconds / len(tables))
+    tx.set(totals, "sum", total)
+
+
+@asynccontextmanager
+async def writers(nodes, tables, write=add, pause=0.05):
+    """Each table has a busy writer in a client of its own. Yields the seconds that each transaction has taken."""
+    waits = []
+
+    async def keep_writing(number, table):
+        client = nodes.client()
+        while True:
+            began = now()
+            await client.transact(write, table, f"w{number}")
+            waits.append(now() - began)
+            await asyncio.sleep(pause)
+
+    async with asyncio.TaskGroup() as group:
+        tasks = [group.create_task(keep_writing(*one)) for one in enumerate(tables)]
+        await asyncio.sleep(0.05)
+        yield waits
+        await asyncio.sleep(0.2)
+        for task in tasks:
+            task.cancel()
+
+
+@pytest.mark.parametrize("write", [add, add_in_range, overwrite])
+def test_writers_run_side_by_side_again_after_a_report(write):
+    async def slow(tx):
+        await (tx.get(accounts, "w") if write is overwrite else tx.items(accounts))
+        await asyncio.sleep(0.1)
+        tx.set(totals, "sum", 0)
+
+    async def test(nodes):
+        async with writers(nodes, [accounts] * 6, write, pause=0.002) as waits:
+            usual = waits[-1]
+            await nodes.client().transact(slow)
+            await asyncio.sleep(0.1)
+            assert max(waits[-12:]) < 1.5 * usual < max(waits)
+            assert not nodes[1].state(PartsState).queues
+
+    on_node(test)
+
+
+@pytest.mark.parametrize("apart", [0, 0.7])
+def test_many_long_reports_commit_and_hold_up_a_writer_for_one_run(apart):
+    async def later(client, seconds):
+        await asyncio.sleep(seconds)
+        await client.transact(report, 2.0, accounts)
+
+    async def test(nodes):
+        async with writers(nodes, [accounts] * 2) as waits:
+            await asyncio.gather(*(later(nodes.client(seconds=5), apart * number) for number in range(6)))
+        assert 2.0 < max(waits) + 0.1 < 2.4
+
+    on_node(test)
+
+
+def test_a_long_report_over_many_tables_commits():
+    tables = [Table(f"table{number}/", int) for number in range(8)]
+
+    async def test(nodes):
+        async with writers(nodes, tables, pause=0.2) as waits:
+            await nodes[1].transact(report, 2.4, *tables)
+        assert max(waits) < 2.7
+
+    on_node(test)
+
+
+def test_a_report_commits_beside_the_writers_of_an_inner_table():
+    async def test(nodes):
+        async with writers(nodes, [Table("accounts/eu/", int)]):
+            await nodes[1].transact(report, 0.2, accounts)
+        assert await nodes[1].table(totals).get("sum")
+
+    on_node(test)
+
+
+def test_reports_that_write_into_each_others_tables_do_not_wait_for_each_other():
+    async def copy(tx, source, target):
+        await report(tx, 0.3, source)
+        tx.set(target, "copy", 1)
+
+    async def test(nodes):
+        async with writers(nodes, [accounts, orders]) as waits:
+            await asyncio.gather(
+                nodes.client().transact(copy, accounts, orders), nodes.client().transact(copy, orders, accounts)
+            )
+        assert max(waits) < 1
+
+    on_node(test)
+
+
+def test_a_lock_that_does_not_help_is_given_up():
+    async def visit(kv):
+        for number in count():
+            await kv.set(f"accounts/guest{number}", 1, ttl=0.2)
+            await asyncio.sleep(0.2)
+
+    async def test(nodes):
+        visitor = asyncio.create_task(visit(nodes[1].kv))
+        async with writers(nodes, [accounts]) as waits:
+            with pytest.raises(ContentionError):
+                await nodes.client(seconds=8).transact(report, 0.5, accounts)
+        visitor.cancel()
+        assert max(waits) < 0.6
+        assert sum(wait > 0.25 for wait in waits) <= 4
+
+    on_node(test)
+
+
+def test_a_writer_that_is_held_up_does_not_run_again():
+    async def test(nodes):
+        runs = []
+
+        async def write(tx):
+            runs.append(await add(tx, accounts, "a"))
+
+        async with nodes[1].lock("tx:accounts/"):
+            writing = asyncio.create_task(nodes.client().transact(write))
+            await asyncio.sleep(0.5)
+            assert not writing.done()
+        await writing
+        assert (len(runs), await nodes[1].table(accounts).get("a")) == (1, 1)
+
+    on_node(test)
+
+
+def test_a_writer_gets_through_a_queue_that_never_empties():
+    """Workers of 0.4 make such a queue."""
+
+    async def keep_queueing(client):
+        while True:
+            async with client.lock("tx:accounts/"):
+                await asyncio.sleep(0.1)
+
+    async def test(nodes):
+        others = [asyncio.create_task(keep_queueing(nodes.client())) for _ in range(3)]
+        await asyncio.sleep(0.05)
+        await nodes[1].transact(add, accounts, "a")
+        for task in others:
+            task.cancel()
+            with suppress(asyncio.CancelledError):
+                await task
+        assert await nodes[1].table(accounts).get("a") == 1
+
+    on_node(test)

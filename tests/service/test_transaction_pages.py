@@ -1,0 +1,88 @@
+"""Pages within a transaction: its own writes, and the limit of keys in ranges."""
+
+from itertools import product
+
+import pytest
+
+from pyraft.service import Service, Table, TransactionTooLargeError
+from pyraft.service.parts import commits
+from rafttest.service import run, start_cluster
+
+numbers = Table("n/", int)
+
+
+def with_keys(keys, test):
+    async def fill(tx, some):
+        for key in some:
+            tx.set(numbers, key, 0)
+
+    async def main():
+        app = (await start_cluster(Service(), size=1, replay=False))[1]
+        for begin in range(0, len(keys), 1000):
+            await app.transact(fill, keys[begin : begin + 1000])
+        await test(app)
+
+    run(main())
+
+
+@pytest.mark.slow
+def test_a_page_is_that_of_the_table_with_the_own_writes():
+    async def check(tx, changes):
+        keys = set("bcd")
+        for key, is_changed in zip("abcde", changes, strict=True):
+            if is_changed:
+                tx.delete(numbers, key) if key in keys else tx.set(numbers, key, 1)
+                keys ^= {key}
+        for after, limit in product((None, "a", "c", "e"), (None, 1, 2)):
+            following = sorted(key for key in keys if key > (after or ""))
+            due = following[:limit]
+            page = await tx.items(numbers, after=after, limit=limit)
+            assert (list(page), page.more, page.last) == (due, due != following, due[-1] if due else after)
+        raise LookupError
+
+    async def test(app):
+        for changes in product((False, True), repeat=5):
+            with pytest.raises(LookupError):
+                await app.transact(check, changes)
+
+    with_keys("bcd", test)
+
+
+@pytest.mark.slow
+def test_a_key_that_is_listed_again_counts_once():
+    async def drain(tx):
+        while page := await tx.items(numbers, limit=1):
+            tx.delete(numbers, page.last)
+
+    async def test(app):
+        await app.transact(drain)
+        assert not await app.table(numbers).items()
+
+    with_keys([str(number) for number in range(200)], test)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("limit", [commits.MAX_RANGE_KEYS, commits.MAX_RANGE_KEYS // 2])
+def test_pages_may_fill_the_limit_although_keys_follow(limit):
+    keys = [f"{number:05}" for number in range(commits.MAX_RANGE_KEYS + 2)]
+
+    async def test(app):
+        seen = []
+
+        async def read(tx):
+            last = None
+            for _ in range(commits.MAX_RANGE_KEYS // limit):
+                page = await tx.items(numbers, after=last, limit=limit)
+                last = page.last
+            seen.append((len(page), page.more, page[keys[-3]]))
+            if len(seen) == 1:
+                await app.kv.set("n/" + keys[-3], 1)
+            tx.set(numbers, "done", 1)
+
+        await app.transact(read)
+        assert seen == [(limit, True, 0), (limit, True, 1)]
+        for too_many in (None, commits.MAX_RANGE_KEYS + 1):
+            with pytest.raises(TransactionTooLargeError):
+                await app.transact(lambda tx, most: tx.items(numbers, limit=most), too_many)
+
+    with_keys(keys, test)
