@@ -11,5 +11,7 @@ Real nodes and clients run on the virtual cluster of `rafttest.service`. One see
     serial        the laws of transactions
     faults        what goes wrong
     failing       a second cluster, whose commands fail
+    reports       a third cluster, with reports and expiry beside writers
+    pages         its transactions that read pages around their own writes
     run           one seed from beginning to end
 """

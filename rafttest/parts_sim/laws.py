@@ -20,6 +20,14 @@ FAILING_LAWS: Final[Mapping[str, str]] = {
 }
 """Those of the second cluster, whose commands fail (`failing`)."""
 
+REPORT_LAWS: Final[Mapping[str, str]] = {
+    "P30": "a report that conflicts only with transactions, and takes under half of its timeout, commits",
+    "P31": "a report holds up a writer for little more than one run, also if keys expire in its range",
+    "P32": "when the reports have ended, writers commit as often as before",
+    "P33": "a page shows the transaction's own writes, is full if keys follow, and has the right `more` and `last`",
+}
+"""Those of the third cluster, in which reports run beside writers (`reports`)."""
+
 LAWS: Final[Mapping[str, str]] = {
     "P1": "a lock has one holder at a time, by the holders' own clocks",
     "P2": "each holder of a lock has a higher token than the one before, also after a restore",
@@ -46,6 +54,7 @@ LAWS: Final[Mapping[str, str]] = {
     "P23": "a fenced commit is applied only while its token holds the lock",
     "P24": "without faults, a slow transaction commits within 12 attempts, although others keep writing its key",
     **FAILING_LAWS,
+    **REPORT_LAWS,
 }
 
 SHOWN: Final = ("crashes", "locks held", "turns", "keys written")
@@ -83,6 +92,9 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "nodes stopped by a command that could not be skipped": "another member had run it, or may have",
     "records expired": "a key that a transaction had written with a ttl has expired",
     "slow transactions on a hot key": "one has committed beside a quick writer in another process",
+    "reports beside writers": "one has read whole tables, and committed",
+    "reports that expiry has defeated": "one has raised ContentionError, because keys kept expiring in its range",
+    "pages around own writes": "a transaction has read one after its own inserts and deletions",
 }
 
 TABLES: Final = "t/"

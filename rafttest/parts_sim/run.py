@@ -20,6 +20,7 @@ from rafttest.parts_sim.faults import Nemesis
 from rafttest.parts_sim.lateness import Deadlines
 from rafttest.parts_sim.laws import MOST_DRIFT, TABLES, Judge
 from rafttest.parts_sim.options import FAULTS, Options, draw_options
+from rafttest.parts_sim.reports import play_reports
 from rafttest.parts_sim.transactions import Transactions
 from rafttest.parts_sim.workload import Sum, Workload
 from rafttest.service.judged import Result, run_judged
@@ -42,20 +43,22 @@ class PartsRun(Seed):
 
 
 def simulate(one: PartsRun, keeps_all: bool = False) -> Result:
-    """Run a seed: faults first, then a time without; then its cluster with commands that fail. It stops at the first
-    violation.
+    """Run a seed: faults first, then a time without; then its clusters with commands that fail, and with reports. It
+    stops at the first violation.
     """
     result = simulate_parts(one, keeps_all)
-    if result.violation is not None:
-        return result
-    second = simulate_failing(one, keeps_all)
-    return replace(
-        second,
-        events=result.events + second.events,
-        trace_hash=blake2b((result.trace_hash + second.trace_hash).encode(), digest_size=16).hexdigest(),
-        counts=result.counts | second.counts,
-        last_events=(*(result.last_events if keeps_all else ()), *second.last_events),
-    )
+    for simulate_next in (simulate_failing, simulate_reports):
+        if result.violation is not None:
+            break
+        later = simulate_next(one, keeps_all)
+        result = replace(
+            later,
+            events=result.events + later.events,
+            trace_hash=blake2b((result.trace_hash + later.trace_hash).encode(), digest_size=16).hexdigest(),
+            counts=result.counts | later.counts,
+            last_events=(*(result.last_events if keeps_all else ()), *later.last_events),
+        )
+    return result
 
 
 def simulate_parts(one: PartsRun, keeps_all: bool = False) -> Result:
@@ -69,6 +72,13 @@ def simulate_failing(one: PartsRun, keeps_all: bool = False) -> Result:
     """Run only the seed's cluster with commands that fail."""
     judge, random = Judge(0.0), Random(f"{one.seed} failing")
     return _simulate(one, judge, lambda: play_failing(judge, random, one.options()), keeps_all)
+
+
+def simulate_reports(one: PartsRun, keeps_all: bool = False) -> Result:
+    """Run only the seed's cluster with reports. It has no faults."""
+    judge, random = Judge(0.0), Random(f"{one.seed} reports")
+    play = partial(play_reports, judge, random)
+    return run_judged(play, judge, one.options(), law_of=_law_of, keeps_all=keeps_all, seed=one.seed)
 
 
 def _simulate(one: PartsRun, judge: Judge, play: Callable[[], Coroutine[Any, Any, None]], keeps_all: bool) -> Result:

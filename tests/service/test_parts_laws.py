@@ -20,7 +20,7 @@ from pyraft.service.parts.feeds import Feeds
 from pyraft.service.parts.state import PartsState
 from pyraft.service.parts.timing import milliseconds
 from rafttest.parts_sim.laws import LAWS, Judge
-from rafttest.parts_sim.run import PartsRun, simulate, simulate_parts
+from rafttest.parts_sim.run import PartsRun, simulate, simulate_parts, simulate_reports
 
 
 def holder_relies_on_more_than_its_lease(patch):
@@ -292,8 +292,51 @@ BUGS = [
 """A law, a bug that breaks it, and the seeds in which that shows soonest."""
 
 
+def report_never_locks(patch):
+    patch.setattr(contention.HotKeyWait, "_should_lock", lambda *_: False)
+
+
+def lock_is_kept_for_the_next_run(patch):
+    wait = contention.HotKeyWait.wait
+
+    async def keeping(self, attempt):
+        if self._locked is None:
+            await wait(self, attempt)
+
+    patch.setattr(contention.HotKeyWait, "wait", keeping)
+
+
+def writers_queue_for_the_lock_of_a_report(patch):
+    patch.setattr(contention.HotKeyWait, "_must_lock", lambda *_: True)
+
+
+def page_is_cut_before_own_deletions(patch):
+    async def one_page(self, caller, prefix, after, limit):
+        pairs, following = await self._fetch_page(caller, prefix, after, limit or 100)
+        return pairs, pairs[-1][0] if pairs else after, following is not None
+
+    patch.setattr(Attempt, "_fetch_pages", one_page)
+
+
+REPORT_BUGS = [
+    ("P30", report_never_locks),
+    ("P31", lock_is_kept_for_the_next_run),
+    ("P32", writers_queue_for_the_lock_of_a_report),
+    ("P33", page_is_cut_before_own_deletions),
+]
+
+
+@pytest.mark.long
+@pytest.mark.extended
+@pytest.mark.parametrize(("law", "plant"), REPORT_BUGS)
+def test_a_law_of_reports_fails_for_a_planted_bug(law, plant, monkeypatch):
+    plant(monkeypatch)
+    violations = (simulate_reports(PartsRun(seed)).violation for seed in range(1, 30))
+    assert any(found is not None and found.law == law for found in violations)
+
+
 def test_each_law_has_a_planted_bug():
-    assert {law for law, _, _ in (*BUGS, *test_failing_laws.BUGS)} == LAWS.keys()
+    assert {law for law, *_ in (*BUGS, *REPORT_BUGS, *test_failing_laws.BUGS)} == LAWS.keys()
 
 
 @pytest.mark.long
