@@ -111,6 +111,7 @@ def calls_without_quorum(caller):
         "query": lambda: fails(NotServedError, caller.call(Shop.items)),
         "lock": lambda: fails(NotServedError, hold(caller)),
         "turn": lambda: ends(take_turn(caller)),
+        "transaction": lambda: fails(NotServedError, caller.transact(count_up)),
         "watch": lambda: ends(anext(caller.kv.watch("idle/"))),
     }
 

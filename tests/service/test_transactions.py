@@ -336,8 +336,9 @@ def test_a_fence_needs_its_lock(keys):
 
         async with app.turn("job") as turn:
             await app.transact(work, turn.lock)
-        with pytest.raises(LockLostError, match="job:job"):
+        with pytest.raises(LockLostError, match="job:job") as caught:
             await app.transact(work, turn.lock)
+        assert not caught.value.may_still_happen
         assert (len(runs), await app.kv.get("n/a", 0)) == (2, len(keys))
         with pytest.raises(TypeError, match=r"turn\.lock"):
             await app.transact(work, turn)

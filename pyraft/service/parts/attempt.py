@@ -290,7 +290,8 @@ class Attempt:
         if not outcome:
             return
         if outcome is Outcome.FENCE_LOST:
-            raise LockLostError(f"the lock {name!r} is not held any more, so the transaction has no effect")
+            text = f"the lock {name!r} is not held any more, so the transaction has no effect"
+            raise LockLostError(text, may_still_happen=False)
         if outcome is Outcome.OTHER_EPOCH:
             name = next(iter(self._tables), "")
         if outcome is Outcome.RANGE_CHANGED:

@@ -162,8 +162,11 @@ class BlockingHold(NeedsWith, OneBlock, Generic[T]):
             if self._has_left:
                 raise asyncio.CancelledError
             self._task = asyncio.create_task(self._hold(client, self._open(client, holder), entered))
-        self._task.add_done_callback(lambda _: entered.cancel())
-        return await entered
+        self._task.add_done_callback(lambda _, entered=entered: entered.cancel())  # type: ignore[misc]
+        try:
+            return await entered
+        finally:
+            del entered  # It may have an error whose traceback has this frame, which would be a cycle.
 
     async def _hold(self, client: Any, block: AbstractAsyncContextManager[T], entered: asyncio.Future[T]) -> None:
         try:
@@ -184,6 +187,7 @@ class BlockingHold(NeedsWith, OneBlock, Generic[T]):
                 self._lose(str(error))
             else:
                 entered.set_exception(error)
+                del entered  # As in `_begin`.
 
     async def _wait_ended(self) -> None:
         if self._task is not None:

@@ -214,6 +214,7 @@ async def until_committed(queues: Queues, run: Callable[[Attempt], Awaitable[R]]
         waiting = HotKeyWait(queues, 0.0)
         raise
     finally:
+        attempt.failure = None  # Its traceback refers to the attempt, which would be a cycle.
         if waiting.has_places:
             await waiting.leave()
 
@@ -245,6 +246,7 @@ def transact_blocking(client: BlockingCaller, queues: Queues, function: Callable
             has_waited = True
             run_without_effect(client, lambda _: waiting.wait(attempt))
     finally:
+        attempt.failure = None  # As in `until_committed`.
         if has_waited and os.getpid() == process:
             with suppress(HostError):  # the client is closed
                 client.run(lambda _: waiting.leave())
