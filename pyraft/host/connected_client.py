@@ -296,6 +296,9 @@ class ConnectedClient:
 
     def answer_reads(self, clock: Callable[[], float], end: float) -> None:
         """Ask `query` for the answers of one frame, until the time `end` at most, and send them."""
+        if self.group.driver.requests.reads.is_state_torn:
+            self._defer_reads()
+            return
         size = 0
         while self._reads and self._connection.is_writable:
             read = self._reads.popleft()
@@ -305,6 +308,18 @@ class ConnectedClient:
             if size >= BATCH_BYTES or clock() >= end:
                 break
         self._flush()
+
+    def _defer_reads(self) -> None:
+        """Let the reads wait until a request is undone that has failed since they were confirmed."""
+        reads = list(self._reads)
+        self._reads.clear()
+        try:
+            undone = self.group.driver.applier.wait_for_undo()
+        except HostError as error:
+            for read in reads:
+                read.set_exception(error)
+            return
+        undone.add_done_callback(partial(self._end_reads, reads))
 
     def _flush(self) -> None:
         """Send answers as long as the client reads them."""

@@ -255,6 +255,8 @@ class Group:
                 await self.driver.applier.wait_readable()
             return
         await self._requests.read()
+        while self._requests.reads.is_state_torn:  # A request has failed since this reader was let in.
+            await self.driver.applier.wait_for_undo()
 
     def begin_read(self, *, forward: bool = True) -> asyncio.Future[None]:
         """Start a `read`; return a future that is done when `read` would return. Raises as `read`."""

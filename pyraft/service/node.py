@@ -295,19 +295,25 @@ class Node(AsyncParts):
     def state(self, cls: type[S]) -> S:
         """Return the state itself, as far as it is applied here: it may be stale. Do not change it, and do not keep it
         across an `await`, because a snapshot replaces it.
+
+        Raises NotServedError while a command that has failed is not undone yet; never right after `changed` or
+        `group.read`.
         """
-        for state in self.machine.states.values():
+        for part, state in self.machine.states.items():
             if isinstance(state, cls):
+                if not part and self.group.driver.requests.reads.is_state_torn:
+                    raise NotServedError("a command has failed here, and is not undone yet", may_still_happen=False)
                 return state
         raise TypeError(f"this service has no state of the class {cls.__name__}")
 
     async def changed(self) -> None:
         """Return after the next commands were applied here, or a snapshot. Raises NotServedError after the stop."""
-        if not self.group.closed:
+        while not self.group.closed:
             self._changed.clear()
             await self._changed.wait()
-        if self.group.closed:
-            raise NotServedError(self.group.closed, may_still_happen=False)
+            if not (self.group.closed or self.group.driver.requests.reads.is_state_torn):
+                return
+        raise NotServedError(self.group.closed, may_still_happen=False)
 
     # -- start and stop
 

@@ -67,7 +67,7 @@ class StandIn:
         self.readers: list[asyncio.Future[None]] = []
         self.error: HostError | None = None
         self.forget_request = self.forgotten.append
-        self.driver = SimpleNamespace(id=1)
+        self.driver = SimpleNamespace(id=1, requests=SimpleNamespace(reads=SimpleNamespace(is_state_torn=False)))
 
     def begin_request(self, done: Any, data: bytes, client: ClientNumber | None = None) -> Pending[Any]:
         if self.error is not None:

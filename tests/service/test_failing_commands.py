@@ -177,6 +177,26 @@ def test_a_bad_deploy_does_not_skip_what_was_acknowledged():
     run(test())
 
 
+@pytest.mark.parametrize("size", [1, 3])
+def test_nor_does_it_if_all_members_crash_just_after_the_answer(size):
+    """Their disks have the call, but do not say yet that it is committed."""
+
+    async def test():
+        nodes = await start(CORRECT, size)
+        assert await pay(await nodes.leader(), BAD) == BAD
+        for node in nodes:
+            node.kill(loses_power=True)
+        for node in nodes:
+            with suppress(KeyError):
+                await node.restart(BUGGY)
+        await asyncio.sleep(5)
+        for node in nodes:
+            await node.restart(CORRECT)
+        assert await totals(nodes) == [BAD] * size
+
+    run(test())
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("service", [BUGGY, CORRECT], ids=["buggy", "corrected"])
 @pytest.mark.parametrize("writes", [0, 40])
@@ -243,3 +263,51 @@ def test_a_power_failure_at_any_step_leaves_all_members_equal(milliseconds, seed
         assert found == [1] * 3 or (found == [1 + BAD] * 3 and not isinstance(outcome, CommandError))
 
     run(test(), seed=seed)
+
+
+@pytest.mark.parametrize("way", ["node", "client", "changed", "state"])
+def test_no_reader_sees_half_of_a_call(way):
+    """The leader is held up, and then applies a large entry, lets the readers in, and applies the call, in one step."""
+    bank = BUGGY.schema.classes[""]
+
+    async def after_a_change(node):
+        await node.changed()
+        return node.state(bank).total
+
+    async def as_soon_as_it_has_failed(node):
+        while not node.node.group.driver.applier.why_waiting:
+            await asyncio.sleep(0)
+        with pytest.raises(NotServedError, match="not undone yet"):
+            node.state(bank)
+        assert await totals([node]) == [1]
+        return node.state(bank).total
+
+    async def test():
+        nodes = await start()
+        leader, (one, other), client = await nodes.leader(), await nodes.followers(), nodes.client()
+        await pay(one, 1)
+        await pay(other, 0)
+        await client.call(bank.get)
+        await asyncio.sleep(0.05)
+        leader.pause()
+        large = asyncio.create_task(one.kv.set("large", bytes(40_000)))
+        await asyncio.sleep(0.005)
+        failing = asyncio.create_task(pay(other, BAD))
+        if way == "changed":
+            reading = asyncio.create_task(leader.run(after_a_change(leader.node)))
+        else:
+            reading = asyncio.create_task((client if way == "client" else leader).call(bank.get))
+        await asyncio.sleep(0.005)
+        leader.resume()
+        await asyncio.sleep(0.0009)  # It sends the entries and its question; the answers come together.
+        leader.pause()
+        await asyncio.sleep(0.02)
+        leader.resume()
+        if way == "state":
+            assert await as_soon_as_it_has_failed(leader) == 1
+        assert await reading == 1
+        await large
+        with pytest.raises(CommandError):
+            await failing
+
+    run(test())

@@ -17,7 +17,7 @@ from pyraft.host.base.apply_queue import CALL_SECONDS
 from pyraft.host.base.lifecycle import Phase
 from pyraft.host.base.turns import Turns
 from pyraft.host.base.workers import as_error
-from pyraft.host.errors import ApplyError, NotServedError
+from pyraft.host.errors import ApplyError, NewerVersionError, NotServedError
 from pyraft.host.membership import Members
 from pyraft.host.replica.group_log import Log
 from pyraft.host.replica.machine.access import Mode
@@ -99,6 +99,15 @@ class Applier:
         seconds = replica.options.request_seconds
         await replica.life.until(lambda: self.is_readable, self.owner.changed, seconds, reason, may_still_happen=False)
 
+    def wait_for_undo(self) -> asyncio.Future[None]:
+        """For a reader who was let in just before a request failed: return a future that is done once the state is no
+        longer half changed. Either raises NotServedError.
+        """
+        life = self._replica.life
+        if life.refusal:
+            raise NotServedError(life.refusal, may_still_happen=False) from life.cause
+        return self._requests.reads.defer()
+
     def on_ticks(self, ticks: int) -> None:
         """Time passed: save, compare digests and make a snapshot, as far as that is due."""
         self.snapshots.on_ticks(ticks)
@@ -167,6 +176,8 @@ class Applier:
             decisions = state.apply_requests(entries, self.pace.requests)
         except (Exception, asyncio.CancelledError) as raised:
             error = as_error(raised)
+            if not isinstance(error, NewerVersionError):  # That refuses a request before it runs.
+                self._requests.reads.note_failure()
             raise with_cause(self._apply_error(entries[: max(1, state.index - first + 1)], error), error) from error
         seconds = self._clock() - began
         if state.requests_applied != count:
@@ -178,6 +189,8 @@ class Applier:
         if state.unfinished is None:
             self._answer(decisions, entries[-1].term, before)
         else:
+            if state.unfinished.error is not None:
+                self._requests.reads.note_failure()
             self.owner.hold(partial(self._finish, state.unfinished, entries, before))
         return seconds
 
@@ -185,7 +198,7 @@ class Applier:
         """Have a request that has failed skipped, or run; return False if the state is incomplete afterwards."""
         assert self._skipper is not None
         try:
-            await self._skipper.finish(call)
+            await self._skipper.finish(call, self._requests.reads)
         except OvertakenError:
             return False
         except Exception as error:
@@ -300,6 +313,7 @@ class Applier:
         """Go on from the snapshot that was installed."""
         replica, outbox, before = self._replica, self._requests.outbox, self._state.members
         self.owner.finish_install()
+        self._requests.reads.note_undo()
         self.snapshots.note_installed()
         if self._skipper is not None:
             self._skipper.note_progress()

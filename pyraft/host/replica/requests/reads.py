@@ -46,6 +46,8 @@ class Reads:
         """The reason why the last question could not be asked, for people."""
         self.fresh_at = float("-inf")
         """The loop's time at which this node's state was last known to be as new as any."""
+        self.is_state_torn = False
+        """A request has raised, and what it changed before is still in the state machine. Nobody may read that."""
         self._loop = asyncio.get_running_loop()
         self._node = node
         self._nonce = nonce
@@ -56,6 +58,8 @@ class Reads:
         """Readers by the tick at which they give up, in order."""
         self._count = 0
         self._waiting: Waiters = []
+        self._deferred: Waiters = []
+        """Readers who were let in, and have found the state half changed by a request that has failed since."""
         self._asked: list[_Round] = []
         """The questions without an answer, the oldest first."""
         self._rounds = 0
@@ -83,6 +87,24 @@ class Reads:
         self._waiting.append(reader)
         self._deadlines.append((self._clock + self._patience, reader))
         return reader
+
+    def defer(self) -> asyncio.Future[None]:
+        """As `add`, for a reader who needs no further question; done at `note_undo`."""
+        reader = self.add()
+        self._deferred.append(self._waiting.pop())
+        return reader
+
+    def note_failure(self) -> None:
+        """Take note that a request has raised, and may have left a part of its changes."""
+        self.is_state_torn = True
+
+    def note_undo(self) -> None:
+        """Take note that the state is whole again, and let those read who were deferred."""
+        self.is_state_torn = False
+        deferred, self._deferred = self._deferred, []
+        for reader in deferred:
+            if not reader.done():
+                reader.set_result(None)
 
     def ask(self, node: NodeLike) -> None:
         """Ask for all who wait, if a question is due."""
@@ -153,8 +175,8 @@ class Reads:
 
     def fail_all(self, reason: str, cause: BaseException | None = None) -> None:
         """Give an error to everybody who waits."""
-        waiting = self._waiting + [reader for one in self._asked for reader in one.readers]
-        self._waiting, self._asked = [], []
+        waiting = self._waiting + self._deferred + [reader for one in self._asked for reader in one.readers]
+        self._waiting, self._deferred, self._asked = [], [], []
         self._deadlines.clear()
         for reader in waiting:
             if not reader.done():

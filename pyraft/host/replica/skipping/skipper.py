@@ -2,7 +2,8 @@
 
     undo ─> mark ─> announce ─> wait for a verdict in the log ─> skip the request, or run it
 
-Meanwhile nothing else is applied and nothing is read, but the member votes and stores entries.
+Meanwhile nothing else is applied and no reader is let in, but the member votes and stores entries. Readers who were let
+in just before the failure wait until it is undone (`Reads.is_state_torn`).
 
 A node that joins later has no mark, and would run a skipped request if its program did not fail at it. So nobody is
 sent that entry any more (`ReplicaState.skipped_index`), and a snapshot takes its place.
@@ -15,7 +16,7 @@ import logging
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Final, cast
+from typing import Final, Protocol, cast
 
 from pyraft import DrivenNode, ProposalDroppedError
 from pyraft.host.base.announcements import FAILED
@@ -38,6 +39,18 @@ _LOOKS_A_TICK: Final = 4
 
 class OvertakenError(Exception):
     """The leader has sent a snapshot, which has the outcome of the request that this member waits for."""
+
+
+class Readers(Protocol):
+    """Those who wait to read; `Reads` describes the methods."""
+
+    def note_failure(self) -> None:
+        """The state may have a part of a request's changes."""
+        ...
+
+    def note_undo(self) -> None:
+        """The state is whole."""
+        ...
 
 
 class Skipper:
@@ -109,7 +122,7 @@ class Skipper:
                     self._proposed[verdict] = now
                     replica.wake()
 
-    async def finish(self, call: Unfinished) -> None:
+    async def finish(self, call: Unfinished, reads: Readers) -> None:
         """Give `call` the replies that it lacks. Raises what the state machine has raised, if the member has to stop;
         OvertakenError.
         """
@@ -117,25 +130,34 @@ class Skipper:
         while len(call.replies) < len(keys):
             key, request = keys[len(call.replies)], call.requests[len(call.replies)]
             if error is None and key not in self._rules.marks:
-                error = _run(self._machine, request, call.replies)
+                error = self._apply(request, call, reads)
                 continue
+            if error is not None:
+                await self._undo(call, key, error)
+                reads.note_undo()
             if await self._is_skipped(call, key, error):
                 self._skipped.add(key)
                 self._replica.state.note_skip(request.index)
                 call.replies.append(self._machine.skip(request))
                 logger.warning("group %s: the request at index %d was skipped", self._replica.name, request.index)
-            elif (error := _run(self._machine, request, call.replies)) is not None:
+            elif (error := self._apply(request, call, reads)) is not None:
                 error.add_note("it cannot be skipped: another member has run it, or may have")
                 raise error
             error = None
 
+    def _apply(self, request: Request, call: Unfinished, reads: Readers) -> Exception | None:
+        """As `_run`, on the member's own state machine."""
+        reads.note_failure()  # In advance, because `_run` may also raise.
+        error = _run(self._machine, request, call.replies)
+        if error is None:
+            reads.note_undo()
+        return error
+
     async def _is_skipped(self, call: Unfinished, key: int, error: Exception | None) -> bool:
-        """Return the verdict on a request that has just raised `error`, or has a mark."""
+        """Return the verdict on a request that has just raised `error` and was undone, or has a mark."""
         replica, index = self._replica, index_of(key)
         verdicts = self._verdicts(key)
-        if error is not None:
-            await self._undo(call, key, error)
-        elif (known := next(verdicts)) is not None:
+        if error is None and (known := next(verdicts)) is not None:
             self._rules.end(key)
             return known.skips
         error = await self._try_again(call) if error is None else error
