@@ -25,12 +25,21 @@ from rafttest.service.faults import NodeFaults
 _EVERYWHERE: Final = 1
 _KINDS: Final = (_EVERYWHERE, 2, 3)
 """The kinds of calls at which a program may fail. None fails at kind 0."""
+_BESIDE_READS: Final = 4
+_BEFORE_BLACKOUT: Final = 5
+"""Two kinds that are called only at the end, so that programs which fail at them can still apply the earlier calls."""
 _CORRECT: Final[frozenset[int]] = frozenset()
 _SECONDS: Final = 6.0
 _SKIP_SECONDS: Final = 1.0
 _MEAN_SECONDS: Final = 0.7
 """The time between two faults of a kind, on average."""
 _HEALING_SECONDS: Final = 60.0
+_LOAD_SECONDS: Final = 0.8
+"""The time in which calls fail beside reads. One skip often ends while the next call is being committed."""
+_STUTTER_SECONDS: Final = 0.05
+_LARGE_BYTES: Final = 40_000
+_BLACKOUT_SECONDS: Final = 0.004
+"""The longest time from an answer until all members crash."""
 
 
 class PlantedError(Exception):
@@ -84,7 +93,11 @@ async def play_failing(judge: Judge, random: Random, options: Options) -> None:
 
 
 class _FailingRun(NodeFaults[ClusterNode]):
-    """Calls, faults and deploys for some seconds; then all programs are corrected, and the members compared."""
+    """Calls, faults and deploys for some seconds; then all programs are corrected, and the members compared.
+
+    Two coincidences follow that faults at random times hardly ever bring about: reads at the moment of a failure, and a
+    crash of all members just after an answer.
+    """
 
     def __init__(
         self, cluster: Cluster, judge: Judge, tasks: asyncio.TaskGroup, random: Random, options: Options
@@ -122,7 +135,11 @@ class _FailingRun(NodeFaults[ClusterNode]):
             self.repeat(self._call, 0.15)
         await asyncio.sleep(_SECONDS)
         await self.end()
-        await self._check_the_end()
+        await self._correct_and_compare(_program(frozenset({_BESIDE_READS})))
+        await self._fail_beside_reads()
+        if {"crash", "power"} & set(self._faults):
+            await self._crash_all_after_an_answer()
+        await self._correct_and_compare(_program(_CORRECT))
 
     def _draw_program(self, *, always_fails: bool = False) -> Service:
         if not self._is_mixed:
@@ -265,8 +282,83 @@ class _FailingRun(NodeFaults[ClusterNode]):
 
     # -- the end
 
-    async def _check_the_end(self) -> None:
-        cluster, correct = self._cluster, _program(_CORRECT)
+    async def _fail_beside_reads(self) -> None:
+        """Let a few calls fail on all members, while the members are read in every way."""
+        cluster = self._cluster
+        ledger = _ledger(cluster[1].service)
+        leader = next((node for node in cluster if node.node.group.leader == node.id), cluster[1])
+
+        async def soon(work: Callable[[ClusterNode], Awaitable[object]], seconds: float = _LOAD_SECONDS) -> None:
+            await asyncio.sleep(self._random.random() * seconds)
+            with suppress(HostError, TimeoutError):
+                async with asyncio.timeout(2 * _SKIP_SECONDS):
+                    await work(self._random.choice([*cluster, leader, leader]))
+
+        async def pay(node: ClusterNode) -> None:
+            await self._pay(node, ledger, next(self._numbers), _BESIDE_READS)
+
+        async def write_large(node: ClusterNode) -> None:
+            await node.kv.set("large", bytes(_LARGE_BYTES))
+
+        async def pay_after_a_large_entry(_: ClusterNode) -> None:
+            """A node applies such an entry alone, so it may let readers in between the two."""
+            await asyncio.gather(soon(write_large, 0.0), soon(pay, _STUTTER_SECONDS / 10))
+
+        async def read(node: ClusterNode) -> None:
+            self._see(node, await self._read_in_some_way(node, client, ledger))
+
+        async with cluster.client(seconds=_SKIP_SECONDS) as client:
+            with suppress(HostError):
+                await client.call(ledger.read)  # The client connects.
+            works = [pay, pay_after_a_large_entry] * 2 + [read] * 40
+            await asyncio.gather(self._stutter(leader), *map(soon, works))
+
+    async def _stutter(self, node: ClusterNode) -> None:
+        """Hold a node up again and again, as load does. It then lets a reader in and applies a call in one step."""
+        end = asyncio.get_running_loop().time() + 1.5 * _LOAD_SECONDS
+        while "pause" in self._faults and asyncio.get_running_loop().time() < end:
+            node.pause()
+            await asyncio.sleep(self._random.uniform(0.5, 1.0) * _STUTTER_SECONDS)
+            node.resume()
+            await asyncio.sleep(_STUTTER_SECONDS / 25)
+
+    async def _read_in_some_way(self, node: ClusterNode, client: AsyncParts, ledger: Any) -> list[int]:
+        async def look_after(wait: Callable[[], Awaitable[object]]) -> list[int]:
+            await wait()
+            try:
+                return list(node.state(ledger).calls)
+            except HostError as error:
+                self._judge.report("P26", f"node {node.id} has let a reader in, and says: {error}")
+                return []
+
+        way = self._random.choice(("node", "client", "client", "read", "changed", "stale"))
+        if way == "stale":
+            return list(node.state(ledger).calls)
+        if way == "read":
+            return await node.run(look_after(node.node.group.read))
+        if way == "changed":
+            return await node.run(look_after(node.node.changed))
+        calls: list[int] = await (node if way == "node" else client).call(ledger.read)
+        return calls
+
+    async def _crash_all_after_an_answer(self) -> None:
+        """Kill all members before their disks say that a call is committed; start a program that fails at it."""
+        cluster, random = self._cluster, self._random
+        node, number = random.choice(list(cluster)), next(self._numbers)
+        with suppress(HostError):
+            await self._pay(node, _ledger(node.service), number, _BEFORE_BLACKOUT)
+        await asyncio.sleep(random.choice((0.0, 0.0, _BLACKOUT_SECONDS)) * random.random())
+        self._judge.note("blackout", "crashes of all members just after an answer" if number in self._applied else "")
+        for node in cluster:
+            self._has_stopped(node)
+            node.kill(loses_power="power" in self._faults)
+        for node in cluster:
+            await self._start(node, _program(frozenset({_BESIDE_READS, _BEFORE_BLACKOUT})))
+        await asyncio.sleep(3 * _SKIP_SECONDS)  # An election, and the skip that must not happen.
+
+    async def _correct_and_compare(self, correct: Service) -> None:
+        """Restart all members with a program that fails at no call so far, and compare their states."""
+        cluster = self._cluster
         for node in cluster:
             self._has_stopped(node)
             self._judge_differences(node)

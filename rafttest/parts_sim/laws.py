@@ -14,7 +14,7 @@ from rafttest.service.judged import Trace
 
 FAILING_LAWS: Final[Mapping[str, str]] = {
     "P25": "no command that was acknowledged, or that a query has shown, is skipped",
-    "P26": "a command that was reported as skipped has no effect, not even in part",
+    "P26": "a command that was reported as skipped has no effect, not even in part or for one reader",
     "P27": "members stay equal when a command fails on one, some or all of them",
     "P28": "a command that fails on all members is skipped within a second; corrected programs always go on",
 }
@@ -87,6 +87,7 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "transactions refused for the level": "one came at level 1",
     "commits with an unknown outcome": "transact raised an error with may_still_happen",
     "commits fenced off": "a transaction whose lock was released raised LockLostError",
+    "crashes of all members just after an answer": "they returned with a program that fails at that command",
     "commands skipped": "one has failed on every member, and its caller got CommandError",
     "faults while a command waits for its verdict": "a node was killed or deployed then",
     "nodes stopped by a command that could not be skipped": "another member had run it, or may have",

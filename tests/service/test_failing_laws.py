@@ -6,6 +6,7 @@ import pytest
 
 from pyraft.host.replica.machine.state import ReplicaState
 from pyraft.host.replica.skipping.rules import Rules
+from pyraft.host.replica.skipping.skipper import Skipper
 from pyraft.host.snapshots.marks import Marks
 from pyraft.service.machine import Machine
 from rafttest.parts_sim.laws import Judge
@@ -14,6 +15,16 @@ from rafttest.parts_sim.run import PartsRun, simulate_failing
 
 def an_entry_from_before_the_start_is_marked(patch):
     patch.setattr(Rules, "may_mark", lambda *_: True)
+
+
+def an_entry_above_the_stored_commit_is_marked(patch):
+    begin = Skipper.__init__
+
+    def begin_at_commit(self, replica, *arguments):
+        begin(self, replica, *arguments)
+        self._rules._last_at_start = replica.storage.initial_state()[0].commit
+
+    patch.setattr(Skipper, "__init__", begin_at_commit)
 
 
 def a_majority_decides(patch):
@@ -40,6 +51,7 @@ def nobody_proposes_to_skip(patch):
 
 BUGS = [
     ("P25", an_entry_from_before_the_start_is_marked, lambda options: options.nodes == 1 and "crash" in options.faults),
+    ("P25", an_entry_above_the_stored_commit_is_marked, lambda options: "power" in options.faults),
     ("P26", the_half_of_a_call_stays, lambda _: True),
     ("P26", marks_are_forgotten, lambda options: "crash" in options.faults),
     ("P27", a_majority_decides, lambda options: options.nodes == 3),
