@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
@@ -127,6 +128,8 @@ class Tasks:
 
 
 def _checked(task: Callable[..., Awaitable[object]], *parameters: str) -> Callable[..., Awaitable[object]]:
+    if inspect.isasyncgenfunction(task):
+        raise TypeError(f"expected `async def task({', '.join(parameters)})` without `yield`, got {task!r}")
     try:
         signature_of(task).bind(*parameters)
     except TypeError as error:

@@ -16,9 +16,10 @@ from functools import partial
 from random import random
 from typing import Any, Concatenate, Final
 
-from pyraft.host import Client, NotServedError, TlsFiles
+from pyraft.host import Client, NotServedError, TlsFiles, VersionError
 from pyraft.service.callers import P, R, S
 from pyraft.service.credentials import SharedTls, client_tls_from_env
+from pyraft.service.method import Method
 from pyraft.service.parts import STATES, AsyncParts, BlockingParts
 from pyraft.service.parts.contention import Queues
 from pyraft.service.port import error_of
@@ -73,7 +74,7 @@ class AsyncClient(AsyncParts, NeedsAsyncWith):
         try:
             reply = await (self._read(request) if found.is_query else self._client(is_release).propose(request))
         except ValueError as refusal:
-            raise error_of(refusal, found) from None
+            raise _with_right_advice(error_of(refusal, found), found) from None
         result: R = found.result(reply)
         return result
 
@@ -143,6 +144,16 @@ class AsyncClient(AsyncParts, NeedsAsyncWith):
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
+
+
+def _with_right_advice(error: Exception, method: Method) -> Exception:
+    """A node of release 0.3 takes a method of a later pyraft for one of the application, and advises `since=`."""
+    if method.part and isinstance(error, VersionError) and "since=" in str(error):
+        return VersionError(
+            "the service runs an older release of pyraft, which does not know this call: start this release of pyraft "
+            "on all nodes, then run `pyraft upgrade`"
+        )
+    return error
 
 
 class _LoopThread:

@@ -72,6 +72,10 @@ class Schema:
         head = request[: 2 + request[1]] if len(request) > 1 else request
         method = self.by_head.get(head)
         if method is None:
+            part, dot, _ = head[2:].partition(b".")
+            if dot and part.decode(errors="replace") in self.classes:
+                name = head[2:].decode(errors="replace")
+                raise NewerVersionError(f"this release of pyraft has no method {name!a}: use a newer pyraft")
             what = (
                 f"no method {head[2:].decode(errors='replace')!a}" if head[:1] == bytes((FORMAT,)) else "no such format"
             )
@@ -118,7 +122,7 @@ def _check_own_snapshot(cls: Any) -> None:
         raise TypeError(f"{name}.from_snapshot must return a {name}, not {type(loaded).__name__}")
 
 
-def _annotated_in(cls: type) -> Collection[str]:
+def annotated_in(cls: type) -> Collection[str]:
     """Return the names that have an annotation in the body of a class."""
     if sys.version_info >= (3, 14):
         from annotationlib import Format, get_annotations
@@ -138,7 +142,7 @@ def _check_fields(cls: type[State]) -> None:
         check_type(field.type, f"the field {cls.__name__}.{field.name}")
     for name in dir(cls):
         if isinstance(getattr(cls, name, None), list | dict | set) and not name.startswith("__"):
-            if not any(name in _annotated_in(base) for base in cls.__mro__):
+            if not any(name in annotated_in(base) for base in cls.__mro__):
                 raise TypeError(f"{cls.__name__}.{name} would not be replicated: annotate it, as a field or a ClassVar")
     first = cls()
     try:

@@ -26,7 +26,8 @@ from pyraft.host import (
     NotServedError,
 )
 from pyraft.host.support import has_log, open_store
-from pyraft.service.callers import P, R, S
+from pyraft.service.callers import LeadingTask, P, R, RunningTask, S
+from pyraft.service.declarations import check_declarations
 from pyraft.service.errors import SettingsError
 from pyraft.service.foreseen import foreseen_losses
 from pyraft.service.machine import Machine
@@ -63,13 +64,32 @@ class Service(ServiceParts):
         if settings is not None and not isinstance(settings, Settings):
             raise TypeError(f"settings is a {type(settings).__name__}; expected Settings")
         self.schema = Schema(state, STATES)
-        for warning in foreseen_losses(self.schema.classes[""]):
+        cls = self.schema.classes[""]
+        for warning in (*check_declarations(cls), *foreseen_losses(cls)):
             logger.warning("%s", warning)
         self.settings = settings
         self._node: Node | None = None
         self._process = 0
         """The process that has started the node, or is starting it; 0 if none."""
         super().__init__()
+
+    # -- tasks
+
+    def while_running(self, task: RunningTask) -> RunningTask:
+        """Run `await task(node)` on each node, and cancel it when the node stops or fails. Use it as a decorator."""
+        if self._node is not None:
+            logger.warning("a task was added after the start of the service, and does not run until the next start")
+        return super().while_running(task)
+
+    def while_leading(self, task: LeadingTask) -> LeadingTask:
+        """Run `await task(node, term)` when a node begins to lead, and cancel it when that ends. Use it as a decorator.
+        A leader may learn late that it was replaced: `node.call_in_term(term, ...)` then has no effect.
+        """
+        if self._node is not None:
+            logger.warning(
+                "a task or job was added after the start of the service, and waits until this node is next elected"
+            )
+        return super().while_leading(task)
 
     # -- calls
 

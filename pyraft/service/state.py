@@ -44,6 +44,12 @@ def mark_of(function: object) -> Mark | None:
     return mark if isinstance(mark, Mark) else None
 
 
+def is_lazy(function: object) -> bool:
+    """Return True if a call of `function` does not run its body."""
+    checks = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
+    return any(check(function) for check in checks)
+
+
 @overload
 def command(method: F, /) -> F: ...
 @overload
@@ -105,10 +111,8 @@ def _decorate(method: Any, mark: Mark) -> Any:
     def decorate(function: F) -> F:
         if not inspect.isfunction(function):
             raise TypeError(f"expected a plain method under @{mark.kind}, got {function!r}")
-        plain = inspect.unwrap(function)
-        for is_lazy in (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction):
-            if is_lazy(function) or is_lazy(plain):
-                raise TypeError(f"{function.__qualname__} must run to its end at once: no `async def`, no `yield`")
+        if is_lazy(function) or is_lazy(inspect.unwrap(function)):
+            raise TypeError(f"{function.__qualname__} must run to its end at once: no `async def`, no `yield`")
         if (earlier := mark_of(function)) is not None:
             raise TypeError(f"{function.__qualname__} is a {earlier.kind} already")
         setattr(function, _MARK, mark)

@@ -21,6 +21,7 @@ from pyraft.service.parts.holders import Holder
 from pyraft.service.parts.locks import LEAST_TTL, MAY_BE_APPLIED, Locks
 from pyraft.service.parts.noting import Outcome
 from pyraft.service.parts.state import PartsState
+from pyraft.service.parts.table import checked_text
 from pyraft.service.parts.timing import milliseconds
 from pyraft.service.parts.waiting import wait_for
 from pyraft.util.signatures import signature_of
@@ -52,7 +53,7 @@ class _NotClaimedError(Exception):
 
 
 def name_job(job: Job, name: str) -> str:
-    """Return the name of a job, by default its function's. Raises TypeError for what is no job."""
+    """Return the name of a job, by default its function's. Raises TypeError for what is no job; ValueError."""
     if not inspect.iscoroutinefunction(job):
         raise TypeError(f"expected a job as `async def`, which can be cancelled; got {job!r}")
     try:
@@ -62,7 +63,7 @@ def name_job(job: Job, name: str) -> str:
     name = name or getattr(job, "__name__", "")
     if not (isinstance(name, str) and name):
         raise TypeError(f"expected name= as text for the job {job!r}")
-    return name
+    return checked_text("the name of a job", name)
 
 
 @asynccontextmanager

@@ -5,6 +5,7 @@ from __future__ import annotations
 import builtins
 from typing import Any, Generic, TypeVar, overload
 
+from pyraft.service.parts.prefixes import DECLARED
 from pyraft.service.parts.values import Codec
 
 V = TypeVar("V")
@@ -22,6 +23,8 @@ class Table(Readable[V]):
 
     `type`: a pydantic model, a dataclass, a `msgspec.Struct`, or what else msgspec knows, such as `set[str]`. A union
     needs an annotation for type checkers: `pets: Table[Cat | Dog] = Table("pets/", Cat | Dog)`. Raises TypeError.
+
+    A warning is logged if one table's prefix begins that of another, because the first then has the rows of both.
     """
 
     @overload
@@ -32,6 +35,7 @@ class Table(Readable[V]):
         self.prefix = checked_text("the prefix of a table", prefix)
         self.type: Any = type
         self._codec = Codec(type)
+        DECLARED.add(prefix)
 
     def __repr__(self) -> str:
         return f"Table({self.prefix!r}, {self.type.__name__ if isinstance(self.type, type) else self.type})"

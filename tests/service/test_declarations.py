@@ -1,0 +1,162 @@
+"""What a service accepts takes effect. What cannot is refused at once, or warned of if the program works in part."""
+
+import asyncio
+from collections import deque
+from functools import cache, wraps
+from typing import ClassVar
+
+import msgspec
+import pytest
+
+from pyraft.host import Request
+from pyraft.service import Service, Settings, State, Table, VersionError, command, migration, query
+from pyraft.service.machine import Machine
+from pyraft.service.parts import prefixes, table
+from pyraft.service.port import Port
+from rafttest.service import run, start_cluster
+
+
+def in_a_coroutine(function):
+    @wraps(function)
+    async def wrapper(self):
+        return function(self)
+
+    return wrapper
+
+
+def state(body, head="", options=""):
+    """Return a class with a method `f` of these lines. It has no source, as in an interactive session."""
+    lines = ["    " + line for line in (head or "@command;def f(self):").split(";")]
+    lines += ["        " + line for line in body.split(";")]
+    fields = ["    value = 0", "    LIMIT: ClassVar[int] = 9", "    total: int = 0", "    rows: list[int] = []"]
+    names = dict(globals(), ClassVar=ClassVar, cache=cache, deque=deque, msgspec=msgspec)
+    names.update(State=State, command=command, migration=migration, query=query)
+    exec("\n".join([f"class Counter(State, {options}):", *fields, *lines]), names)
+    return names["Counter"]
+
+
+@pytest.mark.parametrize(
+    ("made_of", "text"),
+    [
+        (["self.value += 1"], r"Counter\.f would fail at every call: it assigns self\.value.*`value: int = \.\.\.`"),
+        (["self.total, self.value = 1, 2"], r"self\.value, which is no field"),
+        (["self.value += sum(self.total for _ in range(2))"], r"self\.value"),
+        (["if self.total:;    raise ValueError;self.value = 1"], r"self\.value"),
+        (["if self.total:;    self.value = 1;else:;    self.value = 2"], r"self\.value"),
+        (["for _ in self.rows:;    pass;self.totl = 1"], r"self\.totl, which is no field"),
+        (["self.LIMIT = 1"], "without ClassVar"),
+        (["self.value = 1", "@migration(2);def f(self):"], r"self\.value"),
+        (["self.last = 1", "@query;def f(self):"], r"self\.last"),
+        (["self.total += 1", "", "frozen=True"], "the class is frozen"),
+        (["self.half = 1", "half = property(lambda self: 1);@command;def f(self):"], "a property without a setter"),
+        (["pass", "@command;def f():"], "needs `self`"),
+        (["pass", "@cache;@query;def f(self):"], "cannot be cached"),
+        (["pass", "@in_a_coroutine;@command;def f(self):"], "must run to its end at once"),
+    ],
+)
+def test_a_method_that_would_fail_at_every_call_is_refused(made_of, text):
+    cls = state(*made_of)
+    with pytest.raises(TypeError, match=text):
+        Service(cls)
+
+
+def call_f(service):
+    method = service.schema.find(service.schema.classes[""].f)
+    return method.result(Machine(service.schema).apply([Request(1, 1, method.encode((), {}))])[0])
+
+
+@pytest.mark.parametrize(
+    ("made_of", "text"),
+    [
+        (["if self.total:;    self.value += 1;return 7"], "Counter.f fails where it assigns self.value"),
+        (["if not self.total:;    return 7;self.value += 1"], "Counter.f fails where"),
+        (["for _ in self.rows:;    self.value += 1;return 7"], "Counter.f fails where"),
+        (["try:;    self.value = 1;except AttributeError:;    return 7"], "Counter.f fails where"),
+        (["return 7", "def bump(self): self.value += 1;@command;def f(self):"], "Counter.bump fails where"),
+        (["return 7", "queue = deque();@command;def f(self):"], "Counter.queue is not replicated"),
+        (["return 7", "more = msgspec.field(default=1);@command;def f(self):"], "Counter.more is not replicated"),
+        (["return 7", "@property;@query;def half(self): pass;@command;def f(self):"], "its @query has no effect"),
+    ],
+)
+def test_a_class_that_works_in_part_gets_a_warning(made_of, text, caplog):
+    assert call_f(Service(state(*made_of))) == 7
+    (warning,) = caplog.messages
+    assert text in warning
+
+
+@pytest.mark.parametrize(
+    "made_of",
+    [
+        ["self.total += min(self.value + 7, self.LIMIT);return self.total"],
+        ["other = KeyError();other.value = self.value;other.value += 7;return other.value"],
+        ["self = KeyError();self.value = 7;return self.value"],
+        ["self.value += 7;return self.value", "", "dict=True"],
+        ["self.half = 1;return 7", "half = property(None, lambda self, value: None);@command;def f(self):"],
+        ["return 7", "@staticmethod;def mark(row): row.seen = True;@command;def f(self):"],
+        ["return 7", "queue: ClassVar[deque] = deque();NAMES = ('a', 'b');@command;def f(self):"],
+        ["return 7", "@command;def f(*arguments):"],
+    ],
+)
+def test_constants_and_assignments_that_work_are_taken_without_a_word(made_of, caplog):
+    assert call_f(Service(state(*made_of))) == 7
+    assert not caplog.messages
+
+
+def test_a_task_or_job_that_could_never_run_is_refused():
+    async def task(node):
+        yield
+
+    async def job(turn):
+        pass
+
+    with pytest.raises(TypeError, match="without `yield`"):
+        Service().while_running(task)
+    with pytest.raises(ValueError, match="surrogates"):
+        Service().singleton(name="\udc80")(job)
+
+
+@pytest.mark.slow
+def test_a_task_or_job_that_comes_after_the_start_gets_a_warning(tmp_path, caplog):
+    async def work(_):
+        pass
+
+    async def test():
+        async with Service(settings=Settings(data_dir=tmp_path, listen="127.0.0.1:0")) as app:
+            app.while_running(work)
+            app.singleton(work)
+
+    asyncio.run(test())
+    assert sum("added after the start" in one for one in caplog.messages) == 2
+
+
+@pytest.mark.parametrize(
+    ("declared", "overlaps"),
+    [
+        (["orders", "orders_archive"], [("orders", "orders_archive")]),
+        (["shows/seats/", "shops/", "shows/", "shows/"], [("shows/", "shows/seats/")]),
+        (["a/", "", "b/"], [("", "a/"), ("", "b/")]),
+        (["orders/", "orders/", "orders_archive/", "order/"], []),
+    ],
+)
+def test_a_table_that_has_the_rows_of_another_gets_a_warning(declared, overlaps, caplog, monkeypatch):
+    monkeypatch.setattr(table, "DECLARED", prefixes.Prefixes())  # as in a new process
+    for prefix, kind in zip(declared, (int, str, bytes, float), strict=False):
+        Table(prefix, kind)
+    expected = [f"the table {outer!r} also has all rows of the table {inner!r}" for outer, inner in overlaps]
+    assert [one.partition(":")[0] for one in caplog.messages] == expected
+
+
+def test_a_table_call_to_release_0_3_advises_an_upgrade(monkeypatch):
+    def refuse_as_0_3(*_):
+        raise ValueError(
+            "version: node 1 does not know the call: this program has no method 'parts.read': start the program that "
+            "has it. Give a new method since=, and keep old ones"
+        )
+
+    async def test():
+        client = (await start_cluster(Service(), 1, replay=False)).client()
+        with pytest.raises(VersionError, match=r"older release of pyraft.*`pyraft upgrade`$"):
+            await client.table(Table("counts/", int)).get("a")
+
+    monkeypatch.setattr(Port, "query", refuse_as_0_3)
+    run(test())
