@@ -73,6 +73,7 @@ def call_f(service):
         (["for _ in self.rows:;    self.value += 1;return 7"], "Counter.f fails where"),
         (["try:;    self.value = 1;except AttributeError:;    return 7"], "Counter.f fails where"),
         (["return 7", "def bump(self): self.value += 1;@command;def f(self):"], "Counter.bump fails where"),
+        (["return 7", "@command;def g(self): self.value += 1;@command;def f(self):"], "Counter.g would fail at every"),
         (["return 7", "queue = deque();@command;def f(self):"], "Counter.queue is not replicated"),
         (["return 7", "more = msgspec.field(default=1);@command;def f(self):"], "Counter.more is not replicated"),
         (["return 7", "@property;@query;def half(self): pass;@command;def f(self):"], "its @query has no effect"),
