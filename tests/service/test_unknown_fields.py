@@ -234,7 +234,7 @@ class CamelStruct(msgspec.Struct, rename="camel"):
         (Short, {"seats_left": 9}, {"seats_left": 8}),
         (Short, {"left": 9}, {"left": 8}),
         (Migrating, {"free": 9}, {"free": 8}),
-        (Plain, {"seatsLeft": 9, "seats_left": 9}, {"seats_left": 8}),
+        (Plain, {"seatsLeft": 9, "seats_left": 9}, UnknownFieldsError),
         (Plain, {"seatsLeft": 5, "seats_left": 9}, UnknownFieldsError),
         (Plain, {"seatsLeft": 9}, {"seatsLeft": 8}),
         (CamelStruct, {"seats_left": 9}, {"seats_left": 8}),
@@ -253,6 +253,62 @@ def test_a_field_has_one_stored_name_which_new_records_get_too(kind, stored, exp
 
     result = outcome(sell, {"a": stored})
     assert type(result) is expected if isinstance(expected, type) else result == {"a": expected, "b": expected}
+
+
+class Tag(pydantic.BaseModel):
+    text: str
+
+
+class Tidy(pydantic.BaseModel):
+    count: int
+    tags: list[Tag]
+
+    @pydantic.field_validator("tags")
+    @classmethod
+    def lower_and_sort(cls, tags):
+        return sorted((Tag(text=tag.text.lower().replace("ä", "ae")) for tag in tags), key=lambda tag: tag.text)
+
+
+class Flat(pydantic.BaseModel):
+    count: int = pydantic.Field(validation_alias=pydantic.AliasPath("inner", "count"))
+
+
+class Packed(pydantic.BaseModel):
+    count: int
+    tag: pydantic.Json[Tag]
+
+
+class Card(pydantic.BaseModel):
+    count: int
+    digits: str = ""
+
+
+@pytest.mark.parametrize(
+    ("kind", "stored", "expected"),
+    [
+        (
+            Tidy,
+            {"count": 1, "tags": [{"text": "B", "rank": 2}, {"text": "A", "rank": 1}]},
+            {"count": 2, "tags": [{"text": "a", "rank": 1}, {"text": "b", "rank": 2}]},
+        ),
+        (Tidy, {"count": 1, "tags": [{"text": "bä", "rank": 2}, {"text": "ä", "rank": 1}]}, UnknownFieldsError),
+        (Flat, {"inner": {"count": 1}}, {"count": 2}),
+        (Flat, {"inner": {"count": 1, "rank": 1}}, UnknownFieldsError),
+        (Packed, {"count": 1, "tag": '{"text": "a", "rank": 1}'}, UnknownFieldsError),
+        (Packed, {"count": 1, "tag": '{"text": "a"}'}, {"count": 2, "tag": '{"text":"a"}'}),
+        (Card, {"count": 1, "iban": "DE"}, {"count": 2, "iban": "DE"}),
+        (Card, {"count": 1, "digits": "1", "Digits": "1"}, {"count": 2, "digits": "1", "Digits": "1"}),
+    ],
+    ids=["sorted", "sorted beyond telling", "path", "path with more", "text with more", "text", "new member", "twin"],
+)
+def test_a_class_that_reshapes_its_record_loses_no_field(kind, stored, expected):
+    async def count(tx):
+        value = await tx.get(Table("t/", kind), "a")
+        value.count += 1
+        tx.set(Table("t/", kind), "a", value)
+
+    result = outcome(count, {"a": stored})
+    assert type(result) is expected if expected is UnknownFieldsError else result == {"a": expected}
 
 
 @dataclass

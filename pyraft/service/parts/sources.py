@@ -24,6 +24,7 @@ from pyraft.service.parts.value_trees import Part
 _ALIKE: Final = 0.5
 """A record may be a changed copy of another if this share of their fields is equal."""
 
+_DROP: Final = "call `tx.delete` for the key before `tx.set` to drop them"
 _WAY_OUT: Final = (
     "To keep them, write the object that you have read, with your changes, or write it first and its copy after it. "
     "To drop them, call `tx.delete` for the key before `tx.set`"
@@ -116,6 +117,7 @@ class Sources:
         """Without `is_certain`, the records within `part` must find their own sources."""
         if source is not None:
             _check_no_doubt(write, source)
+            _check_twins_unchanged(write, part, source)
             write.sources[part] = source
             self._continued.add(source)
         for name, inner in (part.fields or {}).items():
@@ -231,8 +233,16 @@ def _differ(records: list[Stored]) -> bool:
 def _check_no_doubt(write: Written, source: Stored) -> None:
     if source.doubt is not None:
         names, problem = source.doubt
-        way_out = "Write it with the newer program, or call `tx.delete` for the key before `tx.set` to drop them"
+        way_out = f"Write it with the newer program, or {_DROP}"
         raise UnknownFieldsError(write.key, tuple(map(str, names)), f"{problem}. {way_out}")
+
+
+def _check_twins_unchanged(write: Written, part: Part, source: Stored) -> None:
+    """Raise if a field changes that may also be stored under another name, where the old value would stay."""
+    for name, twin in source.twins.items():
+        if part.signature_of(name) != source.part.signature_of(name):
+            problem = f"it may be {name!r} in another spelling. Give the field this alias, or {_DROP}"
+            raise UnknownFieldsError(write.key, (str(twin),), problem)
 
 
 def _error(write: Written, records: Iterable[Stored], problem: str) -> UnknownFieldsError:

@@ -6,6 +6,7 @@ nothing more is done.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Hashable
 from typing import Any
 
@@ -22,7 +23,7 @@ ITEM = ...
 class Stored:
     """A part of the stored value at `key`, as this program has read it."""
 
-    __slots__ = ("doubt", "fields", "items", "key", "names", "part", "place", "unknown")
+    __slots__ = ("doubt", "fields", "items", "key", "missing", "names", "part", "place", "twins", "unknown")
 
     def __init__(self, part: Part, key: str, place: Place) -> None:
         self.part = part
@@ -34,6 +35,10 @@ class Stored:
         """The fields that the class lacks, by name; those of an array by position."""
         self.names: dict[Hashable, Any] = {}
         """The stored name of each field that the class would write under another."""
+        self.missing: list[Hashable] = []
+        """The fields that are not stored, so that the class has taken their defaults."""
+        self.twins: dict[Hashable, Any] = {}
+        """By field, an unknown name that only differs in spelling. It may be the same field, or another."""
         self.doubt: tuple[list[Any], str] | None = None
         """Names that no write of this part can keep, and why."""
 
@@ -71,7 +76,11 @@ class StoredValue:
             names = _match_names(stored, plain) if type(plain) is dict else _match_positions(stored, plain)
             if self.is_misfit and stored.unknown and len(names) < len(part.fields):
                 stored.doubt = (list(stored.unknown), "the record lacks a field, and may have it under that name")
+            if type(plain) is dict and not self.is_misfit:
+                stored.missing = [field for field in part.fields if field not in names]
             for field, inner in part.fields.items():
+                if field in names and not self.is_misfit and (lost := _names_in_json(plain[names[field]], inner.plain)):
+                    stored.doubt = (lost, f"they are within the JSON text of {field!r}")
                 if inner.fields is not None or inner.items is not None:
                     stored.fields[field] = Stored(inner, stored.key, (*stored.place, field))
                     self._compare(stored.fields[field], plain[names[field]] if field in names else None)
@@ -87,16 +96,36 @@ class StoredValue:
             positions.append(found)
             if found is not None:
                 del left[found]
-        is_set = issubclass(stored.part.kind, set | frozenset)
-        is_ordered = not (is_set or self.is_misfit)
-        for index, (item, position) in enumerate(zip(items, positions, strict=True)):
+        # A list that has lost items was filtered on purpose. A set may have merged items that differ in unknown fields.
+        is_filtered = len(items) != len(plain) and not (self.is_misfit or issubclass(stored.part.kind, set | frozenset))
+        is_only_one_changed = len(left) == positions.count(None) == 1
+        for item, same in zip(items, positions, strict=True):
             stored.items.append(Stored(item, stored.key, (*stored.place, ITEM)))
-            if position is not None:
-                self._compare(stored.items[-1], plain[position])
-            elif is_ordered and len(items) == len(plain) and index in left:
-                self._compare(stored.items[-1], left.pop(index))
-        if not is_ordered and (names := _names_beyond(items, list(left.values()))):
+            if same is not None:
+                self._compare(stored.items[-1], plain[same])
+            elif not self.is_misfit:
+                closest = next(iter(left)) if is_only_one_changed else _closest(left, item.plain)
+                self._compare(stored.items[-1], None if closest is None else left.pop(closest))
+        has_unmatched = len(plain) - len(left) < len(items)
+        if (has_unmatched or not is_filtered) and (names := _names_beyond(items, list(left.values()))):
             stored.doubt = (names, "it cannot tell which items of a stored collection they belong to")
+
+
+def _closest(candidates: dict[int, Any], known: Any) -> int | None:
+    """Return the position of the one stored item that has most in common with an item that a validator has changed."""
+
+    def common(stored: Any) -> int:
+        if not type(stored) is type(known) is dict:
+            return 0
+        return sum(_agree(_folded(stored[name]), _folded(known[name])) for name in stored.keys() & known.keys())
+
+    scores = {position: common(stored) for position, stored in candidates.items()}
+    best = [position for position, score in scores.items() if score and score == max(scores.values())]
+    return best[0] if len(best) == 1 else None
+
+
+def _folded(plain: Any) -> Any:
+    return plain.strip().casefold() if type(plain) is str else plain
 
 
 def differences(key: str, value: object, known: bytes, data: bytes) -> StoredValue | None:
@@ -114,7 +143,20 @@ def _has_more(stored: Any, known: Any) -> bool:
         )
     if type(stored) is list:
         return type(known) is not list or len(stored) > len(known) or any(map(_has_more, stored, known))
-    return False
+    return bool(type(stored) is str and stored != known and _names_in_json(stored, known))
+
+
+def _names_in_json(stored: Any, known: Any) -> list[Any]:
+    """Return the unknown names in a record that is stored as JSON text, as with pydantic's `Json[Model]`."""
+    if not (type(stored) is type(known) is str and stored.lstrip().startswith(("{", "["))):
+        return []
+    try:
+        before, after = json.loads(stored), json.loads(known)
+    except ValueError:
+        return []
+    if not _has_more(before, after):
+        return []
+    return [name for name in before if type(before) is dict and name not in after] or ["..."]
 
 
 def _has_same_tag(part: Part, plain: Any) -> bool:
@@ -147,11 +189,11 @@ def _match_names(stored: Stored, plain: dict[Any, Any]) -> dict[Hashable, Any]:
         names = declared.get(field, ())
         present = [name for name in dict.fromkeys((*names, own_name)) if name is not None and name in plain]
         others = [spellings.pop(key) for key in dict.fromkeys(map(spelling, (field, *names))) if key in spellings]
-        for other in others:
-            value = stored.unknown.pop(other)
-            if present and not _agree(value, plain[present[0]]):
-                stored.doubt = ([other], f"it is another spelling of {present[0]!r}, and has another value")
-            present.append(other)
+        if others and present:
+            stored.twins[field] = others[0]
+        elif others:
+            present = others[:1]
+            del stored.unknown[others[0]]
         if not present and own_name is not None and has_model_validator(part.kind):
             present = _renamed_by_validator(stored, part.plain[own_name])
         if present:

@@ -14,7 +14,7 @@ from pyraft.service.parts.values import Codec, difference
 
 
 class _Change(NamedTuple):
-    """In the records of a class: keep the unknown field `name`, or else write `field` under that name."""
+    """In the records of a class: keep the unknown field `name`, or write `field` under it (None: leave it out)."""
 
     kind: type
     name: Any
@@ -53,9 +53,15 @@ def keep_unknown(codec: Codec, write: Written, data: bytes) -> bytes:
         if changed is not None:
             accepted.append(change)
             data = changed
-        elif change.field is None and type(change.name) is int:
+        elif change.field is None and _holds_more_than_a_field(write, change):
             raise _refused(write.key, change)
     return data
+
+
+def _holds_more_than_a_field(write: Written, change: _Change) -> bool:
+    """Return False if the class has read all that the unknown name holds, so that it can go."""
+    values = [one.unknown.get(change.name) for one in write.sources.values() if one.part.kind is change.kind]
+    return type(change.name) is int or any(type(value) is dict and len(value) > 1 for value in values)
 
 
 def _changes(codec: Codec, write: Written, part: Part) -> Iterator[_Change]:
@@ -70,6 +76,11 @@ def _stored_names(codec: Codec, write: Written, part: Part) -> dict[Hashable, An
     """Return the fields that are stored under another name than `part` has. A new record follows its table."""
     if (source := write.sources.get(part)) is not None:
         names = {**source.part.names, **source.names}
+        if source.unknown:
+            # The record may be of a class that this program lacks, and which its defaults would make look like ours.
+            for field in source.missing:
+                if part.signature_of(field) == source.part.signature_of(field):
+                    names[field] = None
     else:
         names = {field: codec.stored_names.get((part.kind, field), name) for field, name in part.names.items()}
     return {field: names[field] for field, name in part.names.items() if names.get(field, name) != name}
@@ -94,7 +105,11 @@ def _plain(codec: Codec, write: Written, part: Part, chosen: Container[_Change])
         for field, name in _stored_names(codec, write, part).items()
         if _Change(part.kind, name, field) in chosen
     }
-    plain = {renamed.get(name, name): inner for name, inner in plain.items()}
+    plain = {
+        renamed.get(name, name): inner
+        for name, inner in plain.items()
+        if renamed.get(name, name) is not None or name is None
+    }
     return plain | {name: inner for name, inner in kept.items() if name not in plain}
 
 

@@ -62,6 +62,11 @@ class Part:
         for child in self.children():
             yield from child.records()
 
+    def signature_of(self, field: Hashable) -> Hashable:
+        """Return the signature of a field; None if the encoder has left it out."""
+        inner = (self.fields or {}).get(field)
+        return None if inner is None else inner.signature
+
     def likeness(self, other: Part) -> float:
         """Return the share of the fields of two records that are equal."""
         mine, others = self.fields or {}, other.fields or {}
