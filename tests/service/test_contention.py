@@ -1,6 +1,8 @@
 """Contention ends with its cause: reports beside writers, in virtual time."""
 
 import asyncio
+import gc
+from collections import Counter
 from contextlib import asynccontextmanager, suppress
 from itertools import count
 
@@ -187,5 +189,53 @@ def test_a_writer_gets_through_a_queue_that_never_empties():
             with suppress(asyncio.CancelledError):
                 await task
         assert await nodes[1].table(accounts).get("a") == 1
+
+    on_node(test)
+
+
+@pytest.mark.parametrize("key", ["", "eu/", "eu/a"])
+def test_a_transaction_with_conflicts_at_a_key_and_at_its_prefix_does_not_wait_for_itself(key):
+    async def test(nodes):
+        changes = [key + "b", key]
+
+        async def write(tx):
+            await add(tx, accounts, key)
+            await tx.items(accounts, key)
+            if changes:
+                await nodes[1].kv.set(accounts.prefix + changes.pop(), 10)
+
+        await nodes.client().transact(write)
+        assert await nodes[1].table(accounts).get(key) == 11
+
+    on_node(test)
+
+
+async def put(tx, table, key):
+    tx.set(table, key, 1)
+
+
+@pytest.mark.parametrize("write", [add, put])
+@pytest.mark.parametrize("end", ["", "/"])
+def test_waiting_at_ever_new_names_leaves_nothing_behind(end, write, monkeypatch):
+    monkeypatch.setattr("rafttest.host_sim.system.loop._MANY_TASKS", 0)  # or the simulated loop keeps ended tasks
+
+    async def count_after_waits(nodes, client, names):
+        for name in names:
+            async with nodes[1].lock(f"tx:accounts/{name}{end}"):
+                writing = asyncio.create_task(client.transact(write, accounts, name + end))
+                await asyncio.sleep(0.1)
+                assert not writing.done()
+            await writing
+        await asyncio.sleep(1)
+        await asyncio.create_task(asyncio.sleep(0))  # a new task makes the loop drop them
+        gc.collect()
+        kinds = Counter(map(type, gc.get_objects()))
+        return Counter({kind: kinds[kind] for kind in kinds if str(kind.__module__).startswith("pyraft.service.")})
+
+    async def test(nodes):
+        client = nodes.client()
+        before = await count_after_waits(nodes, client, "ab")
+        grown = await count_after_waits(nodes, client, "cdef") - before
+        assert not grown
 
     on_node(test)

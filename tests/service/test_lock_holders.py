@@ -90,7 +90,20 @@ async def in_generator(block, work):
         await asyncio.sleep(0)
 
 
-inside = pytest.mark.parametrize("enter", [in_plain_block, in_context_manager, in_dependency, in_generator])
+async def in_generator_with_default(block, work):
+    async def rows():
+        async with block:
+            yield True
+            await work()
+
+    stream = rows()
+    while await anext(stream, False):
+        await asyncio.sleep(0)
+
+
+inside = pytest.mark.parametrize(
+    "enter", [in_plain_block, in_context_manager, in_dependency, in_generator, in_generator_with_default]
+)
 
 
 @either

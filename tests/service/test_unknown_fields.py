@@ -1,5 +1,6 @@
 """Which record gets the fields that a program does not know, case by case. Each case is one transaction."""
 
+import asyncio
 import gc
 from copy import deepcopy
 from dataclasses import dataclass, field, replace
@@ -340,6 +341,33 @@ def test_unknown_fields_stay_with_their_record_or_nothing_is_written(name):
     function, stored, expected = CASES[name]
     result = outcome(function, stored)
     assert type(result) is expected if expected is UnknownFieldsError else result == expected
+
+
+@pytest.mark.parametrize("name", [name for name in CASES if not name.startswith("calls_")])
+def test_writes_of_another_class_change_no_outcome(name):
+    function, stored, expected = CASES[name]
+
+    @dataclass
+    class Entry:
+        text: str
+
+    async def with_a_journal(tx):
+        tx.set(Table("journal/", Entry), "first", Entry("begun"))
+        await function(tx)
+        tx.set(Table("journal/", Entry), "last", Entry("done"))
+
+    result = outcome(with_a_journal, stored)
+    assert type(result) is expected if expected is UnknownFieldsError else result == expected
+
+
+def test_a_record_that_keeps_unknown_fields_expires_like_any_other():
+    async def calls_write_with_ttl(node):
+        table = node.table(ORDERS)
+        await table.set("a", await table.get("a"), ttl=1)
+        assert await node.kv.get("t/a") == ANN
+        await asyncio.sleep(2)
+
+    assert outcome(calls_write_with_ttl) == {"b": BOB}
 
 
 @pytest.mark.parametrize("kind", [Account, msgspec.defstruct("Account", [("balance", int)])])
