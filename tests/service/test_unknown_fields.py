@@ -130,6 +130,14 @@ async def transfer_that_looks_like_a_swap(tx):
     tx.set(accounts, "b", Account(both["b"].balance - 1))
 
 
+@gives(UnknownFieldsError, {"a": {"balance": 1, "tax": 1}, "b": {"balance": 2, "tax": 2}})
+async def swap_copies_that_leave_no_trace(tx):
+    accounts = Table("t/", Account)
+    both = await tx.items(accounts)
+    tx.set(accounts, "a", replace(both["b"]))
+    tx.set(accounts, "b", replace(both["a"]))
+
+
 @gives({"a": order("Cy", 5, address="A"), "b": BOB})
 async def fresh_object(tx):
     tx.set(ORDERS, "a", Order("Cy", "open", 5))

@@ -158,9 +158,9 @@ class Sources:
                 raise _error(write, [replaced], "its record has moved, and the new one may or may not continue it")
             return False
         likeness = part.likeness(replaced.part)
-        # Copies that went through JSON share no object. Two that are each equal to the other's record may be a swap.
+        # Copies of small numbers, or through JSON, share no object. If two records change places, that may be a swap.
         is_exchanged = not is_copy and replaced.part.signature in self._written_signatures
-        for other in [*shared, *(self._equal(part) if is_exchanged else ())]:
+        for other in [*shared, *(self._equal(part, also_without_trace=True) if is_exchanged else ())]:
             other_likeness = part.likeness(other.part)
             is_closer = other_likeness > likeness or (other_likeness == likeness and other in shared and not is_copy)
             if is_closer and other is not replaced:
@@ -207,14 +207,17 @@ class Sources:
                     found[stored] = None
         return list(found)
 
-    def _equal(self, part: Part) -> list[Stored]:
-        """Return the equal records at keys that change. Records of numbers alone are often equal by chance."""
-        return [
-            one
-            for one in self._by_signature.get(part.signature, ())
-            if one.key in self._changed_keys
-            and any(not isinstance(value, int | float) for value in self._own_objects[one])
-        ]
+    def _equal(self, part: Part, *, also_without_trace: bool = False) -> list[Stored]:
+        """Return the equal records at keys that change. Records of numbers alone are often equal by chance, and are
+        left out: a copy would share their large numbers. `also_without_trace`: keep those that have none.
+        """
+        found = []
+        for one in self._by_signature.get(part.signature, ()):
+            objects = self._own_objects[one]
+            has_more_than_numbers = any(not isinstance(value, int | float) for value in objects)
+            if one.key in self._changed_keys and (has_more_than_numbers or (also_without_trace and not objects)):
+                found.append(one)
+        return found
 
     def _is_gone(self, stored: Stored) -> bool:
         return stored.key in self._changed_keys and stored not in self._continued

@@ -115,7 +115,7 @@ def _plain(codec: Codec, write: Written, part: Part, chosen: Container[_Change])
 
 def _refused(key: str, change: _Change) -> UnknownFieldsError:
     problem = (
-        f"{change.kind.__name__} could not read the record with it. Let the class ignore unknown fields, or call "
-        "`tx.delete` for the key before `tx.set` to drop them"
+        f"{change.kind.__name__} could not read the record if that were kept. Give the class a field for it, or "
+        "call `tx.delete` for the key before `tx.set` to drop them"
     )
     return UnknownFieldsError(key, (str(change.name),), problem)
