@@ -137,6 +137,31 @@ def test_reports_that_write_into_each_others_tables_do_not_wait_for_each_other()
     on_node(test)
 
 
+@pytest.mark.parametrize("read", [lambda tx, table: tx.get(table, "a"), lambda tx, table: tx.items(table)])
+def test_transactions_that_meet_their_conflicts_in_opposite_orders_do_not_wait_for_each_other(read):
+    async def test(nodes):
+        together = asyncio.Barrier(2)
+
+        async def write(tx, conflicts):
+            if conflicts:
+                table = conflicts.pop()
+                await read(tx, table)
+                await nodes[1].kv.set(table.prefix + "a", 0)
+                await asyncio.sleep(0.2)
+                await together.wait()
+            for table in (accounts, orders):
+                await add(tx, table, "a")
+
+        began = now()
+        await asyncio.gather(
+            nodes.client().transact(write, [accounts, orders]), nodes.client().transact(write, [orders, accounts])
+        )
+        assert now() - began < 1
+        assert [await nodes[1].table(table).get("a") for table in (accounts, orders)] == [2, 2]
+
+    on_node(test)
+
+
 def test_a_lock_that_does_not_help_is_given_up():
     async def visit(kv):
         for number in count():

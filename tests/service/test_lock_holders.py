@@ -3,7 +3,7 @@
 # ruff: noqa: PT012
 import asyncio
 import pickle
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 
 import pytest
 
@@ -80,6 +80,14 @@ async def in_dependency(block, work):
         await work()
 
 
+async def in_outer_stack(block, work):
+    async with AsyncExitStack() as outer:
+        async with AsyncExitStack() as inner:
+            await inner.enter_async_context(nullcontext())
+            await outer.enter_async_context(block)
+        await work()
+
+
 async def in_generator(block, work):
     async def rows():
         async with block:
@@ -102,7 +110,8 @@ async def in_generator_with_default(block, work):
 
 
 inside = pytest.mark.parametrize(
-    "enter", [in_plain_block, in_context_manager, in_dependency, in_generator, in_generator_with_default]
+    "enter",
+    [in_plain_block, in_context_manager, in_dependency, in_outer_stack, in_generator, in_generator_with_default],
 )
 
 

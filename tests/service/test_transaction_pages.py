@@ -1,6 +1,6 @@
 """Pages within a transaction: its own writes, and the limit of keys in ranges."""
 
-from itertools import product
+from itertools import permutations, product
 
 import pytest
 
@@ -46,6 +46,29 @@ def test_a_page_is_that_of_the_table_with_the_own_writes():
                 await app.transact(check, changes)
 
     with_keys("bcd", test)
+
+
+@pytest.mark.slow
+def test_pages_in_any_order_conflict_only_with_what_they_have_read():
+    """The page after "b" ends at "d", and the one after "f" at "h": a page also reads the key that follows it."""
+
+    async def test(app):
+        for starts, key in product(permutations("bfg"), "acegk"):
+            runs = []
+
+            async def once(tx, starts=starts, key=key, runs=runs):
+                runs.append(tx)
+                assert len(runs) <= 2, (starts, key)
+                for after in starts:
+                    await tx.items(numbers, after=after, limit=1)
+                if len(runs) == 1:
+                    await app.kv.set("n/" + key, 1)
+                tx.set(numbers, "z", 1)
+
+            await app.transact(once)
+            assert len(runs) == (2 if key in "cg" else 1), (starts, key)
+
+    with_keys("abcdefghijk", test)
 
 
 @pytest.mark.slow

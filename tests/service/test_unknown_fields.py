@@ -2,8 +2,11 @@
 
 import asyncio
 import gc
+import json
+import weakref
 from copy import deepcopy
 from dataclasses import dataclass, field, replace
+from typing import Annotated, NamedTuple, NewType, TypedDict
 
 import msgspec
 import pytest
@@ -344,6 +347,39 @@ def test_a_required_field_is_read_in_another_spelling_but_the_keys_of_a_dict_sta
     assert outcome(sell, stored(9)) == stored(8)
 
 
+WRAPPERS = {
+    "list": (lambda kind: list[kind], lambda plain: [plain]),
+    "tuple": (lambda kind: tuple[int, kind], lambda plain: [1, plain]),
+    "dict": (lambda kind: dict[str, kind], lambda plain: {"one": plain}),
+    "optional": (lambda kind: kind | None, lambda plain: plain),
+    "annotated": (lambda kind: Annotated[kind, "note"], lambda plain: plain),
+    "new type": (lambda kind: NewType("Outer", kind), lambda plain: plain),
+    "named tuple": (lambda kind: NamedTuple("Outer", [("one", kind)]), lambda plain: [plain]),
+    "typed dict": (lambda kind: TypedDict("Outer", {"one": kind}), lambda plain: {"one": plain}),
+    "array": (lambda kind: msgspec.defstruct("Outer", [("one", kind)], array_like=True), lambda plain: [plain]),
+    "root": (lambda kind: pydantic.RootModel[kind], lambda plain: plain),
+}
+
+
+async def write_back(tx, kind):
+    tx.set(Table("t/", kind), "a", await tx.get(Table("t/", kind), "a"))
+
+
+@pytest.mark.parametrize("wrapper", WRAPPERS)
+def test_a_record_keeps_its_spelling_and_its_unknown_fields_within_any_type(wrapper):
+    kind_around, plain_around = WRAPPERS[wrapper]
+    stored = {"a": plain_around({"seatsLeft": 9, "prices": {}, "hall": 1})}
+    assert outcome(lambda tx: write_back(tx, kind_around(Show)), stored) == stored
+
+
+@pytest.mark.parametrize("wrapper", ["list", "tuple", "dict", "optional"])
+def test_unknown_fields_are_noticed_anywhere_in_json_text(wrapper):
+    kind_around, plain_around = WRAPPERS[wrapper]
+    kind = pydantic.create_model("Outer", text=(pydantic.Json[kind_around(Tag)], ...))
+    stored = {"a": {"text": " " + json.dumps(plain_around({"text": "a", "rank": 1}))}}
+    assert type(outcome(lambda tx: write_back(tx, kind), stored)) is UnknownFieldsError
+
+
 @pytest.mark.parametrize("name", CASES)
 def test_unknown_fields_stay_with_their_record_or_nothing_is_written(name):
     function, stored, expected = CASES[name]
@@ -391,3 +427,18 @@ def test_objects_that_nobody_has_are_forgotten(kind):
     assert outcome(calls_read, {"a": plain}) == {"a": plain, "b": plain}
     gc.collect()
     assert any(ORIGINS.is_empty() for _ in range(20))
+
+
+@pytest.mark.slow
+def test_records_that_were_held_at_once_leave_no_references_behind():
+    def count_references():
+        gc.collect()
+        return sum(type(one) is weakref.ref and one() is None for one in gc.get_objects())
+
+    async def calls_list(node):
+        before = count_references()
+        assert len(await node.table(Table("t/", Account)).items()) == 100
+        await asyncio.sleep(1)
+        assert count_references() - before < 10
+
+    outcome(calls_list, {str(number): {"balance": 1, "tax": 1} for number in range(100)})
