@@ -11,7 +11,7 @@ from contextlib import ExitStack, contextmanager, suppress
 
 import pytest
 
-from pyraft.service import ConflictError, LockLostError, LockTimeoutError, Service, Settings, connect
+from pyraft.service import ConflictError, LockLostError, LockTimeoutError, NotServedError, Service, Settings, connect
 
 
 class NodeThread:
@@ -64,6 +64,24 @@ def test_a_watch_that_is_polled_without_waiting_gets_its_changes(client):
                 break
         else:
             pytest.fail("the change has not come")
+
+
+@pytest.mark.slow
+def test_a_thread_that_is_interrupted_before_its_request_begins_asks_for_no_lock(client, monkeypatch):
+    late = []
+
+    def interrupt(_, work):
+        late.append(work)
+        raise KeyboardInterrupt
+
+    with monkeypatch.context() as patch:
+        patch.setattr(type(client), "run", interrupt)
+        with pytest.raises(KeyboardInterrupt), client.lock("interrupted"):
+            pass
+    with suppress(NotServedError):
+        client.run(late[0])  # the client's thread comes to it only now
+    with client.lock("interrupted", timeout=5):
+        pass
 
 
 @pytest.mark.slow

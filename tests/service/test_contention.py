@@ -3,12 +3,13 @@
 import asyncio
 import gc
 from collections import Counter
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from itertools import count
 
 import pytest
 
 from pyraft.service import ContentionError, Service, Table
+from pyraft.service.parts.attempt import HotName
 from pyraft.service.parts.state import PartsState
 from rafttest.service import run, start_cluster
 
@@ -237,6 +238,19 @@ def test_a_transaction_with_conflicts_at_a_key_and_at_its_prefix_does_not_wait_f
 
 async def put(tx, table, key):
     tx.set(table, key, 1)
+
+
+@pytest.mark.parametrize("order", [(0, 1), (1, 0)])
+def test_writers_who_pass_one_name_after_each_other_may_end_in_any_order(order):
+    async def test(nodes):
+        locks, name = nodes.client()._queues.locks, HotName(True, "accounts/a", "accounts/")
+        writers = [AsyncExitStack(), AsyncExitStack()]
+        for writer in writers:
+            await writer.enter_async_context(locks.pass_as_writer(name))
+        for number in order:
+            await writers[number].aclose()
+
+    on_node(test)
 
 
 @pytest.mark.parametrize("write", [add, put])

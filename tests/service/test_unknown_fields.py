@@ -404,6 +404,33 @@ def test_writes_of_another_class_change_no_outcome(name):
     assert type(result) is expected if expected is UnknownFieldsError else result == expected
 
 
+@pytest.mark.parametrize("name", [name for name in CASES if not name.startswith("calls_")])
+def test_the_last_write_of_a_key_counts_also_if_it_is_no_record(name):
+    function, stored, _ = CASES[name]
+
+    async def with_numbers_at_the_end(tx):
+        await function(tx)
+        for key in "abcd":
+            tx.set(Table("t/", int), key, 7)
+
+    result = outcome(with_numbers_at_the_end, stored)
+    assert [result[key] for key in "abcd"] == [7] * 4
+
+
+@pytest.mark.parametrize("in_one_transaction", [True, False])
+def test_fields_that_cannot_be_kept_refuse_a_copy_to_another_key(in_one_transaction):
+    table = Table("t/", pydantic.create_model("Outer", text=(pydantic.Json[Tag], ...)))
+
+    async def copy(tx):
+        tx.set(table, "b", await tx.get(table, "a"))
+
+    async def calls_copy(node):
+        await node.table(table).set("b", await node.table(table).get("a"))
+
+    stored = {"a": {"text": json.dumps({"text": "a", "rank": 1})}}
+    assert type(outcome(copy if in_one_transaction else calls_copy, stored)) is UnknownFieldsError
+
+
 def test_a_record_that_keeps_unknown_fields_expires_like_any_other():
     async def calls_write_with_ttl(node):
         table = node.table(ORDERS)

@@ -51,6 +51,19 @@ class Process:
         return self.node.asked[-1]
 
 
+@pytest.mark.parametrize("stage", ["unasked", "asked", "deferred"])
+def test_the_end_of_the_group_fails_a_reader_at_any_stage(stage: str) -> None:
+    async def scenario() -> None:
+        process = Process()
+        reader = process.reads.defer() if stage == "deferred" else process.reads.add()
+        if stage == "asked":
+            process.ask()
+        process.reads.fail_all("closed")
+        assert isinstance(reader.exception(), NotServedError)
+
+    run(scenario())
+
+
 def test_a_reader_gives_up_after_its_time() -> None:
     async def scenario() -> None:
         process = Process()
