@@ -123,8 +123,8 @@ async def swap_copies(tx):
 
 
 @gives(
-    {"a": {"balance": 1001, "tax": 1}, "b": {"balance": 1000, "tax": 2}},
-    {"a": {"balance": 1000, "tax": 1}, "b": {"balance": 1001, "tax": 2}},
+    {"a": {"balance": 50_001, "tax": 1}, "b": {"balance": 50_000, "tax": 2}},
+    {"a": {"balance": 50_000, "tax": 1}, "b": {"balance": 50_001, "tax": 2}},
 )
 async def transfer_that_looks_like_a_swap(tx):
     accounts = Table("t/", Account)

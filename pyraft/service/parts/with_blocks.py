@@ -67,4 +67,5 @@ def _describe(instructions: list[dis.Instruction], body: set[int]) -> WithBlock:
 def is_loop_header(code: CodeType, offset: int) -> bool:
     """Return True if a `for` or `async for` statement fetches its next item at `offset`."""
     names = [one.opname for one in dis.get_instructions(code) if one.offset <= offset]
-    return names[-1:] == ["FOR_ITER"] or "GET_ANEXT" in names[-3:]
+    # One constant is loaded between GET_ANEXT and the SEND that runs the generator; from Python 3.15 on, two are.
+    return names[-1:] == ["FOR_ITER"] or "GET_ANEXT" in names[-4:]
