@@ -105,7 +105,7 @@ class Applier:
         """
         life = self._replica.life
         if life.refusal:
-            raise NotServedError(life.refusal, may_still_happen=False) from life.cause
+            raise with_cause(NotServedError(life.refusal, may_still_happen=False), life.cause) from life.cause
         return self._requests.reads.defer()
 
     def on_ticks(self, ticks: int) -> None:
