@@ -72,7 +72,7 @@ class EncodeError(RaftError, ValueError):
     """A value that the wire format cannot carry: a number below 0 or above 2^63 - 1. Who acts: the programmer."""
 
 
-def with_cause(error: BaseException, cause: BaseException) -> BaseException:
+def with_cause(error: BaseException, cause: BaseException | None) -> BaseException:
     """Return `error` with its `__cause__`, for compiled modules: mypyc leaves out the `from` of a `raise`."""
     error.__cause__ = cause
     return error
