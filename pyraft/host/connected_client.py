@@ -12,7 +12,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from pyraft.host.base.client_number import ClientNumber
 from pyraft.host.errors import (
@@ -296,7 +296,8 @@ class ConnectedClient:
 
     def answer_reads(self, clock: Callable[[], float], end: float) -> None:
         """Ask `query` for the answers of one frame, until the time `end` at most, and send them."""
-        if self.group.driver.requests.reads.is_state_torn:
+        group: Any = self.group  # Compiled code would demand the very classes, and refuse a stand-in for the group.
+        if group.driver.requests.reads.is_state_torn:
             self._defer_reads()
             return
         size = 0
