@@ -16,7 +16,8 @@ from pyraft.host.net.limits import Limits
 from pyraft.host.net.nodes import MAX_NAME_BYTES
 from pyraft.host.net.secret import tls_of_node
 from pyraft.host.net.tls import TlsFiles, check_tls
-from pyraft.host.snapshots.policy import SLOW_FOLLOWER_BYTES, SNAPSHOT_BYTES, SNAPSHOT_ENTRIES
+from pyraft.host.snapshots.policy import SNAPSHOT_BYTES as _SNAPSHOT_BYTES
+from pyraft.host.snapshots.policy import SNAPSHOT_ENTRIES as _SNAPSHOT_ENTRIES
 from pyraft.host.snapshots.policy import Unset as Unset  # noqa: PLC0414 - pickles of GroupOptions name it here
 from pyraft.user_input import StrPath, as_path, typed_list, typed_text
 
@@ -203,12 +204,12 @@ class GroupOptions:
     inflight_bytes: int = 16 << 20
     """Bytes of entries that one follower has not acknowledged yet."""
 
-    snapshot_entries: int = SNAPSHOT_ENTRIES
+    snapshot_entries: int = _SNAPSHOT_ENTRIES
     """A snapshot is made after so many applied entries. If it is not set, 10,000 is only a minimum with a log in
     `segments` or `rocksdb`: the snapshot waits until the log has four times the size of the last one, or would take
     five seconds to replay. That of a durable state machine does not wait."""
 
-    snapshot_bytes: int = SNAPSHOT_BYTES
+    snapshot_bytes: int = _SNAPSHOT_BYTES
     """A snapshot is also made after so many bytes of applied entries. If it is not set, 16 MiB is a minimum in the same
     way."""
 
@@ -225,7 +226,7 @@ class GroupOptions:
     catch_up_bytes: int = 4 << 20
     """The maximum size of these entries."""
 
-    slow_follower_bytes: int = SLOW_FOLLOWER_BYTES
+    slow_follower_bytes: int = 64 << 20
     """Bytes of entries that a leader keeps in addition to `catch_up_bytes` for a slow follower that still answers. A
     follower that receives a snapshot needs all entries that are written during the transfer."""
 

@@ -87,7 +87,7 @@ def test_the_core_reads_what_was_written():
 @pytest.mark.long
 @needs_recorder
 def test_it_survives_power_failures_and_a_missing_sync_is_found():
-    assert check_crashes(open_keeping, states=150).states == 150
+    assert check_crashes(open_keeping, states=300).states == 300
     assert check_crashes(open_keeping_in_files, states=150, seed=1).states == 150
     with pytest.raises(CrashError, match="were not synced, and were lost"):
         check_crashes(open_without_sync, states=300)

@@ -5,6 +5,7 @@ from random import Random
 import pytest
 
 from pyraft import Config, Peer, RawNode, SnapshotStatus
+from pyraft.host import GroupOptions
 from pyraft.io import SqliteStorage, storage
 from raftpb import ConfChange, ConfChangeType, EntryType, Message, MessageType, decode_change
 
@@ -85,6 +86,10 @@ def test_the_entries_from_before_a_restart_count(tmp_path):
         leader.node.campaign()
         leader.work()
         assert leader.writes_until_due(1, MIB) == 6
+
+
+def test_a_host_keeps_as_much_for_a_slow_follower_as_a_storage():
+    assert GroupOptions().slow_follower_bytes == storage.SLOW_FOLLOWER_BYTES
 
 
 def test_a_snapshot_with_the_members_of_an_earlier_index_is_refused():

@@ -44,8 +44,15 @@ HOST_PARTS: Final = (
     "pyraft.host.base.",
     "pyraft.host.net.",
     "pyraft.host.identity.",
-    "pyraft.host.log.",
-    "pyraft.host.snapshots.",
+    "pyraft.host.log.directory.",
+    "pyraft.host.log.interface.",
+    "pyraft.host.log.sqlite.",
+    "pyraft.host.log.sqlite_rows.",
+    "pyraft.host.log.tables.",
+    "pyraft.host.snapshots.file_writer.",
+    "pyraft.host.snapshots.files.",
+    "pyraft.host.snapshots.manifest.",
+    "pyraft.host.snapshots.policy.",
 )
 """`pyraft.io` is made of these: they know no replica and no Host."""
 

@@ -33,6 +33,8 @@ _DEFAULT = "parameter default was changed"
 _DEFAULTS_OF_THE_HOST = {
     ("examples.raftexample.settings.Settings(log)", _DEFAULT),
     ("examples.raftexample.settings.Settings(snapshot_count)", _DEFAULT),
+    ("pyraft.host.GroupOptions(snapshot_bytes)", _DEFAULT),
+    ("pyraft.host.GroupOptions(snapshot_entries)", _DEFAULT),
     ("pyraft.host.HostOptions(log)", _DEFAULT),
 }
 EXCUSES: dict[str, set[Break]] = {
@@ -176,23 +178,19 @@ def api_breaks(old: griffe.ModulesCollection, new: griffe.ModulesCollection, nam
             place, kind = _place(breakage, path, (before, now)), breakage.kind
             if kind is griffe.BreakageKind.OBJECT_REMOVED and at_runtime(place) is not None:  # an alias
                 continue
-            if kind is griffe.BreakageKind.PARAMETER_CHANGED_DEFAULT:
-                was = _number(breakage.old_value.default, old)
-                if was is not None and was == _number(breakage.new_value.default, new):
-                    continue
+            if _is_snapshot_policy(place, breakage):
+                continue
             parameter = next((one.name for one in (breakage.old_value, breakage.new_value) if _is_parameter(one)), "")
             if not _is_converted(breakage, parameter, place, find(old, place)):
                 yield place.removesuffix(".__init__") + (f"({parameter})" if parameter else ""), kind.value.lower()
 
 
-def _number(default: object, modules: griffe.ModulesCollection) -> int | None:
-    """The number that a default stands for, however it is spelled; None if it is something else."""
-    if isinstance(default, griffe.ExprName):
-        return _number(getattr(find(modules, default.canonical_path), "value", None), modules)
-    if isinstance(default, griffe.ExprCall) and str(default.function) == "Unset":  # a number that reads as itself
-        return _number(default.arguments[0], modules)
-    parts = re.fullmatch(r"(\d+)(?: << (\d+))?", str(default))
-    return int(parts[1]) << int(parts[2] or 0) if parts else None
+def _is_snapshot_policy(place: str, breakage: griffe.Breakage) -> bool:
+    """The one default that has changed on purpose since 0.4: by count alone, the log could fill the memory."""
+    if breakage.kind is not griffe.BreakageKind.PARAMETER_CHANGED_DEFAULT:
+        return False
+    change = (place, str(breakage.old_value.default), str(breakage.new_value.default))
+    return change == ("pyraft.io.SqliteStorage.needs_snapshot", "10000", "SNAPSHOT_ENTRIES")
 
 
 def _is_converted(breakage: griffe.Breakage, parameter: str, place: str, before: griffe.Object | None) -> bool:
