@@ -40,6 +40,7 @@ from pyraft.service.schema import GROUP
 from pyraft.service.settings import Settings
 from pyraft.service.surroundings import WALL_CLOCK
 from pyraft.service.template import Template
+from pyraft.service.waiting import log_problems
 
 logger = logging.getLogger(__name__)
 
@@ -357,7 +358,7 @@ class Node(AsyncParts):
         if self._template is not None:
             self._spawn(self._template.enter())
             self._spawn(self._template.look_for_refusals(self._check_calls_again))
-            self._spawn(self._template.log_problems(lambda: self.why_not_ready))
+            self._spawn(log_problems(self.host, lambda: self.why_not_ready))
         for task in self.tasks.running_tasks:
             self._spawn(_keep_running(task, self))
         self._start_leading_tasks()

@@ -24,18 +24,13 @@ from pyraft.host import ChangeRefusedError, Group, Host, Members, NotServedError
 from pyraft.service.levels import raise_at_founding
 from pyraft.service.machine import Machine
 from pyraft.service.settings import Settings
+from pyraft.service.waiting import Standing, why_not_ready
 
 logger = logging.getLogger(__name__)
 
 _ASK_TICKS: Final = 5
 _PAUSE_TICKS: Final = 2
 _CHECK_TICKS: Final = 10
-_LOG_TICKS: Final = 20
-"""A reason to wait is logged when it has lasted so long: replicas never start at the same moment."""
-_RECOVER: Final = (
-    "Only if the volumes of a quorum are lost for good: stop all replicas, run `pyraft recover` on the remaining "
-    "directory with the longest log, and start them again. Writes that only the lost volumes had are gone then"
-)
 
 
 class Template:
@@ -163,85 +158,18 @@ class Template:
         ids = members.ids if goal is None else members.ids | goal.voters | goal.learners
         return frozenset(one for one in ids - {id} if self._host.addresses_of(one).address == address)
 
-    # -- why it waits
-
-    async def log_problems(self, problem: Callable[[], str]) -> None:
-        """Log each reason to wait that lasts, once, until cancelled."""
-        before = logged = ""
-        while True:
-            await asyncio.sleep(_LOG_TICKS * self._host.options.tick_seconds)
-            now = problem()
-            if now == before != logged:
-                logger.log(logging.WARNING if now else logging.INFO, "%s", now or "this replica is ready")
-                logged = now
-            before = now
+    def standing(self, has_begun: bool) -> Standing:
+        """Return how far this replica has come."""
+        return Standing(
+            listed=self._listed,
+            may_found=self._may_found,
+            answers=self._answers,
+            refusals=self._refusals,
+            has_role=self._has_role,
+            has_begun=has_begun,
+            may_serve=self.may_serve(has_begun),
+        )
 
     def problem(self, has_begun: bool) -> str:
         """Return why this replica is not ready, for whom it waits, and what the operator can do; empty if it is."""
-        host, group = self._host, self._group
-        members = group.members
-        if not host.cluster_id:
-            return self._why_outside()
-        refusals = [peer.problem for peer in host.peers().values() if peer.refuses_directory]
-        if host.node not in members.ids:  # it may have no peers
-            refusals += (self._refusals or {}).values()
-        reachable = host.reachable()
-        has_leader = group.leader in reachable  # a learner remembers a leader that is gone
-        if group.is_removed or (refusals and not has_leader):
-            reason = "it was replaced or removed" if group.is_removed else refusals[0]
-            return (
-                f"the cluster refuses this volume, that of node {host.node} ({reason}). Mount the volume that has "
-                "taken its place, or an empty one, and restart the replica. Keep this one until you have seen that the "
-                "cluster has your data"
-            )
-        halves = filter(None, (members.conf_state.voters, members.conf_state.voters_outgoing))
-        if not has_leader and any(2 * len(reachable.intersection(half)) <= len(half) for half in halves):
-            advice = _RECOVER if host.node in members.voters else "The voters that run say what else can be done"
-            return f"there is no quorum; start the voters that cannot be reached: {self._away(members)}. {advice}"
-        if host.node not in members.ids:
-            return (
-                f"this replica was let in, and waits for the leader's log at {host.address}: check that "
-                "PYRAFT_ADVERTISE leads to it. Only if every listed replica goes on saying "
-                "this, or that it is empty, and none had data: the founder's volume was lost, so empty all volumes"
-            )
-        if not self.may_serve(has_begun):
-            if self._refusals:
-                return (
-                    f"another cluster answers at {', '.join(self._refusals)}, which PYRAFT_FOUNDERS lists, and "
-                    "clusters cannot be merged. Choose the one whose data shall stay, and restart the replicas of the "
-                    "others with empty volumes; or correct the list"
-                )
-            if has_begun:
-                return "fewer replicas vote than a majority of PYRAFT_FOUNDERS, so this one is asking the others"
-            voting = {host.addresses_of(id).address for id in members.voters}
-            missing = ", ".join(address for address in self._listed if address not in voting)
-            return f"no call is served until a majority of PYRAFT_FOUNDERS votes: start {missing}, with empty volumes"
-        if not self._has_role:
-            away = self._away(members)
-            advice = f". Start the replicas that are not connected, with their volumes or empty ones: {away}"
-            return "this replica waits for a leader, and for changes of members to end" + (advice if away else "")
-        return "" if has_begun else "the cluster is about to begin serving"
-
-    def _why_outside(self) -> str:
-        if self._answers is None:
-            return "this replica is empty, and is asking the others"
-        if self._answers:
-            answers = "; ".join(f"{address}: {answer}" for address, answer in self._answers.items())
-            return (
-                f"this replica is empty, and waits for {answers}. Start those that are down, and correct the others: "
-                "a quorum of members adds it, and a new cluster is founded only when all of PYRAFT_FOUNDERS answer "
-                "that they are empty. If a member runs, its log and its /-/ready say why it does not add this replica"
-            )
-        if not self._may_found:
-            return (
-                "all listed replicas are empty, and PYRAFT_NEW_CLUSTER forbids a new cluster: mount their volumes, "
-                "restore a backup, or unset it to begin without data"
-            )
-        return f"all listed replicas are empty; this one waits for {self._listed[0]} to found the cluster"
-
-    def _away(self, members: Members) -> str:
-        """Return the present and future voters that cannot be reached, each with the reason."""
-        voters = members.voters if members.goal is None else members.voters | members.goal.voters
-        peers = self._host.peers()
-        away = [(id, peers[id]) for id in sorted(voters) if id in peers and not peers[id].connected]
-        return "; ".join(f"node {id} at {peer.address} ({peer.problem or 'not connected'})" for id, peer in away)
+        return why_not_ready(self._host, self._group, self.standing(has_begun))
