@@ -528,6 +528,7 @@ class Host:
         if record is None:
             raise GroupError(f"there is no group {entry.name} here")
         await self._log.write(GroupRecord(entry.number, entry.name, record.founding, is_destroyed=True))
+        await self._log.write()  # The store frees space before a commit, and an idle node would make no other.
         await self._remove_snapshots(record, entry.life.scope)
 
     async def _remove_destroyed(self) -> None:

@@ -115,8 +115,10 @@ class LogStore(Protocol):
         """
         ...
 
-    def maintain(self) -> None:
-        """Do what can wait, between two commits: for instance empty a write-ahead log that has grown."""
+    def maintain(self) -> bool | None:
+        """Do what can wait, between two commits: for instance empty a write-ahead log that has grown. Return True to be
+        called again even if nothing more is committed.
+        """
         ...
 
     def close(self) -> None:

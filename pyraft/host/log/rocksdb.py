@@ -140,6 +140,8 @@ class RocksLog(CheckedStore):
         self._database = database
         self._resources = resources
         self._sequence = found.sequence
+        self._destroyed: list[int] = []
+        """The groups whose deleted entries still take space."""
         self._logs = _Logs(database, self.path)
         self._rows = _Rows(self)
         # After a failed sync the system may show data that the disk does not have: it is written to another file.
@@ -161,8 +163,16 @@ class RocksLog(CheckedStore):
         return str(self.path)
 
     def maintain(self) -> None:
-        """Do nothing: RocksDB has threads of its own for that."""
+        """Free the space of destroyed groups. RocksDB's own threads do the rest, but only as more is written."""
         self._check_usable()
+        while self._destroyed:
+            group = self._destroyed.pop()
+            self._is_usable = False
+            self._files.check()
+            with _as_system_errors(self.path):
+                self._database.flush()
+                self._database.compact_range(_GROUP.pack(b"e", group), _ENTRY.pack(b"e", group, 2**64 - 1))
+            self._is_usable = True
 
     def close(self) -> None:
         """Close the database and let another process have the directory."""
@@ -197,6 +207,7 @@ class RocksLog(CheckedStore):
             batch.put(_GROUP.pack(b"g", group), records.encode_group(record))
             if record.is_destroyed:
                 batch.delete(_GROUP.pack(b"l", group))
+                self._destroyed.append(group)
         for group, log in transaction.logs.items():
             batch.put(_GROUP.pack(b"l", group), records.encode_numbers(log))
         if transaction.nodes != self._contents.nodes:

@@ -310,7 +310,7 @@ class CheckedStore:
         """As in LogStore."""
 
     @abstractmethod
-    def maintain(self) -> None:
+    def maintain(self) -> bool | None:
         """As in LogStore."""
 
     @abstractmethod

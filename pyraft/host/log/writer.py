@@ -76,6 +76,8 @@ class LogWriter:
         self._waiting: list[tuple[tuple[Record, ...], Done]] = []
         self._is_busy = False
         """A commit is under way, or begins with the loop's next turn."""
+        self._wants_maintenance = False
+        """The store has more to do, also if nothing is written."""
         self._began: float | None = None
         self._idle = asyncio.Event()
         self._idle.set()
@@ -163,14 +165,16 @@ class LogWriter:
                 text = "what followed a write to the log has failed"
                 loop.call_exception_handler({"message": text, "exception": problem})
                 self._failed(problem)
-        if self._waiting:
+        if self._waiting or (self._wants_maintenance and failure is None and not self._closed):
             loop.call_soon(self._begin)
         else:
             self._is_busy = False
             self._idle.set()
 
     def _commit(self, records: list[Record]) -> None:
-        self.store.maintain()  # here, and not after the commit: nobody waits for it who need not, and no turn is lost
+        # Here, and not after the commit: nobody waits for it who need not, and no turn is lost.
+        result: object = self.store.maintain()
+        self._wants_maintenance = result is True
         if records:
             self.store.commit(records)
 

@@ -227,8 +227,8 @@ class _Store:
         if self._has_failed:
             raise RuntimeError("a write has failed before: nothing may be written or read any more")
 
-    def maintain(self) -> None:
-        self._store.maintain()
+    def maintain(self) -> bool | None:
+        return self._store.maintain()
 
     def close(self) -> None:
         self._disk.is_locked = False

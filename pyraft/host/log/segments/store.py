@@ -8,6 +8,7 @@ that keeps entries for a slow follower, has little in a segment, that little is 
 commit, so that no commit waits long for it, and the segment goes. Those that are not needed wait to be used again,
 because a file that is overwritten is synced faster than a new one. They are deleted as far as all segments have more
 than KEPT_AT times what is needed now, or what was needed at the end of the last cycle (`_Cycles`) if that is more.
+After a group was destroyed, that work goes on without commits, so an idle node gives the space back too.
 
 Errors of the file system pass through as they are; `pyraft.host.log.writer` decides what they mean. After the first,
 the store neither writes nor reads any more until it is opened again.
@@ -83,19 +84,19 @@ class _Cycles:
         """The most bytes that were needed in the last cycle; 0 once that says nothing about the next."""
         self._most = 0
         self._written = 0
-        self._logs = 0
 
-    def note(self, needed: int, written: int, logs: int) -> None:
-        """Take the bytes that are needed now, those that were written since the last call, and the number of logs."""
+    def forget(self) -> None:
+        """Begin again: the past says nothing about the next cycle."""
+        self.last = self._most = 0
+
+    def note(self, needed: int, written: int) -> None:
+        """Take the bytes that are needed now, and those that were written since the last call."""
         self._written += written
-        if logs < self._logs:  # what a destroyed group held does not come again
-            self.last = self._most = 0
-        elif 2 * needed < self._most:
+        if 2 * needed < self._most:
             self.last, self._most, self._written = self._most, 0, 0
         elif self._written > KEPT_AT * self.last:  # all that was kept has had its turn
             self.last = 0
         self._most = max(self._most, needed)
-        self._logs = logs
 
 
 class SegmentLog(CheckedStore):
@@ -134,6 +135,8 @@ class SegmentLog(CheckedStore):
         self._full_at = LEAST_SEGMENT_BYTES
         self._head_bytes = 0
         self._cycles = _Cycles()
+        self._tidy_through = 0
+        """The last segment that has entries of a destroyed group. Only up to it is copying worth doing when idle."""
         if not self._chain.segments:
             self._begin_segment()
         with self.transaction(sync=True) as transaction:
@@ -145,14 +148,17 @@ class SegmentLog(CheckedStore):
         """As in LogStore."""
         return str(self.path)
 
-    def maintain(self) -> None:
-        """Begin a new segment if the last is full; bring the oldest nearer to its end if there is too much."""
+    def maintain(self) -> bool:
+        """Begin a new segment if the last is full; bring the oldest nearer to its end if there is too much. Return True
+        if a further call should follow also without a commit.
+        """
         self._check_usable()
         self._is_usable = False
         if self._chain.last.end >= self._full_at:
             self._begin_segment()
-        self._make_space()
+        has_more = self._make_space()
         self._is_usable = True
+        return has_more
 
     def close(self) -> None:
         """Close all files and let another process have the directory."""
@@ -178,6 +184,10 @@ class SegmentLog(CheckedStore):
             items.append((frames.NODES, 0, transaction.nodes.encode()))
         if items:
             self._write(items, sync)
+        if any(record.is_destroyed for record in transaction.groups.values()):
+            self._tidy_through = self._chain.last.number
+            self._cycles.forget()  # what a destroyed group held does not come again
+            self._choose_length()
         if sync:
             self._chain.sync()
             self._directory.set_mark(self._chain.durable)
@@ -223,19 +233,21 @@ class SegmentLog(CheckedStore):
         needed = max(sum(self._locations.live.values()), self._cycles.last)
         self._full_at = max(LEAST_SEGMENT_BYTES, 8 * self._head_bytes, min(SEGMENT_BYTES, needed // 8))
 
-    def _make_space(self) -> None:
-        """Delete segments of which nothing is needed; copy what is needed of one that holds little."""
+    def _make_space(self) -> bool:
+        """Delete segments of which nothing is needed; copy what is needed of one that holds little. Return as
+        `maintain`.
+        """
         chain, live = self._chain, self._locations.live
         budget = _LEAST_COPIED + 2 * self._written
         needed, cycle = sum(live.values()), self._cycles.last
-        self._cycles.note(needed, self._written, len(self._contents.logs))
+        self._cycles.note(needed, self._written)
         self._written = 0
         if self._cycles.last < cycle:
             self._choose_length()
         needed = max(2 * self._full_at, needed)
         size = sum(segment.size for segment in chain.segments)
         if size <= COPY_AT * needed:
-            return
+            return False
         kept = KEPT_AT * max(needed, self._cycles.last)
         for segment in self._free_segments():
             if size > kept:
@@ -244,14 +256,16 @@ class SegmentLog(CheckedStore):
                 segment.path.unlink()
         if size > kept and any(not live.get(number) for number in self._held):
             self._begin_segment()  # its head names them no more, and then they can go
+            return True
         held = [segment for segment in chain.segments[:-1] if live.get(segment.number)]
         if sum(segment.end for segment in held) <= COPY_AT * needed:
-            return
+            return False
         if self._copier is None or self._copier.segment not in held:
             self._copier = Copier(min(held, key=lambda segment: live[segment.number] / segment.end))
         items = self._copier.next(self._locations, budget)
         if items:
             self._write(items, sync=False)
+        return self._copier.segment.number <= self._tidy_through
 
     def _free_segments(self) -> list[Segment]:
         """Return the segments of which nothing is needed, and that the last head does not name."""
