@@ -60,7 +60,8 @@ CORE_MODULES = core_modules(Path(__file__).parent)
 HOST_MODULES = [
     f"pyraft/host/{name}.py"
     for name in (
-        *("base/requests", "base/sessions", "base/turns", "base/apply_queue", "connected_client", "runtime/routing"),
+        *("base/requests", "base/sessions", "base/turns", "base/apply_queue", "base/latencies"),
+        *("connected_client", "runtime/routing"),
         *("replica/driver", "replica/replica", "replica/applier", "replica/group_log", "replica/fitness"),
         *("replica/machine/state", "replica/machine/pace", "replica/sending/sender", "replica/leading/elections"),
         *("replica/requests/outbox", "replica/requests/requests", "replica/requests/reads"),

@@ -245,6 +245,21 @@ def _times(prefix: str, figures: Mapping[str, int]) -> Iterator[Metric]:
     buckets = [(str(limit / 1000), figures["ticks"] - count) for limit, count in sorted(late.items())]
     ticks.add_metric((), [*buckets, ("+Inf", figures["ticks"])], None)
     yield ticks
+    yield _request_durations(prefix, figures)
+
+
+def _request_durations(prefix: str, figures: Mapping[str, int]) -> Metric:
+    help = "Time that writes and linearizable reads have taken on this node, also those that failed."
+    family = HistogramMetricFamily(f"{prefix}request_duration_seconds", help, labels=("kind",))
+    for kind in ("write", "read"):
+        buckets: list[tuple[str, float]] = [
+            (str(int(name.split("_")[2]) / 1e6), count)
+            for name, count in figures.items()
+            if name.startswith(f"{kind}s_within_")
+        ]
+        buckets.append(("+Inf", figures[f"{kind}s"]))
+        family.add_metric((kind,), buckets, figures[f"{kind}_microseconds"] / 1e6)
+    return family
 
 
 def _size(directory: Path | None) -> int:

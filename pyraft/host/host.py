@@ -418,6 +418,7 @@ class Host:
             network=self._network,
             life=entry.life,
             turns=self._turns,
+            figures=self._figures,
             options=options,
             tick_seconds=self.options.tick_seconds,
             founders=founding,

@@ -5,8 +5,10 @@ They only grow; whoever wants a rate takes the difference of two moments. `Host.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from typing import Final
+
+from pyraft.host.base.latencies import Latencies
 
 LATE_MILLISECONDS: Final = (1, 2, 5, 10, 20, 50, 100)
 """The delays of a tick that are counted separately. A tick is late when the event loop was busy."""
@@ -42,6 +44,10 @@ class Figures:
     """Times that the clock of the groups has run."""
     late_ticks: tuple[int, ...] = (0,) * len(LATE_MILLISECONDS)
     """The number of them that were late by more than each of LATE_MILLISECONDS."""
+    writes: Latencies = field(default_factory=Latencies)
+    """The time from taking a request to its outcome or its timeout."""
+    reads: Latencies = field(default_factory=Latencies)
+    """The time that linearizable reads have waited."""
 
     def note_tick(self, late_seconds: float) -> None:
         """Count a tick, and how late it was."""
@@ -53,6 +59,8 @@ class Figures:
 
     def as_dict(self) -> dict[str, int]:
         """Return all of them by name; the late ticks as `ticks_late_1_ms` and so on."""
-        counts = {field.name: getattr(self, field.name) for field in fields(self) if field.name != "late_ticks"}
+        values = {one.name: getattr(self, one.name) for one in fields(self)}
+        counts = {name: value for name, value in values.items() if isinstance(value, int)}
         late = zip(LATE_MILLISECONDS, self.late_ticks, strict=True)
-        return counts | {f"ticks_late_{limit}_ms": count for limit, count in late}
+        counts |= {f"ticks_late_{limit}_ms": count for limit, count in late}
+        return counts | self.writes.as_dict("write") | self.reads.as_dict("read")

@@ -42,6 +42,7 @@ from pyraft import (
     StepError,
 )
 from pyraft.host.base.announcements import ENTRY_REQUESTS, FAILED, PROMISE
+from pyraft.host.base.figures import Figures
 from pyraft.host.base.lifecycle import Lifecycle, Phase
 from pyraft.host.base.turns import Turns
 from pyraft.host.machine import CanSkip, Listener
@@ -85,6 +86,7 @@ class Driver(Duties):
         network: Network,
         life: Lifecycle,
         turns: Turns,
+        figures: Figures,
         options: GroupOptions,
         tick_seconds: float,
         founders: Collection[int] | None,
@@ -126,7 +128,7 @@ class Driver(Duties):
             network=network,
             wake=self.wake,
         )
-        self.requests = Requests(replica, nonce)
+        self.requests = Requests(replica, nonce, figures)
         skipper = None
         if isinstance(self.state.machine, CanSkip):
             skipper = Skipper(replica, self._driven, snapshots, loaded.marks, self._announce_failure)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from pathlib import Path
 
 import pytest
 from real_hosts import TICK, cluster, run, until
 
+from pyraft.admin.metrics import Metrics
 from pyraft.host.base.figures import Figures
 
 
@@ -52,3 +54,35 @@ def test_a_late_tick_counts_for_every_limit_below() -> None:
     counts = figures.as_dict()
     names = ("ticks", "ticks_late_1_ms", "ticks_late_2_ms", "ticks_late_20_ms", "ticks_late_50_ms")
     assert [counts[name] for name in names] == [3, 2, 1, 1, 0]
+
+
+def test_latencies_count_in_their_bucket_and_all_above() -> None:
+    figures = Figures()
+    for seconds in (0.0001, 0.001, 0.0011, 11.0):
+        figures.reads.observe(seconds)
+    counts = figures.as_dict()
+    assert [counts[f"reads_within_{bound}_us"] for bound in (250, 500, 1000, 2500, 10_000_000)] == [1, 1, 2, 3, 3]
+    assert (counts["reads"], counts["read_microseconds"], counts["writes"]) == (4, 11_002_200, 0)
+
+
+def test_the_histogram_has_the_time_that_requests_waited_on_their_node(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with cluster(tmp_path, "main") as nodes:
+            group, registry = nodes.group(1), Metrics(nodes.hosts[1]).registry
+
+            def sample(name, kind, **labels):
+                return registry.get_sample_value(f"pyraft_request_duration_seconds_{name}", {"kind": kind, **labels})
+
+            for kind, request in (("write", lambda: group.propose(b"x")), ("read", group.read)):
+                await request()
+                count, quick, total = sample("count", kind), sample("bucket", kind, le="0.01"), sample("sum", kind)
+                waiting = asyncio.gather(request(), request())
+                await asyncio.sleep(0)
+                time.sleep(0.011)
+                await waiting
+                assert sample("count", kind) == sample("bucket", kind, le="+Inf") == count + 2
+                assert sample("bucket", kind, le="0.01") == quick
+                assert sample("sum", kind) >= total + 0.022
+            assert nodes.hosts[2].figures()["writes"] == 0
+
+    run(scenario())

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from virtual_time import run
 
 from pyraft.host.base.client_number import ClientNumber
+from pyraft.host.base.latencies import Latencies
 from pyraft.host.base.requests import REQUEST_BYTES, Batch, Item, Kind, Registration, decode_entry
 from pyraft.host.base.sessions import Outcome, Refusal, Session
 from pyraft.host.errors import NotServedError, SessionExpiredError, TermChangedError
@@ -55,7 +56,7 @@ class Process:
     """An outbox and what it has sent."""
 
     def __init__(self, options: GroupOptions | None = None, *, is_registered: bool = True) -> None:
-        self.outbox = Outbox(1, 77, options or GroupOptions(), patience=50)
+        self.outbox = Outbox(1, 77, options or GroupOptions(), patience=50, latencies=Latencies())
         if is_registered:
             self.outbox.take_registration(77, 5)
 
@@ -281,7 +282,7 @@ def test_an_answer_nobody_waits_for_any_more_is_no_error() -> None:
 
 
 def test_an_overload_refuses_commands_and_not_a_change_of_members() -> None:
-    outbox = Outbox(1, 1, GroupOptions(), 50)
+    outbox = Outbox(1, 1, GroupOptions(), 50, Latencies())
     outbox.limit(1, "the group is overloaded")
     outbox.add_and_forget(b"first")
     with pytest.raises(NotServedError, match="overloaded"):

@@ -13,6 +13,7 @@ from virtual_hosts import address
 from virtual_time import VirtualLoop, run
 
 from pyraft import NodeLike, ReadDroppedError, ReadDropReason, Role
+from pyraft.host.base.latencies import Latencies
 from pyraft.host.errors import NotLeaderError, NotServedError
 from pyraft.host.options import GroupOptions
 from pyraft.host.replica.leading.lease_clock import LeaseClock
@@ -43,7 +44,7 @@ class Process:
 
     def __init__(self, nonce: int = 7) -> None:
         self.node = Node()
-        self.reads = Reads(1, nonce, 100, patience=50)
+        self.reads = Reads(1, nonce, 100, patience=50, latencies=Latencies())
 
     def ask(self) -> bytes:
         """Begin a round; return its context."""

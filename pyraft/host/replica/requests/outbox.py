@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, Generic, TypeVar
 
 from pyraft.host.base.client_number import ClientNumber
+from pyraft.host.base.latencies import Latencies, now
 from pyraft.host.base.requests import REQUEST_BYTES, Batch, Item, Kind, Registration
 from pyraft.host.base.sessions import Outcome, Refusal, Session
 from pyraft.host.errors import NotServedError, SessionExpiredError, TermChangedError
@@ -37,9 +38,10 @@ class Pending(Generic[W]):
     this process had proposed with the last copy; it is given up at the tick `deadline`, or never if that is 0.
     """
 
-    __slots__ = ("deadline", "done", "entry", "is_sent", "item")
+    __slots__ = ("began", "deadline", "done", "entry", "is_sent", "item")
 
     def __init__(self, item: Item, done: W, deadline: int = 0) -> None:
+        self.began = now()
         self.deadline = deadline
         self.item = item
         self.done = done
@@ -100,8 +102,8 @@ class _Place:
 class Outbox:
     """The requests of this process that are not answered yet."""
 
-    def __init__(self, node: int, nonce: int, options: GroupOptions, patience: int) -> None:
-        """Try each request for `patience` ticks."""
+    def __init__(self, node: int, nonce: int, options: GroupOptions, patience: int, latencies: Latencies) -> None:
+        """Try each request for `patience` ticks, and count the time that it takes in `latencies`."""
         self.nonce = nonce
         """A number that no other process has."""
         self.session = 0
@@ -126,6 +128,7 @@ class Outbox:
         self._unsent: list[Pending[Any]] = []
         self._create_future: Callable[[], asyncio.Future[bytes]] | None = None
         self._patience = patience
+        self._latencies = latencies
         self._clock = 0
         self._bytes = 0
         self._next = 1
@@ -332,12 +335,14 @@ class Outbox:
         last = self._waiting.get(outcomes[-1][0]) if outcomes else None
         if last is not None:
             self._answered_entry = last.entry
+        ended = now()
         for number, outcome in outcomes:
             pending = self._waiting.get(number)
             if pending is None:
                 continue
             del self._waiting[number]
             self._bytes -= len(pending.item.data)
+            self._latencies.observe(ended - pending.began)
             if pending.done.done():
                 continue
             if isinstance(outcome, bytes):
@@ -410,6 +415,7 @@ class Outbox:
 
     def _fail(self, pending: Pending[Any], error: NotServedError) -> None:
         self.forget(pending)
+        self._latencies.observe(now() - pending.began)
         if not pending.done.done():
             pending.done.set_exception(error)
 

@@ -17,6 +17,7 @@ from collections import deque
 from typing import Final, NamedTuple
 
 from pyraft import NodeLike, ReadDroppedError
+from pyraft.host.base.latencies import Latencies, now
 from pyraft.host.errors import NotServedError
 
 _CONTEXT: Final = struct.Struct(">QQQ")
@@ -40,8 +41,8 @@ class _Round(NamedTuple):
 class Reads:
     """The readers of one group on this node."""
 
-    def __init__(self, node: int, nonce: int, max_count: int, patience: int) -> None:
-        """Let readers wait for `patience` ticks."""
+    def __init__(self, node: int, nonce: int, max_count: int, patience: int, latencies: Latencies) -> None:
+        """Let readers wait for `patience` ticks, and count the time that they wait in `latencies`."""
         self.why_waiting = "no quorum answers"
         """The reason why the last question could not be asked, for people."""
         self.fresh_at = float("-inf")
@@ -53,10 +54,12 @@ class Reads:
         self._nonce = nonce
         self._max_count = max_count
         self._patience = patience
+        self._latencies = latencies
         self._clock = 0
         self._deadlines: deque[tuple[int, asyncio.Future[None]]] = deque()
         """Readers by the tick at which they give up, in order."""
-        self._count = 0
+        self._began: dict[asyncio.Future[None], float] = {}
+        """All readers that wait, and when each came."""
         self._waiting: Waiters = []
         self._deferred: Waiters = []
         """Readers who were let in, and have found the state half changed by a request that has failed since."""
@@ -70,7 +73,7 @@ class Reads:
         self._asks_again = False
 
     def __len__(self) -> int:
-        return self._count
+        return len(self._began)
 
     @property
     def has_unasked(self) -> bool:
@@ -79,10 +82,10 @@ class Reads:
 
     def add(self) -> asyncio.Future[None]:
         """Take a reader; done once it may read. Raises NotServedError if too many are waiting."""
-        if self._count >= self._max_count:
+        if len(self._began) >= self._max_count:
             raise NotServedError("too many reads are waiting here", may_still_happen=False)
-        self._count += 1
         reader: asyncio.Future[None] = self._loop.create_future()
+        self._began[reader] = now()
         reader.add_done_callback(self._forget)
         self._waiting.append(reader)
         self._deadlines.append((self._clock + self._patience, reader))
@@ -116,7 +119,7 @@ class Reads:
             return
         self._rounds += 1
         context = _CONTEXT.pack(self._node, self._nonce, self._rounds)
-        now = self._loop.time()  # before: with a lease, this is when the answer is decided
+        asked_at = self._loop.time()  # before: with a lease, this is when the answer is decided
         try:
             node.read_index(context)
         except ReadDroppedError as error:
@@ -124,7 +127,7 @@ class Reads:
             return
         self._age = 0
         self._asks_again = False
-        self._asked.append(_Round(context, now, self._waiting))
+        self._asked.append(_Round(context, asked_at, self._waiting))
         self._waiting = []
 
     @property
@@ -159,7 +162,7 @@ class Reads:
         """
         self._age += ticks
         self._clock += ticks
-        if not self._count:
+        if not self._began:
             self._asked.clear()
             self._timeouts = 1
         elif self._asked and not self._asks_again and self._age >= self._timeouts * timeout:
@@ -184,5 +187,5 @@ class Reads:
                 error.__cause__ = cause
                 reader.set_exception(error)
 
-    def _forget(self, _: asyncio.Future[None]) -> None:
-        self._count -= 1
+    def _forget(self, reader: asyncio.Future[None]) -> None:
+        self._latencies.observe(now() - self._began.pop(reader))

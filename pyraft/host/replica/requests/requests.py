@@ -14,6 +14,7 @@ import asyncio
 from pyraft import DropReason, ProposalDroppedError
 from pyraft.host.base.announcements import ENTRY_REQUESTS, REQUEST_BYTES
 from pyraft.host.base.client_number import ClientNumber
+from pyraft.host.base.figures import Figures
 from pyraft.host.base.requests import Kind
 from pyraft.host.replica.machine.pace import MOST_REQUESTS
 from pyraft.host.replica.replica import Replica
@@ -26,12 +27,12 @@ from pyraft.host.replica.requests.retries import Retries
 class Requests:
     """The requests and reads of one group on this node. `nonce`: a number that no other opening of it has had."""
 
-    def __init__(self, replica: Replica, nonce: int) -> None:
+    def __init__(self, replica: Replica, nonce: int, figures: Figures) -> None:
         options = replica.options
         timeout_ticks = max(1, round(options.request_seconds / replica.tick_seconds))
         self.nonce = nonce
-        self.outbox = Outbox(replica.id, nonce, options, timeout_ticks)
-        self.reads = Reads(replica.id, nonce, options.max_reads, timeout_ticks)
+        self.outbox = Outbox(replica.id, nonce, options, timeout_ticks, figures.writes)
+        self.reads = Reads(replica.id, nonce, options.max_reads, timeout_ticks, figures.reads)
         self.retries = Retries(replica.node, self.outbox, self.reads, options.election_ticks, replica.tick_seconds)
         self.max_bytes = options.max_request_bytes
         """The longest request that this node proposes and every member takes."""
