@@ -32,6 +32,7 @@ __all__ = ["LOOPBACK", "Child", "NodeDiedError", "Process", "Supervisor", "free_
 LOOPBACK: Final = "127.0.0.1"
 
 _STOP_SECONDS: Final = 10.0
+_first_ports = range(10_000, 32_000)
 _recent_ports: Final[deque[int]] = deque(maxlen=2000)
 
 
@@ -60,7 +61,7 @@ def free_ports(count: int) -> list[int]:
     They lie below those that the system gives to outgoing connections. Raises OSError if there are none.
     """
     for _ in range(1000):
-        first = SystemRandom().randrange(10_000, 32_000)
+        first = SystemRandom().choice(_first_ports)
         ports = list(range(first, first + count))
         if set(ports).isdisjoint(_recent_ports) and all(map(_is_free, ports)):
             _recent_ports.extend(ports)
