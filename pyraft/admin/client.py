@@ -231,10 +231,12 @@ class AdminClient:
 
         async def ask(url: str) -> Changed:
             attempts = _VERSION_ATTEMPTS if version is None else 1
+            now = version
+            if now is None and set(remove) & set(found.learners):
+                now = found.version  # A read would not be answered while a failed request waits for that learner.
             while True:
-                now = (
-                    version if version is not None else (await self._ask(url, "GET /-/members", Changed, query)).version
-                )
+                if now is None:
+                    now = (await self._ask(url, "GET /-/members", Changed, query)).version
                 body = Change(now, dict(add or {}), dict(learners or {}), list(remove), dict(priorities or {}))
                 try:
                     return await self._ask(
@@ -244,6 +246,7 @@ class AdminClient:
                     attempts -= 1
                     if error.code != "version_changed" or not attempts:
                         raise
+                    now = None
 
         try:
             return await _at_any(found, ask, last=remove)

@@ -92,7 +92,11 @@ def _add_change(add: Callable[..., argparse.Action]) -> None:
     version = argument(_number, "a version of the members", 0)
     add("--if-version", type=version, metavar="N", help="refuse unless the members have this version (see status)")
     add("--no-wait", action="store_true", help="return as soon as the change is in the log")
-    add("--force", action="store_true", help="also if the voters that are left cannot be reached")
+    add(
+        "--force",
+        action="store_true",
+        help="also if the voters that are left cannot be reached, or a failed call waits for this learner",
+    )
 
 
 def _run(options: Namespace) -> int:

@@ -84,7 +84,9 @@ class Operations:
             raise ChangeRefusedError(self._refuse_changes)
         group = self.group(query)
         change = msgspec.json.decode(await request.read(), type=Change)
-        await _read(group, query)
+        # A failed request that waits for an absent learner blocks reads until `Group.change` gives that learner up.
+        if not (group.members.learners.intersection(change.remove) and group.status().why_waiting):
+            await _read(group, query)
         members = group.members
         self._check_addresses(members, {**change.add, **change.learners})
         goal = members.goal

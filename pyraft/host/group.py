@@ -396,7 +396,8 @@ class Group:
         refuse the change if the members have changed since (`Members.version`). `catch_up_seconds`: how long the leader
         waits for learners to catch up before it gives up; 0 for as long as it takes. `wait=False`: return as soon as
         the change is in the log. `force`: do it even if the voters that would be left cannot be reached from here and
-        so may never decide anything. `seconds`: how long to wait; the change goes on afterwards.
+        so may never decide anything, or if a failed request waits for a learner in `remove` that may have acknowledged
+        it. `seconds`: how long to wait; the change goes on afterwards.
 
         `priorities`: new leader priorities by id; those of the others stay, and the default is 0. Of the voters that
         keep up, one with the highest leads. The first priority needs all members to run a release that has them.
@@ -414,7 +415,9 @@ class Group:
         check_type("version", version or 0, Integral, "an int")
         wish = Wish(_normalized(add), _normalized(learners), frozenset(remove), dict(priorities or {}))
         patience = 0 if catch_up_seconds == math.inf else int(catch_up_seconds / self._tick_seconds + 0.999)
-        number = await self._set_goal(wish, version, patience, force)
+        leaving = wish.remove if version in (None, self.members.version) else frozenset()
+        with self.driver.applier.removing(leaving, force):
+            number = await self._set_goal(wish, version, patience, force)
         if not wait:
             return self.members
         await self._reach(wish, number, seconds)

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import pytest
 
-from pyraft.host import GroupOptions
+from pyraft.host import ChangeRefusedError, GroupOptions
 from pyraft.service import CommandError, NotServedError, Service, State, command, query
 from pyraft.service.machine import Machine
 from rafttest.service import run, start_cluster
@@ -131,6 +131,66 @@ def test_it_waits_for_a_member_that_is_down_and_says_so(restarts, caplog):
 
     run(test())
     assert sum("serves nothing" in one for one in caplog.messages) == (4 if restarts else 2)
+
+
+async def start_with_learner(service=BUGGY):
+    nodes = await start(size=4)
+    learner = (await nodes.followers())[0]
+    leader = await nodes.leader()
+    await learner.restart(service)
+    await leader.run(leader.node.group.change(learners={learner.id: ""}))
+    await pay(learner, 1)
+    return learner, [node for node in nodes if node is not learner]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("restarts", [False, True])
+def test_removing_an_absent_learner_lets_the_voters_go_on(restarts):
+    async def test():
+        learner, voters = await start_with_learner()
+        learner.kill()
+        with pytest.raises(NotServedError, match="run `pyraft remove` for them"):
+            await pay(voters[0], BAD)
+        for node in voters if restarts else ():
+            await node.restart()
+        await asyncio.sleep(5)
+        asked = voters[1]
+        with pytest.raises(NotServedError):  # A change that would be refused gives nobody up.
+            await asked.run(asked.node.group.change(remove=[learner.id], version=0))
+        members = await asked.run(asked.node.group.change(remove=[learner.id]))
+        assert learner.id in members.removed
+        assert await totals(voters) == [1, 1, 1]
+
+    run(test())
+
+
+@pytest.mark.slow
+def test_a_learner_that_may_have_acknowledged_the_call_is_removed_only_by_force():
+    async def test():
+        learner, voters = await start_with_learner(CORRECT)
+        assert await pay(learner, BAD) == 1 + BAD
+        learner.kill()
+        await asyncio.sleep(5)
+        group = voters[0].node.group
+        with pytest.raises(ChangeRefusedError, match="may have run and acknowledged it"):
+            await voters[0].run(group.change(remove=[learner.id]))
+        await asyncio.sleep(5)
+        assert "has failed here" in group.status().why_waiting
+        await voters[0].run(group.change(remove=[learner.id], force=True))
+        assert await totals(voters) == [1, 1, 1]
+
+    run(test())
+
+
+@pytest.mark.slow
+def test_no_force_gives_up_an_absent_voter():
+    async def test():
+        nodes = await start()
+        away, (one, _) = await fail_beside_a_member_that_is_down(nodes)
+        with pytest.raises(NotServedError, match="has failed here"):
+            await one.run(one.node.group.change(remove=[away.id], force=True))
+
+    run(test())
 
 
 def test_a_corrected_program_on_one_member_has_it_run():

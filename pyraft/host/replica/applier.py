@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Final
 
@@ -92,6 +93,12 @@ class Applier:
     def why_waiting(self) -> str:
         """Why nothing is applied after a request has failed, for people; empty if none has."""
         return "" if self._skipper is None else self._skipper.why_waiting
+
+    def removing(self, ids: frozenset[int], force: bool) -> AbstractContextManager[None]:
+        """As `Skipper.removing`."""
+        if self._skipper is None:
+            return nullcontext()
+        return self._skipper.removing(ids, force)
 
     async def wait_readable(self) -> None:
         """Return once `is_readable`. Raises NotServedError."""

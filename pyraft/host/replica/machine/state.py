@@ -136,6 +136,8 @@ class ReplicaState:
         self.clients = Sessions()
         self.sessions_made = 0
         """The last session number that was given."""
+        self.sessions_by_node: dict[int, int] = {}
+        """The latest session of each node whose registration was applied by this process. No snapshot has it."""
         self.foreign_entries = 0
         """Entries that no host of this version wrote; they change nothing."""
         self.requests_applied = 0
@@ -166,6 +168,7 @@ class ReplicaState:
                     decided.append(self._apply_batch(entry, read, commands))
                 elif isinstance(read, Registration):
                     self.processes.register(self._new_session(), read.keep)
+                    self.sessions_by_node[read.node] = self.sessions_made
                     decided.append(Registered(read.nonce, self.sessions_made))
                 elif decode_verdict(entry.data) is None:
                     self.foreign_entries += 1

@@ -12,6 +12,9 @@ acknowledged it, so a majority's word is not enough: a request is skipped only i
 5. The first verdict in the log counts. A member that is to run the request, and fails again, stops.
 
 An announcement may be old, but its mark still binds: so at a verdict to skip, nobody has run the request.
+
+The one exception is a learner that the operator removes meanwhile. Rule 4 leaves it out, because it will never serve
+again, provided that it cannot have acknowledged anything: no request from the failed one on has come through it.
 """
 
 from __future__ import annotations

@@ -14,15 +14,16 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Final, Protocol, cast
 
 from pyraft import DrivenNode, ProposalDroppedError
 from pyraft.host.base.announcements import FAILED
 from pyraft.host.base.lifecycle import Phase
+from pyraft.host.base.requests import Batch, decode_entry
 from pyraft.host.base.verdicts import Verdict, decode_verdict, index_of, key_of
-from pyraft.host.errors import FailedRequestError
+from pyraft.host.errors import ChangeRefusedError, FailedRequestError
 from pyraft.host.machine import CanSkip, Request
 from pyraft.host.replica.machine.state import Unfinished
 from pyraft.host.replica.replica import Replica
@@ -77,6 +78,8 @@ class Skipper:
         """The class of the exception that is waited about, for people. Its text may have the user's data."""
         self._proposed: dict[Verdict, float] = {}
         """When each was proposed last."""
+        self._leaving: list[tuple[int, frozenset[int]]] = []
+        """The learners that a call of `Group.change` is removing, with the key that no longer waits for them."""
         self._clock = asyncio.get_running_loop().time
         state.note_skip(max((index_of(key) for key in marks if index_of(key) <= state.index), default=0))
         self.note_progress()
@@ -91,6 +94,11 @@ class Skipper:
             return "a request has failed, and is being undone"
         what = f"the request at index {index_of(rules.waits_for)} has failed here{self._cause}"
         if rules.announcement and (lacking := rules.lacking(self._others())):
+            if self._replica.state.members.learners.issuperset(lacking):
+                return (
+                    f"{what}, and is skipped once it has failed on the learners {lacking} too: start them with the "
+                    "program that they had, or run `pyraft remove` for them"
+                )
             return (
                 f"{what}, and is skipped once it has failed on the members {lacking} too: start them with the "
                 "program that they had. If they are lost, correct the program on all others; a member stops if it "
@@ -105,7 +113,42 @@ class Skipper:
 
     def _others(self) -> dict[int, int]:
         replica = self._replica
-        return {id: replica.announced(id).get(FAILED, 0) for id in sorted(replica.state.members.ids - {replica.id})}
+        ids = replica.state.members.ids - {replica.id}
+        for key, learners in self._leaving:
+            if key == self._rules.waits_for:
+                ids -= learners
+        return {id: replica.announced(id).get(FAILED, 0) for id in sorted(ids)}
+
+    @contextmanager
+    def removing(self, ids: frozenset[int], force: bool) -> Iterator[None]:
+        """Let the failed request go without the learners among `ids`, whose removal could not be applied otherwise.
+
+        Raises ChangeRefusedError if one of them may have acknowledged a request, unless `force` is True.
+        """
+        key = self._rules.announcement
+        lacking = self._rules.lacking(self._others()) if key else []
+        learners = ids & self._replica.state.members.learners & frozenset(lacking)
+        if learners and not force and self._may_have_acknowledged(learners, index_of(key)):
+            raise ChangeRefusedError(
+                f"the request at index {index_of(key)} has failed here, and the learners {sorted(learners)} may have "
+                "run and acknowledged it, if their program differed. Start them; or force the removal to skip it anyway"
+            )
+        leaving = (key, learners)
+        self._leaving.append(leaving)
+        try:
+            yield
+        finally:
+            self._leaving.remove(leaving)
+
+    def _may_have_acknowledged(self, learners: frozenset[int], first: int) -> bool:
+        """Return False if all requests from index `first` on are known to have come through other nodes."""
+        replica = self._replica
+        others = {session for id, session in replica.state.sessions_by_node.items() if id not in learners}
+        for entry in self._entries(first, replica.storage.last_index()):
+            content = decode_entry(entry.data) if entry.type is EntryType.EntryNormal else None
+            if isinstance(content, Batch) and content.session not in others:
+                return True
+        return False
 
     def propose(self) -> None:
         """Propose the verdicts that are due; each again after an election timeout, since proposals get lost."""
