@@ -11,13 +11,14 @@ from aiohttp import web
 
 from pyraft.admin.answers import answer_json
 from pyraft.admin.directory import in_turns
+from pyraft.admin.problems import group_problems, node_problems
 from pyraft.host import Group, Host, NotServedError, RemovedError
 
 _ANSWER_SECONDS: Final = 1.0
 """Load balancers do not wait for longer."""
 
 _MOST_READS: Final = 16
-"""With more groups nothing is read, since each check would wake them all; `Group.why_unfit` alone decides."""
+"""With more groups nothing is read, since each check would wake them all; the list of problems alone decides."""
 
 
 class Health:
@@ -54,34 +55,37 @@ class Health:
         """Return why requests would not be served here; empty if they would."""
         if self._is_leaving:
             return "this node is shutting down"
-        if reason := self._problem():
-            return reason
         if self._group is not None:
-            return await self._read(self._group)
-        if self._host.failure.done():
-            return "this node has failed"
-        if self._host.is_draining:
-            return "this node is draining"
+            return self._problem() or await _why_not_serving(self._group, self._max_age)
+        for problem in node_problems(self._host, self._problem()):
+            if problem.bars_serving:
+                # A probe needs no credentials, so it is not told the error.
+                return "this node has failed" if problem.code == "failed" else problem.text
         groups = [group for group in self._host.groups.values() if not group.is_removed]
-        if not groups:
-            return "this node is a member of no open group"
         if len(groups) <= _MOST_READS:
-            reasons = await asyncio.gather(*map(self._read, groups))
+            reasons = await asyncio.gather(*(_why_not_serving(group, self._max_age) for group in groups))
         else:
-            reasons = [group.why_unfit() async for group in in_turns(groups)]
+            reasons = [_first_problem(group) async for group in in_turns(groups)]
         problems = [f"group {group.name}: {reason}" for group, reason in zip(groups, reasons, strict=True) if reason]
         return f"{problems[0]} (and {len(problems) - 1} more groups)" if len(problems) > 1 else "".join(problems)
 
-    async def _read(self, group: Group) -> str:
-        """Return why reads would not be served. A quorum has to have confirmed lately that the state is up to date."""
-        try:
-            async with asyncio.timeout(_ANSWER_SECONDS):
-                await group.read(max_age=self._max_age)
-        except TimeoutError:
-            lag = group.status()
-            if not lag.leader:
-                return "no leader is known"
-            return f"the state here could not be confirmed: {lag.why_waiting or 'it is behind the leader'}"
-        except (NotServedError, RemovedError) as error:
-            return str(error)
-        return group.why_unfit()
+
+def _first_problem(group: Group) -> str:
+    return next((problem.text for problem in group_problems(group) if problem.bars_serving), "")
+
+
+async def _why_not_serving(group: Group, max_age: float) -> str:
+    """Return the first problem that bars serving. A read comes first: it shows a member how far its leader is, and
+    fails as soon as the quorum is gone, which the list shows only after a timeout.
+    """
+    unconfirmed = ""
+    try:
+        async with asyncio.timeout(_ANSWER_SECONDS):
+            await group.read(max_age=max_age)
+    except TimeoutError:
+        unconfirmed = (
+            f"the state here could not be confirmed: {group.status().why_waiting or 'it is behind the leader'}"
+        )
+    except (NotServedError, RemovedError) as error:
+        unconfirmed = str(error)
+    return _first_problem(group) or unconfirmed

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import aclosing
 from http import HTTPStatus
 from typing import Annotated, Final
@@ -14,6 +14,7 @@ from aiohttp import web
 
 from pyraft.admin.answers import HEADERS, ProblemError, answer_json
 from pyraft.admin.directory import in_turns
+from pyraft.admin.problems import peer_problems
 from pyraft.admin.state import Change, Changed, Upgraded, describe
 from pyraft.host import (
     ChangeRefusedError,
@@ -50,7 +51,10 @@ class Query(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class Operations:
     """The handlers. Each raises ProblemError, or what the host raises."""
 
-    def __init__(self, host: Host, refuse_changes: str, problem: Callable[[], str] = str) -> None:
+    def __init__(
+        self, host: Host, refuse_changes: str, problem: Callable[[], str] = str, listed: Collection[str] = ()
+    ) -> None:
+        self.listed = listed
         self.problem = problem
         self._host = host
         self._refuse_changes = refuse_changes
@@ -70,7 +74,7 @@ class Operations:
     async def status(self, _: web.Request, query: Query, url: str) -> web.Response:
         """Answer with what this node knows, also without a quorum. `url`: where the admin port listens."""
         names = () if query.group is None else [query.group]
-        return answer_json(await describe(self._host, names, self.problem(), url))
+        return answer_json(await describe(self._host, names, self.problem(), url, self.listed))
 
     async def members(self, _: web.Request, query: Query) -> web.Response:
         """Answer with the members, as a quorum has confirmed them."""
@@ -162,7 +166,11 @@ class Operations:
         voters, node = group.members.voters, self._host.node
         if len(voters) < 3 or node not in voters or group.is_removed or group.closed:
             return ""
-        unfit = {id: reason for id in sorted(voters - {node}) if (reason := group.why_unfit(id))}
+        unfit: dict[int, str] = {}
+        for id in sorted(voters - {node}):
+            for problem in peer_problems(group, id):
+                if problem.bars_serving and problem.bars_stopping:
+                    unfit.setdefault(id, problem.text)
         if 2 * (len(voters) - 1 - len(unfit)) > len(voters):
             return ""
         id, reason = next(iter(unfit.items()))

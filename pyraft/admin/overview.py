@@ -11,7 +11,8 @@ import asyncio
 import json
 import ssl
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import asdict
 from typing import Any, Final
 
 import aiohttp
@@ -21,6 +22,7 @@ from pyraft import __version__
 from pyraft.admin.answers import answer_json
 from pyraft.admin.channel import NodeConnector, no_context, trusting_context
 from pyraft.admin.directory import admin_urls
+from pyraft.admin.problems import Problem, drift_problems, group_problems, node_problems
 from pyraft.admin.state import lags_of, role_of
 from pyraft.host import Group, Host, NotServedError, TlsFiles
 from pyraft.host.support import outlive
@@ -98,8 +100,12 @@ class Overview:
             "why_waiting": status.why_waiting,
             "diverged": sorted(status.differing),
             "followers": followers,
+            "problems": [asdict(problem) for problem in self._problems(group)],
             **self._more(),
         }
+
+    def _problems(self, group: Group) -> list[Problem]:
+        return group_problems(group)
 
     def _members(self, group: Group) -> list[dict[str, Any]]:
         return describe_members(self._host, group)
@@ -150,9 +156,17 @@ class AdminOverview(Overview):
     this node sees it.
     """
 
-    def __init__(self, host: Host, tls: TlsFiles | None) -> None:
+    def __init__(
+        self, host: Host, tls: TlsFiles | None, problem: Callable[[], str] = str, listed: Collection[str] = ()
+    ) -> None:
         super().__init__(host, trusting_context(tls) if tls else no_context())
         self._node_name = tls.node_name if tls else ""
+        self._problem = problem
+        self._listed = listed
+
+    def _problems(self, group: Group) -> list[Problem]:
+        host = self._host
+        return node_problems(host, self._problem()) + group_problems(group) + drift_problems(host, group, self._listed)
 
     def _members(self, group: Group) -> list[dict[str, Any]]:
         urls = admin_urls(group)

@@ -29,7 +29,7 @@ from pyraft.admin.metrics import Metrics
 from pyraft.admin.operations import Operations, Query
 from pyraft.admin.overview import AdminOverview
 from pyraft.admin.tokens import Caller, Role
-from pyraft.host import ChangeRefusedError, Host, NotServedError, RemovedError, TlsFiles
+from pyraft.host import ChangeRefusedError, Host, NotServedError, RemovedError, TlsFiles, normalize_address
 from pyraft.host.support import outlive
 from pyraft.user_input import StrPath, escape_record
 
@@ -54,6 +54,7 @@ async def serve_admin(
     refuse_changes: str = "",
     problem: Callable[[], str] = str,
     data: ServiceData | None = None,
+    listed: Collection[str] = (),
 ) -> AdminServer:
     """Open a port for operators of `host` at `address` (host:port; port 0: any free port): the commands of `pyraft`,
     metrics, health and the dashboard, for all groups, also those that are opened later. Close it before the host.
@@ -65,7 +66,8 @@ async def serve_admin(
     a token that is no longer in its file does not count, also if the file is gone. `collectors`: more metrics.
     `refuse_changes`: for an application that manages the members itself, the text with which changes are refused.
     `problem`: returns what keeps the application from serving, or ""; the node is then not ready, and `status` says so.
-    `data`: by this a node of `pyraft.service` shows its keys, locks and jobs.
+    `data`: by this a node of `pyraft.service` shows its keys, locks and jobs. `listed`: the addresses that should
+    have one voter each, as in PYRAFT_FOUNDERS; `status` says where the members differ from them.
 
     Raises ValueError for an address or credentials that cannot be used; OSError if the port cannot be bound, or a file
     cannot be read.
@@ -76,9 +78,11 @@ async def serve_admin(
     if scheme and (scheme == "https") != (tls is not None):
         raise ValueError(f"the address begins with {scheme}://, but tls is {'given' if tls else 'not given'}")
     guard = PortGuard(token, tokens, tls, administrators, token_file)
+    addresses = [normalize_address(one) for one in ([listed] if isinstance(listed, str) else listed)]
+    operations = Operations(host, refuse_changes, problem, addresses)
     try:
         family, place = await _resolve(name, port, guard)
-        server = AdminServer(host, address, guard, tls, collectors, Operations(host, refuse_changes, problem), data)
+        server = AdminServer(host, address, guard, tls, collectors, operations, data)
         await server._start(name, family, place)
     except OSError as error:
         raise OSError(
@@ -120,7 +124,7 @@ class AdminServer:
         self._guard = guard
         self._operations = operations
         self._data = DataOperations(host, data)
-        self._overview = AdminOverview(host, tls)
+        self._overview = AdminOverview(host, tls, operations.problem, operations.listed)
         self._port = HttpPort(tls=guard.context)
         self._closing: asyncio.Task[None] | None = None
         health = Health(host, problem=operations.problem)

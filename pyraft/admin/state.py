@@ -9,6 +9,7 @@ import msgspec
 from pyraft import __version__
 from pyraft.admin.addresses import is_loopback, join_address, split
 from pyraft.admin.directory import admin_urls, in_turns
+from pyraft.admin.problems import Problem, drift_problems, group_problems, node_problems
 from pyraft.host import Group, GroupStatus, Host
 
 
@@ -116,18 +117,26 @@ class NodeState(msgspec.Struct, frozen=True):
     """None from release 0.3, which does not say."""
     removed: dict[int, str] = {}
     """The last addresses of members that these groups have removed, as far as they are known here."""
+    problems: list[Problem] | None = None
+    """All that is wrong with this node and these groups; None from release 0.4 and before."""
+    listed: list[str] = []
+    """The addresses at which this node expects the voters; empty if it has no such list."""
 
 
-async def describe(host: Host, names: Collection[str], problem: str = "", admin: str = "") -> NodeState:
+async def describe(
+    host: Host, names: Collection[str], problem: str = "", admin: str = "", listed: Collection[str] = ()
+) -> NodeState:
     """Return the state of a node with the groups `names`, or with all. Asks no other node. `admin`: the URL at which
-    the admin port listens; the one that it announces counts too.
+    the admin port listens; the one that it announces counts too. `problem`, `listed`: as for `serve_admin`.
     """
     groups = []
+    problems = node_problems(host, problem)
     urls: dict[int, str] = {}
     async for group in in_turns(host.groups.values()):
         urls |= admin_urls(group)
         if not names or group.name in names:
             groups.append(_describe_group(group, host.node))
+            problems += group_problems(group) + drift_problems(host, group, listed)
     peers = {
         id: PeerState(
             address=peer.address,
@@ -154,6 +163,8 @@ async def describe(host: Host, names: Collection[str], problem: str = "", admin:
         groups=groups,
         open_ports=[*(OpenPort(*port) for port in host.open_ports), *_open_admin_port(urls.get(host.node, ""), admin)],
         removed={id: address for id, address in removed.items() if address},
+        problems=problems,
+        listed=sorted(listed),
     )
 
 

@@ -1,4 +1,8 @@
-"""ClusterStatus: what follows from the states of all nodes that have answered. It needs no quorum."""
+"""ClusterStatus: what follows from the states of all nodes that have answered. It needs no quorum.
+
+The check is a pure function of those states. It takes each node's own problems (`pyraft.admin.problems`), and adds only
+what no node knows alone: who is down or far behind, whether there is a quorum, and whether the nodes have one list.
+"""
 
 from __future__ import annotations
 
@@ -9,11 +13,28 @@ from typing import Final, Literal
 import msgspec
 
 from pyraft.admin.errors import AdminError
+from pyraft.admin.problems import Problem, judge_member, judge_node
 from pyraft.admin.state import CodeVersions, GroupState, NodeState, OpenPort
 
 _BEHIND_ENTRIES: Final = 10_000
 """A member that lacks more entries is a problem. Under load a follower is always some behind."""
 _NAMED: Final = 3
+_WORDING: Final = {
+    "application": "node {node} is not ready: {text}",
+    "failed": "node {node} has failed: {text}",
+    "stopped": "stopped on node {node}: {text}",
+    "no_leader": "node {node} knows no leader",
+    "unfit": "node {node} is not fit: {text}",
+    "waiting": "node {node} waits: {text}",
+    "snapshot": "the last snapshot on node {node}: {text}",
+    "differs": "the state on node {node} {text}",
+    "differs_from_quorum": "the state on node {node} {text}",
+    **dict.fromkeys(("superseded", "unlisted_voter", "absent_learner", "missing_voter"), "{text}"),
+}
+"""By code, how a node's problem is said among those of other nodes."""
+
+_Found = Mapping[tuple[int, str], list[Problem]]
+"""The problems that bar stopping, by node and group."""
 
 
 class NodeSummary(msgspec.Struct, frozen=True):
@@ -94,7 +115,16 @@ def summarize(states: Mapping[str, NodeState], asked: list[int], failures: Mappi
     groups = [_group(views[name], urls, up) for name in sorted(views)]
     nodes = list(_nodes(states, groups, up, failures))
     draining = {node.id for node in nodes if node.is_draining}
-    problems = [*_node_problems(states.values(), nodes), *_group_problems(groups, views, draining, set(urls))]
+    own: defaultdict[tuple[int, str], list[Problem]] = defaultdict(list)
+    for state in states.values():
+        for problem in _own_problems(state):
+            if problem.bars_stopping:
+                own[state.id, problem.group].append(problem)
+    problems = [
+        *_node_problems(states.values(), nodes, own),
+        *_differing_lists(states.values()),
+        *_group_problems(groups, views, own, draining, set(urls)),
+    ]
     removed = {id: address for state in states.values() for id, address in state.removed.items()}
     cluster = next(iter(states.values())).cluster
     return ClusterStatus(cluster, asked, nodes, groups, problems, list(_hints(groups)), removed)
@@ -162,26 +192,66 @@ def _nodes(
         yield NodeSummary(id, address, state, "", problem, release, False, counts[id], leads[id])
 
 
-def _node_problems(states: Iterable[NodeState], nodes: list[NodeSummary]) -> Iterator[str]:
+def _own_problems(state: NodeState) -> Iterator[Problem]:
+    """Yield the list of a node. Release 0.4 and those before it send only the facts, which are judged here."""
+    if state.problems is not None:
+        yield from state.problems
+        return
+    yield from judge_node(state.problem, state.failure)
+    for view in state.groups:
+        yield from judge_member(
+            view.name,
+            failure=view.failure,
+            has_leader=bool(view.leader),
+            unfit=(view.unfit or {}).get(state.id, ""),
+            why_waiting=view.why_waiting,
+            differing=view.differing,
+            voters=view.voters,
+            snapshot_problem=view.snapshot_problem,
+        )
+
+
+def _say(node: int, problems: Iterable[Problem]) -> list[str]:
+    """Return a line for each problem of a node, but for one whose text an earlier line has."""
+    lines: list[str] = []
+    for problem in problems:
+        if not any(line.endswith(problem.text) for line in lines):
+            wording = _WORDING.get(problem.code, "node {node}: {text}")
+            lines.append(wording.format(node=node, text=problem.text.removeprefix("its state ")))
+    return lines
+
+
+def _differing_lists(states: Iterable[NodeState]) -> Iterator[str]:
+    holders: defaultdict[str, list[str]] = defaultdict(list)
+    for state in sorted(states, key=lambda state: state.id):
+        if state.listed:
+            holders[",".join(state.listed)].append(f"node {state.id}")
+    if len(holders) > 1:
+        lists = "; ".join(f"{listed} on {', '.join(nodes)}" for listed, nodes in holders.items())
+        yield f"the nodes have different lists of voters ({lists}): finish the rollout, or give all the same one"
+
+
+def _node_problems(states: Iterable[NodeState], nodes: list[NodeSummary], own: _Found) -> Iterator[str]:
     yield from (f"node {node.id} is {node.state}: {node.problem}" for node in nodes if node.state != "up")
     members = {node.id for node in nodes if node.state == "up" and node.groups}
     for state in states:
-        if state.failure:
-            yield f"node {state.id} has failed: {state.failure}"
-        if state.problem:
-            yield f"node {state.id} is not ready: {state.problem}"
+        yield from _say(state.id, own.get((state.id, ""), ()))
         for id, peer in state.peers.items():
             if not peer.connected and {id, state.id} <= members:
                 yield f"node {state.id} cannot reach node {id}: {peer.problem or 'not connected'}"
 
 
 def _group_problems(
-    groups: list[GroupSummary], views: Mapping[str, Mapping[int, GroupState]], draining: set[int], answered: set[int]
+    groups: list[GroupSummary],
+    views: Mapping[str, Mapping[int, GroupState]],
+    own: _Found,
+    draining: set[int],
+    answered: set[int],
 ) -> Iterator[str]:
     """Yield each problem once, with the groups that have it."""
     found: defaultdict[str, list[str]] = defaultdict(list)
     for group in groups:
-        for problem in _problems_of(group, views[group.name], answered):
+        for problem in dict.fromkeys(_problems_of(group, views[group.name], own, answered)):
             found[problem].append(group.name)
         if group.voters and draining.issuperset(group.voters):
             found["all voters are draining, so none is ready; use `pyraft drain ID --end`"].append(group.name)
@@ -189,7 +259,9 @@ def _group_problems(
         yield f"{name_groups(names)}: {problem}"
 
 
-def _problems_of(group: GroupSummary, views: Mapping[int, GroupState], answered: set[int]) -> Iterator[str]:
+def _problems_of(
+    group: GroupSummary, views: Mapping[int, GroupState], own: _Found, answered: set[int]
+) -> Iterator[str]:
     if not group.voters:
         yield "no members are known yet; a node that joins waits for `pyraft add` at a member"
     elif not group.has_quorum:
@@ -202,23 +274,17 @@ def _problems_of(group: GroupSummary, views: Mapping[int, GroupState], answered:
     for one in group.replicas:
         if one.role in ("joining", "removed") or one.node in group.down:
             continue
-        view = views.get(one.node)
         if (one.lag or 0) > _BEHIND_ENTRIES:
             yield f"node {one.node} is more than {_BEHIND_ENTRIES} entries behind"
-        if view is None and one.node in answered:
+        if one.node in answered and one.node not in views:
             yield f"node {one.node} has not opened the group"
-        elif view is not None and view.failure:
-            yield f"stopped on node {one.node}: {view.failure}"
-        elif view is not None and group.leader and not view.leader:
-            yield f"node {one.node} knows no leader"
-        elif group.leader and (reason := _why_unfit(one.node, views, group.leader)):
-            yield f"node {one.node} is not fit: {reason}"
-        if view is not None and (reason := _why_waiting(one.node, view, bool(group.leader and view.leader))):
-            yield f"node {one.node} waits: {reason}"
-        if view is not None and view.differing:
-            yield f"the state on node {one.node} differs from that on {', '.join(map(str, view.differing))}"
-        if view is not None and view.snapshot_problem:
-            yield f"the last snapshot on node {one.node}: {view.snapshot_problem}"
+            continue
+        problems = own.get((one.node, group.name), [])
+        if not group.leader:  # That was said for the group, and no member is fit without a leader.
+            problems = [problem for problem in problems if problem.code not in ("no_leader", "unfit")]
+        elif reason := _why_unfit(one.node, views, group.leader):
+            problems = [Problem("unfit", reason), *problems]
+        yield from _say(one.node, problems)
 
 
 def _hints(groups: list[GroupSummary]) -> Iterator[str]:
@@ -234,20 +300,14 @@ def _hints(groups: list[GroupSummary]) -> Iterator[str]:
 
 
 def _why_unfit(node: int, views: Mapping[int, GroupState], leader: int) -> str:
-    """Return what a member says of itself, by its admin port or by way of another member."""
-    own = views.get(node)
-    if own is not None and own.unfit is None:  # of release 0.3
-        is_behind = own.applied < views.get(leader, own).snapshot_index
-        return "it has not applied what the leader has in its snapshot" if is_behind else ""
-    witness = own or views.get(leader) or next(iter(views.values()))
-    return (witness.unfit or {}).get(node, "")
-
-
-def _why_waiting(node: int, view: GroupState, is_unfit_said: bool) -> str:
-    """Return what a member that is not fit waits for. On a fit one, each request under way has such a text."""
-    unfit = (view.unfit or {}).get(node, "")
-    is_said = is_unfit_said and unfit == view.why_waiting
-    return view.why_waiting if unfit and not (view.failure or is_said) else ""
+    """Judge a member that does not judge itself: its admin port was not reached, or it runs release 0.3."""
+    view = views.get(node)
+    if view is None:
+        witness = views.get(leader) or next(iter(views.values()))
+        return (witness.unfit or {}).get(node, "")
+    if view.unfit is None and view.applied < views.get(leader, view).snapshot_index:
+        return "it has not applied what the leader has in its snapshot"
+    return ""
 
 
 def name_groups(names: list[str]) -> str:

@@ -390,6 +390,7 @@ class Node(AsyncParts):
             tokens=settings.admin_tokens or None,
             tls=self._tls,
             problem=lambda: self.why_not_ready,
+            listed=settings.listed,
             collectors=[PartsMetrics(lambda: self.state(PartsState))],
             data=Rows(self.group, lambda: self.state(PartsState)),
         )

@@ -212,7 +212,7 @@ def test_status_says_once_what_a_node_that_is_not_fit_waits_for(tmp_path):
 
         def problems(**fields):
             group = replace(state.groups[0], why_waiting="for node 3", **fields)
-            return "\n".join(summarize({"url": replace(state, groups=[group])}, [1], {}).problems)
+            return "\n".join(summarize({"url": replace(state, groups=[group], problems=None)}, [1], {}).problems)
 
         assert problems() == ""
         assert problems(unfit={1: "for node 3"}) == "group main: node 1 is not fit: for node 3"

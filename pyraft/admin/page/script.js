@@ -206,9 +206,11 @@ function drawHealth({ members }, leader) {
   const needed = Math.floor(voters.length / 2) + 1;
   const silent = members.filter((one) => !one.node).map((one) => one.id);
   const diverged = members.filter((one) => one.node?.diverged.length).map((one) => one.id);
+  const troubled = members.flatMap((one) => (one.node?.problems ?? []).filter((it) => it.bars_stopping).map((it) => `Node ${one.id}: ${it.text}`));
   const who = `${silent.length > 1 ? "Nodes" : "Node"} ${silent.join(", ")} ${silent.length > 1 ? "do" : "does"} not answer`;
   if (diverged.length) say("health", `Nodes have different data: see the logs of ${diverged.join(", ")}`, "bad");
   else if (!leader) say("health", there < needed ? `No quorum: ${there} of ${voters.length} voters answer, and ${needed} are needed` : "No leader now", "bad");
+  else if (!silent.length && troubled.length) say("health", troubled[0], "warn");
   else if (!silent.length) say("health", members.length > 1 ? `All ${members.length} members answer` : "Its only member answers", "good");
   else if (there - needed < 1) say("health", `${who}. One more loss would stop the cluster`, "warn");
   else say("health", `${who}. The cluster serves`, "warn");

@@ -351,6 +351,13 @@ class Applier:
         if self.digests.compare(member, index, digest):
             self._note_differing(member)
 
+    def differing(self, member: int) -> dict[int, int]:
+        """Return the members whose state is known to differ from that of `member`, and since which index."""
+        own = self.digests.differing
+        if member == self._replica.id:
+            return dict(own)
+        return {self._replica.id: own[member]} if member in own else {}
+
     def _note_differing(self, member: int) -> None:
         logger.error(
             "group %s: the state of node %d differs from this one's at index %d. The state machine depends on more "

@@ -344,7 +344,7 @@ def a_closed_leader_is_not_told(patch: pytest.MonkeyPatch) -> tuple[Application,
 
 def the_check_ignores_lag(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
     pytest.importorskip("msgspec")
-    patch.setattr("pyraft.admin.status._why_unfit", lambda *_: "")
+    patch.setattr("pyraft.admin.state.group_problems", lambda *_: [])
     return Ledger(), replace(LONG_LOG, faults={"replay": 0.5, "check": 1.0})
 
 

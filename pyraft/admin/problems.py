@@ -1,0 +1,127 @@
+"""Problems: the one list of what is wrong with a node. Whoever judges a node only filters it.
+
+    bars serving     this node must get no requests                 `/-/ready`
+    bars stopping    the operator must not stop another member      `status --check`, the dashboard, `ctl status`
+    both             the group cannot count on this node            all of these, and `drain`
+
+What is wrong with another member never bars serving here: one bad replica must not take all of them out of service.
+Finding the problems sends nothing, and wakes no group.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass
+
+from pyraft.host import Group, Host
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """Something that is wrong with a node. Later releases may add codes, so decide by the two flags."""
+
+    code: str
+    text: str
+    """For people."""
+    group: str = ""
+    """Empty if it concerns the whole node."""
+    bars_serving: bool = True
+    """The node is not ready."""
+    bars_stopping: bool = True
+    """No other member should be stopped."""
+
+
+def node_problems(host: Host, application: str = "") -> list[Problem]:
+    """Return the problems that belong to no group. `application`: what it says keeps it from serving."""
+    problems = judge_node(application, repr(host.failure.result()) if host.failure.done() else "")
+    if host.is_draining:
+        problems.append(Problem("draining", "this node is draining", bars_stopping=False))
+    if all(group.is_removed for group in host.groups.values()):
+        problems.append(Problem("no_group", "this node is a member of no open group", bars_stopping=False))
+    return problems
+
+
+def judge_node(application: str, failure: str) -> list[Problem]:
+    """Return the problems that follow from these facts, which nodes of all releases report."""
+    facts = {"application": application, "failed": failure}
+    return [Problem(code, text) for code, text in facts.items() if text]
+
+
+def group_problems(group: Group) -> list[Problem]:
+    """Return the problems of this node in `group`. It sends nothing."""
+    applier, unfit = group.driver.applier, group.why_unfit()
+    problems = judge_member(
+        group.name,
+        failure=group.closed,
+        has_leader=bool(group.leader),
+        unfit=unfit,
+        why_waiting=group.status().why_waiting if unfit else "",  # The status is too slow for thousands of groups.
+        differing=applier.differing(group.driver.id),
+        voters=group.members.voters,
+        snapshot_problem=applier.snapshots.problem,
+    )
+    return list(problems)
+
+
+def peer_problems(group: Group, id: int) -> list[Problem]:
+    """Return the problems of another member, as far as this node knows them without asking."""
+    differing = group.driver.applier.differing(id)
+    return list(judge_member(group.name, unfit=group.why_unfit(id), differing=differing, voters=group.members.voters))
+
+
+def judge_member(
+    group: str,
+    *,
+    unfit: str,
+    differing: Collection[int],
+    voters: Collection[int],
+    failure: str = "",
+    has_leader: bool = True,
+    why_waiting: str = "",
+    snapshot_problem: str = "",
+) -> Iterator[Problem]:
+    """Yield the problems that follow from these facts about a member, which nodes of all releases report."""
+    if failure:
+        yield Problem("stopped", failure, group)
+    elif not has_leader:
+        yield Problem("no_leader", unfit or "no leader is known", group)
+    elif unfit:
+        yield Problem("unfit", unfit, group)
+    if unfit and why_waiting and not failure:  # On a fit member, each request in flight has such a text.
+        yield Problem("waiting", why_waiting, group)
+    if differing:
+        text = f"differs from that on {', '.join(map(str, sorted(differing)))}"
+        if 2 * len(set(differing).intersection(voters)) > len(voters):
+            advice = "which are a quorum: correct the program, and replace this node or empty its volume"
+            yield Problem("differs_from_quorum", f"its state {text}, {advice}", group)
+        else:
+            yield Problem("differs", f"its state {text}", group, bars_serving=False)
+    if snapshot_problem:
+        yield Problem("snapshot", snapshot_problem, group, bars_serving=False)
+
+
+def drift_problems(host: Host, group: Group, listed: Collection[str]) -> list[Problem]:
+    """Return where the members differ from `listed`, the addresses that should have one voter each; empty if no
+    address is listed. The texts are the same on each node that has this list, so that the check says them once.
+    """
+    members = group.members
+    if not listed or host.node not in members.ids or members.goal is not None:
+        return []
+    addresses = {id: host.addresses_of(id).address for id in sorted(members.ids)}
+    reachable = host.reachable()
+    taken = {addresses[id] for id in members.ids & reachable}
+    found = []
+    for id, address in addresses.items():
+        member, remove = f"node {id} at {address}", f"`pyraft remove {id}`"
+        if id not in reachable and address in taken:
+            found.append(("superseded", f"{member} is gone, and another member has its address: run {remove}"))
+        elif address not in listed and id in members.voters:
+            found.append(("unlisted_voter", f"{member} votes, and the list omits it: list it, or run {remove}"))
+        elif address not in listed and id not in reachable:
+            found.append(("absent_learner", f"{member} is a learner that is away: start it, or run {remove}"))
+    voting = {addresses[id] for id in members.voters}
+    for address in listed:
+        if address not in voting:
+            advice = "start a replica there, or see its /-/ready if one runs, or take the address off the list"
+            found.append(("missing_voter", f"{address} is listed, and no voter of this cluster is there: {advice}"))
+    return [Problem(code, text, group.name, bars_serving=False) for code, text in found]
