@@ -80,12 +80,15 @@ async def ask_all(addresses: list[str], shared: Collaborators) -> dict[str, str]
 
 
 async def find_refusals(addresses: list[str], shared: Collaborators) -> dict[str, str]:
-    """Return the answers of the nodes at `addresses` that refuse this node's directory, by address."""
+    """Return the answers of the nodes at `addresses` that refuse this node's directory, by address.
+
+    A node that this one refuses is left out: it is a removed node or an old copy, and no second cluster.
+    """
     failures = await asyncio.gather(*(_ask(address, shared) for address in addresses))
     return {
         address: failure.text
         for address, failure in zip(addresses, failures, strict=True)
-        if isinstance(failure, PeerRefusedError) and failure.code in _FOR_GOOD
+        if isinstance(failure, RefusedByPeerError) and failure.code in _FOR_GOOD
     }
 
 

@@ -326,6 +326,9 @@ class NodeTable:
             names = sorted(((me, mine.cluster), (other, hello.cluster)))
             places = " and ".join(f"node {id} is of cluster {name!a}" for id, name in names)
             text = f"{places}: correct the name of the cluster, or the address that led there"
+            if hello.cluster_id and not hello.to and not mine.cluster_id:
+                # The caller would take OTHER_NAME for the answer of a second cluster, and stop serving.
+                raise PeerRefusedError(Refusal.NO_MEMBER, text)
             raise PeerRefusedError(Refusal.OTHER_NAME, text)
         if not hello.cluster_id and not mine.cluster_id and me != other:
             if self._admission is not None:
