@@ -7,6 +7,7 @@ An id belongs to a directory, so a replica with an empty one is a new node. It s
     serving      the state begins only when a majority of the list votes
     refusals     with fewer voters than that, nobody is served or added while a listed replica is of another cluster
     replacing    a joiner at the address of a member that is not connected takes its place, in one change
+    moving       so does a member that moves there, once the other cannot be on the move too (`displaced`)
 
 So whatever is acknowledged is in the directory of a listed replica, and while that replica has data, or is silent, no
 second cluster is founded. Nothing is deleted, and nobody is removed by time.
@@ -21,6 +22,7 @@ from functools import partial
 from typing import Final
 
 from pyraft.host import ChangeRefusedError, Group, Host, Members, NotServedError, RemovedError
+from pyraft.service.displaced import displaced_for_good, displaced_voters
 from pyraft.service.levels import raise_at_founding
 from pyraft.service.machine import Machine
 from pyraft.service.settings import Settings
@@ -83,7 +85,7 @@ class Template:
         while True:
             try:
                 # A request to add its successor may have been under way when this volume came back.
-                if not self._has_role or self._is_leaving():
+                if not self._has_role or self._is_leaving() or self._displaced():
                     await self._group.read()
                     self._has_role |= await self._take_role()
             except RemovedError:
@@ -95,6 +97,9 @@ class Template:
     def _is_leaving(self) -> bool:
         goal = self._group.members.goal
         return goal is not None and self._host.node not in goal.voters | goal.learners
+
+    def _displaced(self) -> frozenset[int]:
+        return displaced_for_good(self._host, self._group.members, self._listed)
 
     async def look_for_refusals(self, on_refusal: Callable[[], None]) -> None:
         """Ask the listed replicas whether they accept this volume while it knows of too few voters, until cancelled."""
@@ -118,7 +123,15 @@ class Template:
             if is_listed and me in (members.learners if goal is None else goal.learners):
                 # It has a predecessor only if it has joined under another address.
                 before = self._others_at(self._host.address, me, members) - self._host.reachable()
+                # Or a voter has left this address for that of a lost one, which would stay as a dead voter.
+                before = before or frozenset(sorted(displaced_voters(self._host, members))[:1])
                 await change(add={me: ""}, remove=before)
+                return False
+            if displaced := self._displaced():
+                await change(remove=displaced)
+                logger.info(
+                    "other members have taken the addresses of the nodes %s: they are removed", sorted(displaced)
+                )
                 return False
         elif successors := self._others_at(self._host.address, me, members) & (goal.voters | goal.learners):
             # The old volume is back before its successor has taken over, which would be awaited for ever.
