@@ -2,6 +2,7 @@
 
 outlive, report_crash, abort, QuietLog                tasks, transports, and log lines that a client can cause
 TcpServer                                             a listening socket with the guards of the host's own ports
+is_loopback                                           whether only this machine reaches an address with a port
 sync_directory, has_log, kind_of, refuse_traces       files in or beside a data directory
 errno_of, is_of_disk                                  what is behind an error of the system, SQLite or RocksDB
 crc32                                                 zlib's checksum, faster with the extra `fast`
@@ -17,6 +18,7 @@ from pyraft.host.errors import FailedRequestError
 from pyraft.host.log.directory import errno_of, has_log, is_of_disk, kind_of, refuse_traces, sync_directory
 from pyraft.host.net.client_frames import MAX_ANSWER_BYTES
 from pyraft.host.net.frames import HELLO_BYTES, Kind, Lane, decode_hello, split_frame
+from pyraft.host.net.open_ports import is_loopback
 from pyraft.host.net.problems import report_crash
 from pyraft.host.net.quiet_log import QuietLog
 from pyraft.host.net.tcp import TcpServer, abort
@@ -36,6 +38,7 @@ __all__ = [
     "decode_hello",
     "errno_of",
     "has_log",
+    "is_loopback",
     "is_of_disk",
     "kind_of",
     "open_store",

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import logging
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Any, Final
 
 from pyraft.host import GroupOptions, HostOptions, Secret, TlsFiles, normalize_address
+from pyraft.host.support import has_log, is_loopback
 from pyraft.service.credentials import VARIABLES, secret_from_env, tls_from_env
 from pyraft.service.errors import SettingsError
 from pyraft.service.stray_settings import check_strays
@@ -22,6 +24,8 @@ from pyraft.user_input import (
     typed_text,
 )
 from pyraft.util.secret_files import read_secret
+
+logger = logging.getLogger(__name__)
 
 LOCAL_NODE: Final = "127.0.0.1:9021"
 LOCAL_CLIENTS: Final = "127.0.0.1:8021"
@@ -110,8 +114,33 @@ class Settings:
                 "each node of a cluster needs an id of its own: set PYRAFT_NODE, or give all nodes a PYRAFT_FOUNDERS "
                 "without ids"
             )
-        settings.host_options()
+        blank = _blank_variables(environ)
+        settings._check_blanks(blank, settings.host_options(), has_id="node" in values)
         return settings
+
+    def _check_blanks(self, blank: Collection[str], options: HostOptions, has_id: bool) -> None:
+        """Compose, Helm and shells leave a variable empty when its value is missing. Raise SettingsError if a new
+        directory would then found a cluster of its own, or lie outside its volume; warn if that is not likely.
+        """
+        assert options.data_dir is not None
+        is_harmful = False
+        if not (self.founders or self.join) and (names := [name for name in ("FOUNDERS", "JOIN") if name in blank]):
+            problem = f"{_PREFIX}{names[0]} is set but empty, so this node is a cluster of its own"
+            remedy = "give it the addresses, or unset it to run alone"
+            # Of nodes with ids only node 1 starts without a list, and nobody joins a node that only loopback reaches.
+            is_harmful = not has_id and bool(self.advertise or not is_loopback(options.own_address()))
+        elif self.listed and not self.data_dir and "DATA_DIR" in blank:
+            problem = f"PYRAFT_DATA_DIR is set but empty, so the data is in {options.data_dir.absolute()}"
+            remedy = "name a directory on the replica's volume, or unset it"
+            is_harmful = True
+        elif self.new_cluster and "NEW_CLUSTER" in blank:
+            problem = "PYRAFT_NEW_CLUSTER is set but empty, so empty directories may found a new cluster"
+            remedy = "write yes or no"
+        else:
+            return
+        if is_harmful and not has_log(options.data_dir):
+            raise SettingsError(f"{problem}: {remedy}")
+        logger.warning("%s: %s", problem, remedy)
 
     @property
     def client_port(self) -> str:
@@ -199,6 +228,12 @@ def _variables(environ: Mapping[str, str] | None) -> dict[str, str]:
     """Return the variables that have a value, without their prefix."""
     items = (os.environ if environ is None else environ).items()
     return {name.removeprefix(_PREFIX): text for name, text in items if name.startswith(_PREFIX) and typed_text(text)}
+
+
+def _blank_variables(environ: Mapping[str, str] | None) -> set[str]:
+    """Return the variables that are set to nothing, or to nothing but commas, without their prefix."""
+    items = (os.environ if environ is None else environ).items()
+    return {name.removeprefix(_PREFIX) for name, text in items if name.startswith(_PREFIX) and not typed_list(text)}
 
 
 def _read(name: str, text: str, read: Callable[[str], Any]) -> Any:

@@ -125,3 +125,45 @@ def test_a_replica_does_not_overlook_the_directory_that_it_had_with_an_id(tmp_pa
     (tmp_path / "pyraft-data-2").mkdir()
     with pytest.raises(SettingsError, match="set PYRAFT_DATA_DIR"):
         start(Settings(founders=["127.0.0.1:1"], advertise="127.0.0.1:1"))
+
+
+# -- variables that a template has left empty
+
+
+@pytest.mark.parametrize(
+    ("name", "given"),
+    [
+        ("FOUNDERS", {"FOUNDERS": "", "ADVERTISE": "127.0.0.1:1"}),
+        ("FOUNDERS", {"FOUNDERS": " \n", "ADVERTISE": "a.shop:1", "NODE": ""}),
+        ("FOUNDERS", {"FOUNDERS": '""', "ADVERTISE": "", "LISTEN": "10.0.0.2:1"}),
+        ("JOIN", {"JOIN": "", "ADVERTISE": "a.shop:1"}),
+        ("JOIN", {"JOIN": ", ,", "ADVERTISE": "a.shop:1"}),
+        ("DATA_DIR", {"FOUNDERS": LISTED, "ADVERTISE": "a.shop:1", "DATA_DIR": ""}),
+    ],
+)
+def test_an_empty_variable_that_would_split_or_lose_a_new_cluster_is_refused(name, given, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(SettingsError, match=f"PYRAFT_{name} is set but empty"):
+        read(**given)
+
+
+@pytest.mark.parametrize(
+    ("given", "warned"),
+    [
+        ({"FOUNDERS": ""}, ["PYRAFT_FOUNDERS"]),
+        ({"JOIN": "", "NODE": "1", "ADVERTISE": "a.shop:1"}, ["PYRAFT_JOIN"]),
+        ({"NEW_CLUSTER": ""}, ["PYRAFT_NEW_CLUSTER"]),
+        ({"FOUNDERS": "", "JOIN": "a.shop:1", "NODE": "2", "ADVERTISE": "b.shop:1", "DATA_DIR": ""}, []),
+        ({"FOUNDERS": LISTED, "JOIN": "", "ADVERTISE": "a.shop:1"}, []),
+    ],
+)
+def test_an_empty_variable_that_may_be_meant_gets_a_warning_at_most(given, warned, caplog, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    read(**given)
+    assert [text.split()[0] for text in caplog.messages] == warned
+
+
+def test_a_directory_that_has_data_starts_with_an_empty_list(tmp_path, caplog):
+    given = {"DATA_DIR": str(tmp_path), "LISTEN": "127.0.0.1:0", "ADVERTISE": "127.0.0.1:1"}
+    assert start(read(**given)) == start(read(FOUNDERS="", **given)) == 1
+    assert "PYRAFT_FOUNDERS is set but empty" in caplog.text
