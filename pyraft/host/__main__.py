@@ -21,7 +21,7 @@ from pyraft.host.recovery import move, readmit, recover, show
 from pyraft.host.snapshots.archive import ArchiveError
 from pyraft.host.snapshots.archive_set import is_list
 from pyraft.host.snapshots.store import SnapshotDamagedError
-from pyraft.host.survivors import Choice, compare
+from pyraft.host.survivors import Choice, compare, has_drawn_id
 from pyraft.user_input import argument, printable, quoted, typed_choice, typed_list, typed_path, typed_text
 
 _WARNING = """\
@@ -39,6 +39,10 @@ safer to replace the node by one with a new id. Never start the other copy again
 Nothing was changed. To do it, add --yes."""
 _LEAVES = "this node is of a new cluster, which refuses all other old nodes (with --group NAME it stays in the old one)"
 _STAYS = "the other survivors are no members of these groups any more, and stay in their other groups"
+_LISTED = (
+    "this directory must start at an address that PYRAFT_FOUNDERS lists, so move it there if it was a learner's: the "
+    "empty replicas look for it nowhere else, and may found a new cluster without its data"
+)
 _BACKUP = "a file with one group, or the directory of `backup --all`"
 _UNLISTED = "accept a directory without a list of contents; groups may be missing"
 _PROGRESS_SECONDS = 2.0
@@ -137,6 +141,8 @@ def _advise(choice: Choice) -> None:
     if choice.needs_new_id:
         _say(f"  node {choice.node} was leaving it, and needs a new id; if it has other groups, recover a copy:")
     _say(f"{command} --as NEW_ID" if choice.needs_new_id else command)
+    if has_drawn_id(choice.directory):
+        print(f"  afterwards {_LISTED}")
 
 
 def _move(options: Namespace) -> int:
@@ -146,6 +152,7 @@ def _move(options: Namespace) -> int:
 
 
 def _recover(options: Namespace) -> int:
+    is_replica = has_drawn_id(options.directory)
     recovered = recover(options.directory, options.groups, new_id=options.new_id, dry_run=not options.yes)
     outcome = "is the only voter; removed" if options.yes else "would be the only voter, without"
     for group in recovered:
@@ -155,6 +162,8 @@ def _recover(options: Namespace) -> int:
         print("no group needs recovery here: this node is their only member already, or no member")
     if options.new_id is not None:
         print(f"start it as node {options.new_id} afterwards; under this id it is a member of no other group")
+    if is_replica:
+        print(_LISTED)
     if not options.yes:
         print(_WARNING.format(others=_STAYS if options.groups else _LEAVES))
         return 1

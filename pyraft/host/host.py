@@ -476,7 +476,8 @@ class Host:
     async def ask_to_join(self) -> dict[str, str]:
         """Ask all nodes at `HostOptions.join` at once to let this one in. Return, by address, the answer of each that
         is silent, is of a cluster, or advertises another address. The others wait to be let in, as this one does.
-        If all do, this node's own address is in the result unless it leads to this node.
+        If all do, this node's own address is in the result unless it leads to this node. So is the address of a node
+        of some cluster that has called this one in the last seconds.
         """
         forks.check(self)
         return await self._transport.ask_all()
@@ -490,7 +491,8 @@ class Host:
 
     async def found(self) -> bool:
         """On a node that was started with `join`: found a cluster alone, with the groups that are open, if all nodes at
-        those addresses answer that they wait too. Return False otherwise, and on a node that is of a cluster.
+        those addresses answer that they wait too, and no node with data is calling. Return False otherwise, and on a
+        node that is of a cluster.
 
         Call it on one node only, such as that with the first address: two could each found a cluster.
         """

@@ -13,6 +13,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
+from pyraft.host.identity import drawn_id
 from pyraft.host.log.offline import reading
 from pyraft.host.log.transaction import View
 from pyraft.host.membership import Members
@@ -73,6 +74,13 @@ def compare(directories: Iterable[StrPath]) -> list[Choice]:
         return [_choose(name, groups[name]) for name in sorted(groups)]
 
 
+def has_drawn_id(directory: Path) -> bool:
+    """Return True if the directory has drawn its id, as that of a replica does. Raises DataDirectoryError."""
+    with reading(directory) as view:
+        identity = view.contents.identity
+    return identity.node == drawn_id(identity.directory)
+
+
 def _check_one_cluster(views: dict[Path, View]) -> None:
     clusters: dict[str, Path] = {}
     nodes: dict[int, Path] = {}
@@ -115,9 +123,11 @@ def _choose(name: str, found: Sequence[_Survivor]) -> Choice:
             "leave out the directories of nodes that are not members any more"
         )
 
-    def rank(one: _Survivor) -> tuple[bool, int, int, bool, int]:
+    def rank(one: _Survivor) -> tuple[bool, int, int, bool, bool, int]:
         replay = one.replay
-        return not any(map(one.lacks, current)), replay.last_term, replay.last, not _has_to_leave(one), -one.node
+        has_all_committed = not any(map(one.lacks, current))
+        votes = one.node in replay.members.voters
+        return has_all_committed, replay.last_term, replay.last, not _has_to_leave(one), votes, -one.node
 
     best = max(current, key=rank)
     replay, nodes = best.replay, {one.node for one in current}

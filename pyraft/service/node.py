@@ -357,6 +357,7 @@ class Node(AsyncParts):
                 self._spawn(become_voter(self.host, self.group))
         if self._template is not None:
             self._spawn(self._template.enter())
+            self._spawn(self._template.call_listed())
             self._spawn(self._template.look_for_refusals(self._check_calls_again))
             self._spawn(log_problems(self.host, lambda: self.why_not_ready))
         for task in self.tasks.running_tasks:

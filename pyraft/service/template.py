@@ -2,7 +2,8 @@
 
 An id belongs to a directory, so a replica with an empty one is a new node. It starts as a joiner.
 
-    founding     the first listed replica founds alone, once every other listed one has answered that it waits too
+    founding     the first listed replica founds alone, once every other listed one has answered that it waits too,
+                 and unless a replica with data is calling it
     roles        listed replicas vote; others stay learners
     serving      the state begins only when a majority of the list votes
     refusals     with fewer voters than that, nobody is served or added while a listed replica is of another cluster
@@ -33,6 +34,8 @@ logger = logging.getLogger(__name__)
 _ASK_TICKS: Final = 5
 _PAUSE_TICKS: Final = 2
 _CHECK_TICKS: Final = 10
+_LISTEN_TICKS: Final = 2 * _ASK_TICKS
+"""The founder listens for so long first: a replica that has data and is not listed calls it twice in that time."""
 
 
 class Template:
@@ -76,9 +79,12 @@ class Template:
     async def enter(self) -> None:
         """Found the cluster or be let in, and take this replica's role and keep it, until cancelled or removed."""
         host, tick = self._host, self._host.options.tick_seconds
+        clock = asyncio.get_running_loop().time
+        earliest = clock() + _LISTEN_TICKS * tick
         while not host.cluster_id:
             self._answers = await host.ask_to_join()
-            if not self._answers and self._may_found and host.address == self._listed[0] and await host.found():
+            is_founder = self._may_found and host.address == self._listed[0]
+            if not self._answers and is_founder and clock() >= earliest and await host.found():
                 logger.info("all listed replicas are empty: this one has founded a new cluster")
             elif not host.cluster_id:
                 await asyncio.sleep(_ASK_TICKS * tick)
@@ -111,6 +117,17 @@ class Template:
                 if self._refusals:
                     on_refusal()
             await asyncio.sleep((1 if self._refusals is None else _CHECK_TICKS) * self._host.options.tick_seconds)
+
+    async def call_listed(self) -> None:
+        """On a replica beyond the list: call the listed ones while none is connected, until cancelled. If they are
+        all empty, they learn by this that data is left, and found no cluster.
+        """
+        host = self._host
+        while host.address not in self._listed and not self._group.is_removed:
+            reachable = host.reachable()
+            if self._group.members.ids and not any(host.addresses_of(id).address in self._listed for id in reachable):
+                await host.find_refusals()
+            await asyncio.sleep(_ASK_TICKS * host.options.tick_seconds)
 
     async def _take_role(self) -> bool:
         """Return True if this replica has its role; otherwise ask for the change that is missing, if any."""

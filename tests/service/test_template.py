@@ -212,7 +212,7 @@ async def test_new_cluster_no_forbids_founding_but_not_replacing():
 
 @pytest.mark.slow
 @virtual
-async def test_a_new_cluster_beside_a_surviving_learner_leaves_its_volume_alone():
+async def test_a_new_cluster_waits_until_a_surviving_learner_stops_and_leaves_its_volume_alone():
     cluster = await founded()
     learner = cluster.scale_up()
     await cluster.start()
@@ -220,7 +220,12 @@ async def test_a_new_cluster_beside_a_surviving_learner_leaves_its_volume_alone(
     for one in cluster.all[:3]:
         one.empty()
     await cluster.start()
-    await ready(cluster, cluster.all[:3])
+    await asyncio.sleep(20)
+    assert [one.node.host.cluster_id for one in cluster.all[:3]] == [""] * 3
+    await check_waits(cluster[1], f"{address(learner)}: node {learner.id} runs there", advises_recovery=True)
+    await learner.stop()
+    await ready(cluster, cluster.all[:3], seconds=20)
+    await cluster.start()
     await asyncio.sleep(5)
     await check_waits(learner, "refuses this volume", "Keep this one")
     assert learner.state(Shop).stock == {"tea": 3}

@@ -86,6 +86,29 @@ def test_after_recover_on_the_survivor_the_others_join(tmp_path):
     play(tmp_path, story)
 
 
+def test_a_recovered_learner_is_not_passed_over(tmp_path, capsys):
+    async def story(three):
+        listed = {"FOUNDERS": ",".join(three.addresses[:2])}
+        await three.start(0, 1, 2, **listed)
+        await three.call(2, Shop.add, "tea", 3)
+        await three.stop()
+        first, second, learner = three.directories
+        for directory in (first, second):
+            shutil.rmtree(directory)
+        for command in (["show", learner, learner], ["recover", learner, "--yes"]):
+            assert await asyncio.to_thread(pyraft, list(map(str, command))) == 0
+            assert "must start at an address that PYRAFT_FOUNDERS lists" in capsys.readouterr().out
+        await three.start(2, 1, 0, **listed)
+        await three.says(0, "mount its volume at a listed address")
+        await three.stop()
+        shutil.rmtree(second)
+        learner.rename(second)
+        await three.start(0, 1, 2)
+        await three.check_whole()
+
+    play(tmp_path, story)
+
+
 def test_a_backup_is_restored_into_one_listed_replica(tmp_path):
     async def story(three):
         await three.start(0, 1, 2)

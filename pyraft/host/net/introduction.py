@@ -16,6 +16,7 @@ from pyraft.host.net.frames import CONTROL_BYTES, Kind, Lane, decode_nodes
 from pyraft.host.net.handshake import FAILURES
 from pyraft.host.net.nodes import PeerRefusedError, Refusal, RefusedByPeerError
 from pyraft.host.net.problems import describe
+from pyraft.user_input import printable
 
 _FOR_GOOD: Final = (
     Refusal.OTHER_NAME,
@@ -59,7 +60,8 @@ async def introduce(addresses: list[str], shared: Collaborators, is_done: Callab
 async def ask_all(addresses: list[str], shared: Collaborators) -> dict[str, str]:
     """Ask the nodes at `addresses` to let this one in, all at once. Return the answers of those that do not say that
     they wait too, under the address that they were asked at. If all do, this node's own address must lead to
-    itself: otherwise two that advertise the same one could each take itself for the founder.
+    itself: otherwise two that advertise the same one could each take itself for the founder. A node with data that
+    has called this one is in the result too, though it was not asked.
     """
     answers = {}
     failures = await asyncio.gather(*(_ask(address, shared) for address in addresses))
@@ -76,6 +78,13 @@ async def ask_all(addresses: list[str], shared: Collaborators) -> dict[str, str]
             answers[own] = f"this node advertises that address, and does not reach itself there ({reason})"
         elif failure.code is not Refusal.WRONG_NODE:  # to a question for any member, only this node itself says so
             answers[own] = "this node advertises that address, and another one answers there: give each its own"
+    for address, id in shared.nodes.callers.recent().items():
+        if address not in addresses:
+            answers[printable(address)] = (
+                f"node {id} runs there with the data of a cluster, and is not listed. To keep that data, mount its "
+                "volume at a listed address, after `pyraft recover` if its quorum is lost; to begin without it, stop "
+                "that node"
+            )
     return answers
 
 

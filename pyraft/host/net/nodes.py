@@ -21,6 +21,7 @@ from typing import Final
 
 from pyraft.host.base.workers import outlive
 from pyraft.host.identity import MAX_ADDRESS_BYTES, MAX_ID, Identity, cluster_id, drawn_id, normalize_address
+from pyraft.host.net.callers import Callers
 from raftpb.errors import reduce_error
 
 logger = logging.getLogger("pyraft.host.nodes")
@@ -148,6 +149,7 @@ class NodeTable:
         """The ids of clusters whose place this one has taken, by a restore, a recovery or a conversion."""
         self.stale_for = 0
         """The node that has refused this directory as an old copy, in this process or an earlier one; 0 if none."""
+        self.callers = Callers()
         self._was_full = False
         self._watchers: list[Callable[[], None]] = []
         self._address_watchers: list[Callable[[int], None]] = []
@@ -292,6 +294,8 @@ class NodeTable:
         A joiner is let in by the first member that means it: `admit` has finished when this returns. If it fails, its
         exception goes to the loop's exception handler, and the next member may let this node in.
         """
+        if not self.identity.cluster_id and hello.cluster == self.identity.cluster:
+            self.callers.note(hello.node.id, hello.node.address, has_data=bool(hello.cluster_id))
         self._judge_cluster(hello)
         self._judge_node(hello)
         if not self.identity.cluster_id:
