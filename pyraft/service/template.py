@@ -4,7 +4,7 @@ An id belongs to a directory, so a replica with an empty one is a new node. It s
 
     founding     the first listed replica founds alone, once every other listed one has answered that it waits too,
                  and unless a replica with data is calling it
-    roles        listed replicas vote; others stay learners
+    roles        listed replicas vote; others stay learners, as do those whose list is foreign (`foreign_list`)
     serving      the state begins only when a majority of the list votes
     refusals     with fewer voters than that, nobody is served or added while a listed replica is of another cluster
     replacing    a joiner at the address of a member that is not connected takes its place, in one change
@@ -24,6 +24,7 @@ from typing import Final
 
 from pyraft.host import ChangeRefusedError, Group, Host, Members, NotServedError, RemovedError
 from pyraft.service.displaced import displaced_for_good, displaced_voters
+from pyraft.service.foreign_list import announce_list, why_foreign
 from pyraft.service.levels import raise_at_founding
 from pyraft.service.machine import Machine
 from pyraft.service.settings import Settings
@@ -54,6 +55,7 @@ class Template:
         self._has_role = False
         """This replica has had its role, with no change under way, since the start. It does not become False again: one
         replacement that stalls must not take all replicas out of service."""
+        announce_list(group, self._listed)
 
     @property
     def has_majority(self) -> bool:
@@ -64,7 +66,12 @@ class Template:
         """Return True if calls may be served, and the state may begin. A cluster that has begun goes on with fewer
         voters than a majority of the list, as when the list was lengthened, unless another one is among the listed.
         """
+        if self._why_foreign():
+            return False
         return self.has_majority or (has_begun and self._refusals == {})
+
+    def _why_foreign(self) -> str:
+        return why_foreign(self._host, self._group, self._listed)
 
     async def allow_serving(self, has_begun: Callable[[], bool]) -> None:
         """Return when `may_serve` holds. Raises NotServedError after the time of a request."""
@@ -132,7 +139,7 @@ class Template:
     async def _take_role(self) -> bool:
         """Return True if this replica has its role; otherwise ask for the change that is missing, if any."""
         me, members = self._host.node, self._group.members
-        if me not in members.ids:
+        if me not in members.ids or self._why_foreign():
             return False
         is_listed, goal = self._host.address in self._listed, members.goal
         change = partial(self._group.change, version=members.version, wait=False)

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from pyraft.host import Group, Host, Members
+from pyraft.service.foreign_list import why_foreign
 
 logger = logging.getLogger("pyraft.service.template")
 
@@ -74,6 +75,8 @@ def why_not_ready(host: Host, group: Group, standing: Standing) -> str:
             "PYRAFT_ADVERTISE leads to it. Only if every listed replica goes on saying "
             "this, or that it is empty, and none had data: the founder's volume was lost, so empty all volumes"
         )
+    if foreign := why_foreign(host, group, standing.listed):
+        return foreign
     if not standing.may_serve:
         if standing.refusals:
             return (

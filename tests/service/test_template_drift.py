@@ -89,3 +89,45 @@ async def test_a_learner_that_advertises_the_address_of_a_voter_removes_nobody_a
     await learner.restart()
     await asyncio.sleep(8)
     assert cluster.members() == before
+
+
+# -- lists that differ
+
+
+async def beside_one_voter():
+    """A cluster, and two further replicas with a list of their own that also names its third voter."""
+    cluster = await founded()
+    others = [cluster.scale_up(), cluster.scale_up()]
+    for one in others:
+        one.settings = replace(one.settings, founders=[address(listed) for listed in cluster.all[2:]])
+    await cluster.start()
+    await asyncio.sleep(5)
+    return cluster, others
+
+
+@virtual
+async def test_replicas_whose_list_keeps_one_name_of_another_cluster_neither_vote_nor_serve():
+    cluster, others = await beside_one_voter()
+    assert cluster.members().voters == {one.id for one in cluster.all[:3]}
+    for one in others:
+        await check_waits(one, f"{address(cluster[1])}, {address(cluster[2])} are not in its PYRAFT_FOUNDERS")
+    assert await cluster[1].call(Shop.count, "tea") == 3
+
+
+@virtual
+async def test_a_list_that_omits_most_voters_counts_once_a_voter_has_it():
+    cluster, others = await beside_one_voter()
+    cluster[3].settings = replace(cluster[3].settings, founders=others[0].settings.founders)
+    await cluster[3].restart()
+    await check_whole(cluster)
+
+
+@pytest.mark.parametrize(("short", "long"), [(1, 3), (3, 5)])
+@virtual
+async def test_new_replicas_with_a_longer_list_vote_before_the_old_ones_have_it(short, long):
+    cluster = await founded(short)
+    cluster.set_list(long)
+    for _ in range(long - short):
+        cluster.scale_up()
+    await cluster.start()
+    await check_whole(cluster)

@@ -1,0 +1,46 @@
+"""A foreign list: one that was written for another cluster, and has kept the address of a member of this one.
+
+Members do not know the list of a joiner, so it becomes a learner. But it does not make itself a voter, and serves no
+call. Lists differ in every rollout, so one counts as foreign only if it omits most voters, and no voter has it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from hashlib import blake2b
+from typing import Final
+
+from pyraft.host import Group, Host
+
+_LIST: Final = "service.founders"
+
+
+def announce_list(group: Group, listed: Sequence[str]) -> None:
+    """Tell the members which list this replica has."""
+    group.announce(_LIST, _digest(listed))
+
+
+def why_foreign(host: Host, group: Group, listed: Sequence[str]) -> str:
+    """Return why this replica, which its own list names, stays a learner; empty if it need not, or is none."""
+    members = group.members
+    if host.node not in members.conf_state.learners or host.address not in listed:
+        return ""
+    if members.goal is not None and host.node in members.goal.voters:  # it replaces a voter, or an operator wants it
+        return ""
+    addresses = [host.addresses_of(id).address for id in members.voters]
+    omitted = sorted(address or "an unknown address" for address in addresses if address not in listed)
+    if 2 * len(omitted) <= len(addresses):
+        return ""
+    announced = group.announcements()
+    if any(announced[id].get(_LIST) == _digest(listed) for id in members.voters):
+        return ""
+    return (
+        f"this replica has joined a cluster whose voters at {', '.join(omitted)} are not in its PYRAFT_FOUNDERS, so it "
+        "neither votes nor serves. If the list names a replica of another cluster by mistake, correct it, empty this "
+        f"volume, and run `pyraft remove {host.address}` in that cluster. If the list is meant, restart a voter with it"
+    )
+
+
+def _digest(listed: Sequence[str]) -> int:
+    """Return a number that can be announced: 0 would withdraw the announcement."""
+    return 1 + int.from_bytes(blake2b(",".join(listed).encode(), digest_size=6).digest())
