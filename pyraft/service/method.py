@@ -72,6 +72,7 @@ class Method:
         self.level = mark.level
         self.is_query = mark.kind == "query"
         self.is_internal = mark.internal
+        self.gives_token = self.name in ("parts.enqueue", "parts.enqueue_as")
         if len(encoded := self.name.encode()) > _MOST_NAME_BYTES:
             raise TypeError(f"the name of {title} has more than {_MOST_NAME_BYTES} bytes")
         self.head = bytes((FORMAT, len(encoded))) + encoded
@@ -149,18 +150,18 @@ class Method:
             raise ArgumentError(f"{self.title}: {self._with_names(error)}{where}") from None
         return self.head + data
 
-    def _compare(self, given: object, arrived: object, name: str, kind: Any, *, is_result: bool = False) -> str:
+    def _compare(
+        self, given: object, arrived: object, name: str, kind: Any, *, is_result: bool = False, is_strict: bool = False
+    ) -> str:
         """Return what a value of the type `kind` loses on its way; empty if nothing. A conversion, as of a tuple to a
         list, is only logged, once for each place. So are a change that does no harm, and a result of a subclass: its
-        annotation may be meant to hide fields.
+        annotation may be meant to hide fields. `is_strict`: a change that does no harm counts as a loss.
         """
         if is_surely_same(given, arrived):
             return ""
         for one in differences(fingerprint(given), fingerprint(arrived), name):
             if one.is_field and (one.is_overwritten or (one.is_subclass and not is_result)):
-                # Members compare the replies to commands, and those of release 0.4 refuse each such result.
-                is_logged_reply = is_result and not self.is_query
-                if is_logged_reply or is_harmful(one, arrived, kind):
+                if is_strict or is_harmful(one, arrived, kind):
                     return str(one)
             self._warn(str(one))
         return ""
@@ -279,15 +280,18 @@ class Method:
                 data = _encode(self._decode_result(data))
         except NOT_ENCODED:  # the text of the error may differ between nodes
             return failure(f"has run, but its result, a {type(result).__name__}, does not fit its annotation")
-        if not (type(result) in self._plain_results or self.part) and (loss := self._check_result(result, data)):
+        if not (type(result) in self._plain_results or self.part) and (loss := self._check_result(result, data, level)):
             if level > 1 or self.is_query:
                 return failure(f"has run, but {loss}")
             self._warn(loss)
         return _RESULT + data
 
-    def _check_result(self, result: object, data: bytes) -> str:
+    def _check_result(self, result: object, data: bytes, level: int) -> str:
+        # Members compare the replies to commands, and level 2 refuses a result that is only normalised.
+        is_strict = level < 3 and not self.is_query
         try:
-            return self._compare(result, self._decode_result(data), "result", self._result_type, is_result=True)
+            arrived = self._decode_result(data)
+            return self._compare(result, arrived, "result", self._result_type, is_result=True, is_strict=is_strict)
         except Exception:  # the caller meets the same when it decodes the reply
             return ""
 

@@ -22,6 +22,7 @@ from pyraft.host import (
     NotServedError,
     RemovedError,
     Secret,
+    TermChangedError,
     VersionError,
     cluster_id,
 )
@@ -34,12 +35,14 @@ from pyraft.service.machine import Machine, begin
 from pyraft.service.method import Method
 from pyraft.service.parts import AsyncParts
 from pyraft.service.parts.state import PartsState
+from pyraft.service.parts.token_floor import FLOOR_LEVEL
 from pyraft.service.parts.waiters import Waiters
 from pyraft.service.port import OF_TABLES, Port
 from pyraft.service.schema import GROUP
 from pyraft.service.settings import Settings
 from pyraft.service.surroundings import WALL_CLOCK
 from pyraft.service.template import Template
+from pyraft.service.tokens import TOLERATED_SECONDS, propose_above_floor, raise_floor
 from pyraft.service.waiting import log_problems
 
 logger = logging.getLogger(__name__)
@@ -57,6 +60,7 @@ _RESTART_SECONDS: Final = 1.0
 _CANCEL_SECONDS: Final = 10.0
 _DRAIN_SECONDS: Final = 2.0
 _FOUNDING_SECONDS: Final = 30.0
+_EPOCHS_SKIPPED: Final = 1_000_000
 _LISTINGS: Final = ("parts.scan", "parts.page")
 _LARGE_BYTES: Final = 64 << 10
 _REST_SECONDS: Final = 0.002
@@ -122,12 +126,14 @@ class Node(AsyncParts):
 
     def _send(self, method: Method, request: bytes) -> Awaitable[bytes]:
         """Return what awaits the reply. Each coroutine on the way of a command would cost a few percent."""
-        if method not in self._gate.open_commands or get_ident() != self._thread:
+        if method not in self._gate.open_commands or get_ident() != self._thread or method.gives_token:
             return self._prepare_and_send(method, request)
         return self.group.propose(request)
 
     async def _prepare_and_send(self, method: Method, request: bytes) -> bytes:
         await self._prepare(method, request)
+        if method.gives_token:
+            return await propose_above_floor(self.group, self.machine, request)
         if not method.is_query:
             return await self.group.propose(request)
         if method.name in _LISTINGS:
@@ -264,7 +270,8 @@ class Node(AsyncParts):
         status = self.group.version_status()
         assert status is not None
         version = min(filter(None, status.members.values()), default=status.newest)
-        epoch = max(self.settings.epoch, int(WALL_CLOCK.get()()))
+        clock = int(WALL_CLOCK.get()())
+        epoch = max(self.settings.epoch, clock)
         if 0 < self.settings.epoch < epoch:
             logger.warning(
                 "PYRAFT_EPOCH is %d, and the wall clock counts in its place, with %d: a fixed epoch would repeat "
@@ -272,6 +279,9 @@ class Node(AsyncParts):
                 self.settings.epoch,
                 epoch,
             )
+        if epoch <= self.machine.epoch and self.machine.epoch - clock > TOLERATED_SECONDS:
+            # Each restore of this state would begin the very next epoch. Even a wrong clock tells them apart.
+            epoch = self.machine.epoch + 1 + clock % _EPOCHS_SKIPPED
         return begin(self._cluster(), epoch, version)
 
     async def _finish_founding(self) -> None:
@@ -448,7 +458,7 @@ class Node(AsyncParts):
     def _start_leading_tasks(self) -> None:
         self._leading = []
         if self._term and self._is_serving:
-            tasks = [_begin_as_leader, *self.tasks.leading_tasks]
+            tasks = [_begin_as_leader, _raise_floor_as_leader, *self.tasks.leading_tasks]
             self._leading = [self._spawn(_keep_running(task, self, self._term)) for task in tasks]
 
 
@@ -459,6 +469,21 @@ async def _begin_as_leader(node: Node, term: int) -> None:
             await node.version()
             return
         await asyncio.sleep(node.settings.tick_seconds)
+
+
+async def _raise_floor_as_leader(node: Node, term: int) -> None:
+    """Raise the floor of tokens, which clients wait for, as soon as the state has begun and the level has a floor."""
+    while not node.group.closed:
+        try:
+            while node.level < FLOOR_LEVEL or not node._has_begun():
+                await node.changed()
+            await raise_floor(node.group, node.machine, term)
+        except (TermChangedError, RemovedError):
+            return
+        except NotServedError:
+            await asyncio.sleep(node.settings.tick_seconds)
+        else:
+            return
 
 
 async def _keep_running(task: Callable[..., Awaitable[object]], *arguments: object) -> None:

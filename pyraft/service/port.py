@@ -22,6 +22,7 @@ from pyraft.service.parts.errors import TransactionTooLargeError
 from pyraft.service.parts.keys import TooManyItemsError
 from pyraft.service.parts.state import PartsState
 from pyraft.service.parts.waiters import Waiters
+from pyraft.service.tokens import has_floor
 
 _SCAN: Final = "parts.scan"
 _COMMIT: Final = "parts.commit"
@@ -79,6 +80,8 @@ class Port:
         method = self._method_of(request)
         if method.is_query or method.is_internal:
             raise RequestRefusedError("argument", f"{method.title} is no command for clients")
+        if method.gives_token and not has_floor(self._machine, self._group.term):
+            raise NotServedError("this node has only just begun to lead", may_still_happen=False)
         if method.name == _COMMIT:
             try:
                 check_limits(*method.arguments(request))

@@ -181,8 +181,9 @@ def test_a_logged_command_keeps_the_reply_of_its_level():
     schema = Service(Shelf).schema
     take, machine = schema.find(Shelf.take), Machine(schema)
     log = [begin("c", 1, 1), take.encode((), {}), LEVELS.request(2), take.encode((), {})]
-    _, first, _, second = machine.apply([Request(index, 1, data) for index, data in enumerate(log, 1)])
-    assert take.result(first) == Item("milk", ["cold", "white"])
+    log += [LEVELS.request(3), take.encode((), {})]
+    _, first, _, second, _, third = machine.apply([Request(index, 1, data) for index, data in enumerate(log, 1)])
+    assert take.result(first) == take.result(third) == Item("milk", ["cold", "white"])
     assert second == (
         b"\2has run, but result.tags[] comes back with another value "
         b"(loading sets it, or its annotation cannot hold it)"

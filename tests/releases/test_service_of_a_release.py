@@ -94,7 +94,7 @@ def test_its_directories_and_its_backup_open(tmp_path, how):
         assert nodes.show(TODAY) == before
         (group,) = asyncio.run(nodes.status()).groups
         assert (group.priorities, group.level.current) == ({1: 1, 2: 2}, 1)
-        assert "level 2 is in force" in nodes.pyraft(TODAY, 1, "upgrade")
+        assert "level 3 is in force" in nodes.pyraft(TODAY, 1, "upgrade")
         nodes.pyraft(TODAY, 1, "snapshot")
         asyncio.run(nodes.end(how, 1, 2))
         nodes.run(TODAY, 1, 2)
@@ -180,6 +180,9 @@ async def upgrade_from_level_2(nodes, load):
     await restart(3, "kill")
     await restart(2, "stop")
     await load.goes_on(2)
+    async with nodes.admin_client(1) as client:
+        assert (await client.upgrade_with_report()).level == 3
+    await load.goes_on()
     load.end()
     await nodes.status()
 
@@ -212,7 +215,7 @@ async def upgrade(nodes, load):
     await lead(1)
     await restart(2, "kill", TODAY)
     for version, id in ((TODAY, 1), (TODAY, 3), (THIRD, 2)):
-        assert "members [3] have not announced level 2" in nodes.pyraft(version, id, "upgrade", code=1)
+        assert "members [3] have not announced level 3" in nodes.pyraft(version, id, "upgrade", code=1)
     assert __version__ in nodes.pyraft(THIRD, 1, "status")
 
     await lead(2)
@@ -227,9 +230,9 @@ async def upgrade(nodes, load):
     assert (status.groups[0].level.current, len(status.hints)) == (1, 1)
     await load.goes_on()
 
-    assert "level 2 is in force\n" in nodes.pyraft(TODAY, 3, "upgrade")
+    assert "level 3 is in force\n" in nodes.pyraft(TODAY, 3, "upgrade")
     await load.goes_on()
-    assert "level 2 is in force already\n" in nodes.pyraft(TODAY, 1, "upgrade")
+    assert "level 3 is in force already\n" in nodes.pyraft(TODAY, 1, "upgrade")
     assert nodes.alarms() == []
 
     await nodes.end("stop", 3)

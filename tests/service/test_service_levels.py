@@ -294,19 +294,19 @@ async def test_an_upgrade_raises_the_level_once_all_members_have_announced_it(ra
     await nodes.until(lambda: nodes[1].node.group.supported(LEVELS.name))
     assert (await nodes[1].upgrade(1), nodes[1].node.level) == (1, 1)
     assert "has also raised" not in caplog.text
-    assert (await nodes[1].upgrade(), nodes[1].node.level) == (1, 2)
-    assert "has also raised the service's level to 2" in caplog.text
+    assert (await nodes[1].upgrade(), nodes[1].node.level) == (1, 3)
+    assert "has also raised the service's level to 3" in caplog.text
     await snapshot(nodes[1])
     await nodes[1].restart()
-    assert (nodes[1].node.level, nodes[1].state(Rows).rows) == (2, [0, 1, 2])
+    assert (nodes[1].node.level, nodes[1].state(Rows).rows) == (3, [0, 1, 2])
 
 
 def test_a_later_level_stops_this_release():
     machine = machine_of(Rows)
-    with pytest.raises(NewerVersionError, match="level 2 or before, got 3"):
-        machine.apply([Request(1, 1, LEVELS.request(3))])
-    later = machine.capture()().replace(b"\x93\x02\x01\x92", b"\x93\x03\x01\x92")
-    with pytest.raises(NewerVersionError, match="level 2 or before, got 3"):
+    with pytest.raises(NewerVersionError, match="level 3 or before, got 4"):
+        machine.apply([Request(1, 1, LEVELS.request(4))])
+    later = machine.capture()().replace(b"\x93\x02\x01\x92", b"\x93\x04\x01\x92")
+    with pytest.raises(NewerVersionError, match="level 3 or before, got 4"):
         machine.install(later)
 
 

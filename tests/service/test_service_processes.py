@@ -150,7 +150,7 @@ def test_tokens_rise_after_a_recovery_that_has_lost_some(tmp_path, groups):
     shutil.copytree(settings.data_dir, tmp_path / "survivor")
     lost = asyncio.run(token(settings))
     recover(tmp_path / "survivor", groups)
-    assert first + 1 == lost < asyncio.run(token(replace(settings, data_dir=tmp_path / "survivor")))
+    assert first < lost < asyncio.run(token(replace(settings, data_dir=tmp_path / "survivor")))
 
 
 @pytest.mark.long

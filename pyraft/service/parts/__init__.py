@@ -1,6 +1,7 @@
 """The ready-made parts of every service: keys, locks and jobs. docs/service-parts.md is their manual.
 
     state       what is replicated, and the commands
+    token_floor how tokens rise with each term
     timing      the leader's steps of time; waiting for a change
     keys        compare-and-set, expiry, watches
     locks       acquiring, renewing, interrupting; `holders` and `with_blocks` tell who is inside a block

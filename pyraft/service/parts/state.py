@@ -7,7 +7,8 @@ Times are in milliseconds. What these commands do is a stored format: logs are a
 
 From level 2 on, steps make up for the time that their commits take; leases end in slices, those of keys apart from the
 others; names of locks and jobs have a limit; idle jobs are forgotten; and there are notes for operators, and
-transactions (`pyraft.service.parts.commits`).
+transactions (`pyraft.service.parts.commits`). From level 3 on, tokens rise with each term
+(`pyraft.service.parts.token_floor`).
 """
 
 from __future__ import annotations
@@ -45,6 +46,7 @@ from pyraft.service.parts.commits import (
 from pyraft.service.parts.errors import ConflictError, KeysFullError, LocksFullError, TransactionTooLargeError
 from pyraft.service.parts.key_queries import KeyQueries, Revision
 from pyraft.service.parts.notes import Ending, ErrorText, JobNote, Notes, TimeOfDay, Who
+from pyraft.service.parts.token_floor import FLOOR_LEVEL, Clock, Floor
 from pyraft.service.state import at_level, command, query
 
 MAX_BYTES: Final = 256 << 20
@@ -151,6 +153,7 @@ class _Snapshot(msgspec.Struct, omit_defaults=True):
     queues: dict[str, list[int]]
     turns: dict[str, int]
     level2: _Level2 | None = None
+    floor: Floor | None = None
 
 
 class PartsState(KeyQueries):
@@ -171,6 +174,7 @@ class PartsState(KeyQueries):
         """The number of the last turn of each job."""
         self.notes = Notes()
         self.token = 0
+        self.floor = Floor()
         self.epoch = 0
         self.clock = StepClock()
         self._token_names = _Names()
@@ -239,6 +243,15 @@ class PartsState(KeyQueries):
         if self.epoch:
             self.keys.advance(max(self.keys.revision + 1, epoch * PER_EPOCH))
         self.epoch = epoch
+        self.floor = Floor(0, self.floor.clock, self.floor.token)  # The terms were those of the other cluster.
+
+    @at_level(FLOOR_LEVEL)
+    @command(internal=True)
+    def raise_floor(self, term: Count, clock: Clock) -> None:
+        """Skip the tokens that a lost history may have given before `clock`, once in each term."""
+        if term > self.floor.term:
+            self.floor = self.floor.after(term, clock, self.token)
+            self.token = self.floor.token
 
     # -- keys
 
@@ -463,6 +476,8 @@ class PartsState(KeyQueries):
         if self.level > 1:
             names = (len(self.holds), self._token_names.hash.to_bytes(16), self._job_names.hash.to_bytes(16))
             names += (self.notes.hash.to_bytes(16),)
+        if self.level >= FLOOR_LEVEL:
+            names += (self.floor,)
         rest = (self.epoch, self.token, leases.steps, len(leases), self.next_step(), *names)
         return blake2b(self.keys.digest() + msgspec.msgpack.encode(rest), digest_size=16).digest()
 
@@ -482,6 +497,7 @@ class PartsState(KeyQueries):
             queues={name: queue.copy() for name, queue in self.queues.items()},
             turns=self.turns.copy(),
             level2=_Level2(self.leases.batch(), self.holds.rows(), self.holds.batch()) if self.level > 1 else None,
+            floor=self.floor if self.level >= FLOOR_LEVEL else None,
         )
         if kept.level2 is not None:
             kept.level2.who, kept.level2.jobs = self.notes.who.copy(), self.notes.jobs.copy()
@@ -506,6 +522,7 @@ class PartsState(KeyQueries):
             state.holds = Leases(0, more.holds, at_once=AT_ONCE, batch=more.holds_batch)
             state.notes, state.level = Notes(more.who, more.jobs), 2
         state.queues, state.turns, state.token, state.epoch = kept.queues, kept.turns, kept.token, kept.epoch
+        state.floor = kept.floor or Floor()
         for name, queue in kept.queues.items():
             for token in queue:
                 state._token_names.count(name, token, 1)
