@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -33,13 +33,14 @@ from pyraft.host import (
     NotServedError,
 )
 
-from .levels import LEVEL
+from .levels import CHANGES_NODES, LEVEL
 from .map_file import MapFile
 from .meta import Meta
 from .meta.changes import RefusedError
 from .meta.cluster_map import ClusterMap, ShardGroup
 from .meta.machine import check_command, check_operator_command
 from .moves.checks import check_order, refuse_order
+from .origin import check_begun
 from .routes import META_NAME, Routes, group_name
 from .shard.machine import BaseShard
 from .shard.questions import answer
@@ -128,10 +129,24 @@ class Agent:
             return False
         is_member = not group.is_removed and (self._host.node in group.members.ids or bool(self._host.options.founders))
         if is_member and META_NAME not in self._server.groups:
-            self._server.add(group, self._meta.answer, CheckByCaller(check_command, check_operator_command))
+            self._serve_meta(group, self._meta)
         elif not is_member and META_NAME in self._server.groups:
             self._server.remove(META_NAME)
         return is_member and group.leader != 0
+
+    def _serve_meta(self, group: Group, meta: Meta) -> None:
+        def answer(question: bytes) -> bytes:
+            check_begun(self._host, meta.map)
+            return meta.answer(question)
+
+        def check(check_words: Callable[[bytes], None], data: bytes) -> None:
+            check_words(data)
+            if group.leader in (0, self._host.node):  # A follower sends the client to the leader.
+                check_begun(self._host, meta.map)
+
+        self._server.add(
+            group, answer, CheckByCaller(partial(check, check_command), partial(check, check_operator_command))
+        )
 
     async def _read_map(self) -> ClusterMap:
         """Return the map, perhaps as it was a little earlier. Raises NotServedError."""
@@ -145,7 +160,7 @@ class Agent:
         """Tell the meta group where this node is, unless the map has that. Raises NotServedError, RefusedError."""
         node, here = self._host.node, [self._server.address, self._host.address]
         known = [found.nodes.get(node), found.peers.get(node)]
-        if found.level >= LEVEL:
+        if found.level >= CHANGES_NODES:
             here.append(str(LEVEL))
             known.append(str(found.levels.get(node)))
         if node in found.replaced and node not in found.nodes:

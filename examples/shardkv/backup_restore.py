@@ -35,7 +35,8 @@ from .shard.snapshot import Head, Pairs, encode_snapshot
 
 _GAP: Final = 10**9
 """Added to the version of the map, and to the sessions that each slot has opened. The old store went on counting after
-the backup, and its clients may still run: they must take the new map, and share no session with a new client."""
+the backup, and its clients may still run: they must take the new map, and share no session with a new client.
+Two restores add the same: `origin` and the nonces of sessions tell them apart."""
 
 
 def restore(

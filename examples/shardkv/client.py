@@ -10,6 +10,7 @@ the session moves with the slot.
 from __future__ import annotations
 
 import asyncio
+import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from copy import copy
@@ -26,6 +27,7 @@ from .shard.questions import ask_scan, ask_value, decode_found
 from .shard.sessions import MAX_REPLIES
 from .slots import META, slot_of
 
+_NONCE_BYTES: Final = 16
 _FIRST_DELAY_SECONDS: Final = 0.002
 _LAST_DELAY_SECONDS: Final = 0.1
 _PATIENCE_SECONDS: Final = 0.25
@@ -140,6 +142,8 @@ class ShardClient:
         """Send an operation that has its own session, or that opens one; return the data of the reply. It may be sent
         again, also by another client. Raises KeyValueError.
         """
+        if operation.kind is Kind.OPEN:
+            operation = operation._replace(argument=secrets.token_bytes(_NONCE_BYTES))
         try:
             reply, _ = await self._find(slot_of(operation.key), partial(self._propose, operation.encode()))
         except (NotServedError, NoSpaceError) as error:

@@ -2,6 +2,7 @@
 
 - A leader raises the level of its group as soon as that is safe (`levels`).
 - The leader of the meta group writes its members into the map: at first, and after `pyraft recover`.
+- That leader lets the map skip versions after a restore or a recovery (`origin`).
 - With `HostOptions.balance_leaders`, a leader gives priority to the member that should lead. The host's own rule, a
   hash, is even only for many groups; it still decides while that member is down. A member whose disk is full would
   refuse writes: it gets the lowest priority, unless it leads already.
@@ -20,9 +21,10 @@ from typing import Final
 from pyraft.host import Group, Host, HostError
 
 from .agent import Agent
-from .levels import LEVEL
+from .levels import CHANGES_NODES, LEVEL
 from .meta import Meta
 from .meta.cluster_map import ClusterMap
+from .origin import begin_command, must_begin
 from .routes import group_name
 from .shard.commands import NO_COMMAND
 from .shard.durable import DurableShard
@@ -69,6 +71,8 @@ class Upkeep:
         is_full = int(number != META and bool(self._states.shortage))
         if is_full != group.announcements().get(self._host.node, {}).get(_DISK_FULL, 0):
             group.announce(_DISK_FULL, is_full)
+        if number == META and group.leader == self._host.node and must_begin(self._host, self._meta.map):
+            return partial(self._begin, group)
         if group.leader == self._host.node and group.members.goal is None:
             work = self._level_work(number, group) if number != META else self._meta_work(group)
             if work := work or self._priority_work(number, group):
@@ -80,17 +84,23 @@ class Upkeep:
 
     def _meta_work(self, group: Group) -> Work | None:
         carried = self._meta.map.meta
-        if carried is not None and (carried.change or {*carried.nodes} == group.members.ids):
+        if carried is not None and carried.change:
             return None
-        return partial(self._note_members, group) if self._meta.version == LEVEL or _is_supported(group) else None
+        level = max(_supported(group), self._meta.version)
+        is_noted = carried is not None and {*carried.nodes} == group.members.ids
+        if level < CHANGES_NODES or (is_noted and level == self._meta.version):
+            return None
+        return partial(self._note_members, group, level)
 
     def _level_work(self, number: int, group: Group) -> Work | None:
-        is_low = self._agent.shards[number].version < LEVEL
-        return partial(_raise_level, group) if is_low and self._is_settled(number) and _is_supported(group) else None
+        level = min(_supported(group), self._agent.map.level)
+        is_low = self._agent.shards[number].version < level
+        return partial(_raise_level, group, level) if is_low and self._is_settled(number) else None
 
     def _priority_work(self, number: int, group: Group) -> Work | None:
         members, status = group.members, group.version_status()
-        if status is None or status.current < LEVEL or not self._is_settled(number):  # level 1 knows no priorities
+        # Level 1 knows no priorities.
+        if status is None or status.current < CHANGES_NODES or not self._is_settled(number):
             return None
         if self._leaders[0] != self._agent.map.version:
             self._leaders = (self._agent.map.version, spread_leaders(self._agent.map))
@@ -106,10 +116,15 @@ class Upkeep:
         group = found.meta if number == META else found.groups.get(number)
         return found.meta is not None and group is not None and not group.change
 
-    async def _note_members(self, group: Group) -> None:
-        if self._meta.version < LEVEL:
-            await _raise_level(group)
+    async def _begin(self, group: Group) -> None:
         await group.read()
+        if must_begin(self._host, self._meta.map):
+            await group.propose(begin_command(self._host, self._meta.map))
+
+    async def _note_members(self, group: Group, level: int) -> None:
+        if self._meta.version < level:
+            await _raise_level(group, level)
+        await self._begin(group)
         found = self._meta.map  # members change only within a change of the map, which gives it another version
         if found.meta is None or not found.meta.change:
             await group.propose(f"{found.version} carried {','.join(map(str, sorted(group.members.ids)))}".encode())
@@ -128,13 +143,14 @@ def spread_leaders(found: ClusterMap) -> dict[int, int]:
     return leaders
 
 
-def _is_supported(group: Group) -> bool:
+def _supported(group: Group) -> int:
+    """Return the highest level that all members have announced."""
     status = group.version_status()
-    return status is not None and not status.lacking(LEVEL)
+    return min(LEVEL, *status.members.values()) if status is not None and status.members else 0
 
 
-async def _raise_level(group: Group) -> None:
-    logger.info("group %s is at level %d now", group.name, await group.upgrade(LEVEL))
+async def _raise_level(group: Group, level: int) -> None:
+    logger.info("group %s is at level %d now", group.name, await group.upgrade(level))
 
 
 async def _attempt(work: Work) -> None:

@@ -361,7 +361,7 @@ class ConnectedClient:
             if not isinstance(answer, bytes):
                 raise TypeError(f"expected bytes as an answer, got {type(answer).__name__}")
             return _bounded(answer, encode_refused)
-        except ValueError as error:
+        except (NotServedError, ValueError) as error:
             return _describe(error)
         except (Exception, asyncio.CancelledError) as error:  # bytes of a stranger must not end the node
             self._port.log.warn(0, f"a query of a client has failed: {error!r}")

@@ -6,6 +6,7 @@ import shutil
 import sys
 from collections import Counter
 from contextlib import suppress
+from dataclasses import replace
 from itertools import count
 
 import pytest
@@ -89,7 +90,9 @@ def test_a_slot_that_moves_while_it_is_read_is_restored_once(tmp_path):
 
             new = await begin_again(cluster, file, (1, 7))
             assert [group.nodes for group in new.groups.values()] == [(1, 7), (1, 7)]
-            assert await routes.refresh() == new
+            begun = await routes.refresh()
+            assert begun.version > new.version
+            assert replace(begun, version=new.version, origin="") == new
             assert [await client.get(key) for key in LARGE] == [bytes(150_000)] * 3
             assert (await client.send(early), await client.get(early.key)) == (b"1", b"1")
             assert await cluster.count() == {2}

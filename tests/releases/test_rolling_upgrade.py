@@ -195,9 +195,9 @@ async def upgrade_shardkv(nodes, release, level):
 
             async def is_raised():
                 seen = await survey(await routes.refresh())
-                return [replica and replica.level for replica in map(seen.replica, (0, 1, 2))] == [2, 2, 2]
+                return [replica and replica.level for replica in map(seen.replica, (0, 1, 2))] == [3, 3, 3]
 
-            await nodes.until("level 2", is_raised)
+            await nodes.until("level 3", is_raised)
             await nodes.end("kill", 1)
             await serve()
             is_ending = True

@@ -7,7 +7,6 @@ from dataclasses import replace
 
 from pyraft.host.identity import MAX_ID
 
-from ..levels import LEVEL
 from ..slots import META
 from . import balance
 from .cluster_map import ClusterMap, Move, ShardGroup
@@ -31,8 +30,13 @@ def note_meta(old: ClusterMap, nodes: Sequence[int]) -> ClusterMap:
     """Note the members that the meta group has: the founders, or those that a recovery has left."""
     before = old.meta or ShardGroup(tuple(nodes))
     former = tuple(node for node in dict.fromkeys((*before.former, *before.members())) if node not in nodes)
-    levels = {**dict.fromkeys(nodes, LEVEL), **old.levels}
+    levels = {**dict.fromkeys(nodes, old.level), **old.levels}
     return _forget_replaced(replace(old, meta=ShardGroup(tuple(nodes), former=former), levels=levels))
+
+
+def begin(old: ClusterMap, origin: str, version: int) -> ClusterMap:
+    """Skip the versions up to `version`, unless the map has begun in the history `origin` already."""
+    return old if origin == old.origin else replace(old, origin=origin, version=max(old.version, version))
 
 
 def replace_node(old: ClusterMap, node: int, new: int) -> ClusterMap:
@@ -79,8 +83,9 @@ def change_members(old: ClusterMap, number: int, nodes: Sequence[int]) -> Cluste
         raise RefusedError("expected the nodes of the group, each once")
     if back := sorted({*nodes} & {*group.former}):
         raise RefusedError(f"node {back[0]} has left group {number} for good, or is about to; choose another one")
-    if old.meta is not None and (early := sorted({*nodes} - {*group.nodes} - old.levels.keys())):
-        raise RefusedError(f"node {early[0]} has not reported level {LEVEL}; start it with this release first")
+    early = sorted(node for node in {*nodes} - {*group.nodes} if old.levels.get(node, 0) < old.level)
+    if old.meta is not None and early:
+        raise RefusedError(f"node {early[0]} has not reported level {old.level}; start it with this release first")
     if {*nodes} == {*group.nodes}:
         return old
     going = tuple(node for node in group.nodes if node not in nodes)

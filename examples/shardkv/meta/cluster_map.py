@@ -49,7 +49,7 @@ class Move:
 
 @dataclass(frozen=True, slots=True)
 class ClusterMap:
-    """The map. Each change makes `version` one higher."""
+    """The map. Each change raises `version`."""
 
     version: int = 0
     last_group: int = META
@@ -76,6 +76,8 @@ class ClusterMap:
     """The newest level that each node has reported, by id."""
     replaced: tuple[int, ...] = ()
     """Nodes that were replaced. Each stays in `nodes` until it has left its last group."""
+    origin: str = ""
+    """The history in which the map has last skipped versions (`origin`); empty if it never has."""
 
     def all_groups(self) -> dict[int, ShardGroup]:
         """Return the shard groups, and the meta group as number META if its members are known."""
@@ -114,6 +116,8 @@ class ClusterMap:
             document["meta"] = self.meta and astuple(self.meta)
             document["levels"] = dict(sorted(self.levels.items()))
             document["replaced"] = self.replaced
+        if self.origin:
+            document["origin"] = self.origin
         return json.dumps(document, separators=(",", ":")).encode()
 
     @staticmethod
@@ -134,6 +138,7 @@ class ClusterMap:
                 meta=_decode_group(*document["meta"]) if document.get("meta") else None,
                 levels={int(id): level for id, level in document.get("levels", {}).items()},
                 replaced=tuple(document.get("replaced", ())),
+                origin=document.get("origin", ""),
             )
         except (KeyError, TypeError, AttributeError) as error:
             raise ValueError(f"expected a map of slots, got {data[:60]!a}") from error

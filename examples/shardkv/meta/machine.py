@@ -17,6 +17,10 @@ From level 2 on (`levels`), GROUP may be 0 for the meta group in `members`, and 
     VERSION node ... LEVEL         with the newest level that the node knows
     VERSION carried 1,2,3          from the leader of the meta group: the members that it has
 
+From level 3 on:
+
+    VERSION begin ORIGIN LAST      from that leader, after a restore or a recovery: skip the versions up to LAST
+
 The command is refused if the map has another version by then, so that of two operators who decide by the same map, one
 is refused; 0 stands for any. The reply is the version that follows, and the reason if it was refused.
 """
@@ -29,7 +33,7 @@ from hashlib import blake2b
 
 from pyraft.host import Client, Request, normalize_address
 
-from ..levels import LEVEL, LEVELS
+from ..levels import CHANGES_NODES, LEVELS, SKIPS_NUMBERS
 from ..slots import META, SLOTS
 from . import changes
 from .changes import RefusedError
@@ -77,7 +81,7 @@ class Meta:
         try:
             new = self._change(data.split()) if level is None else replace(self.map, level=max(level, self.version))
             if new != self.map:
-                self.map = replace(new, version=self.map.version + 1)
+                self.map = replace(new, version=new.version + 1)
         except RefusedError as error:
             refused = str(error)
         except ValueError:
@@ -108,22 +112,24 @@ class Meta:
                 return changes.announce(self.map, int(node), address.decode(), peer.decode())
             case [b"end", slot, number, is_moved]:
                 return changes.end(self.map, int(slot), int(number), is_moved == b"1")
-        if self.version < LEVEL:
+        if self.version < CHANGES_NODES:
             raise ValueError(words)
         return self._change_nodes(words[1:])
 
     def _change_nodes(self, words: list[bytes]) -> ClusterMap:
-        """Return the next map after a command of level 2. Raises RefusedError, ValueError."""
+        """Return the next map after a command of level 2 or 3. Raises RefusedError, ValueError."""
         match words:
             case [b"replace", node, new]:
                 return changes.replace_node(self.map, int(node), int(new))
-            case [b"node", node, address, peer, level] if int(level) >= LEVEL:
+            case [b"node", node, address, peer, level] if int(level) >= CHANGES_NODES:
                 return changes.announce(self.map, int(node), address.decode(), peer.decode(), int(level))
             case [b"add" | b"remove" as how, group, node]:
                 nodes_after = changes.members_after(self.map, int(group), int(node), how == b"add")
                 return changes.change_members(self.map, int(group), nodes_after)
             case [b"carried", nodes]:
                 return changes.note_meta(self.map, _ids(nodes))
+            case [b"begin", origin, last] if self.version >= SKIPS_NUMBERS:
+                return changes.begin(self.map, origin.decode(), int(last))
         raise ValueError(words)
 
     def answer(self, question: bytes) -> bytes:
@@ -150,6 +156,8 @@ def check_command(data: bytes) -> None:
     match data.split()[1:]:
         case [b"carried", *_]:  # the members that it leaves out would delete their replicas
             raise ValueError("only the leader of the meta group reports its members; use `members 0` or `replace`")
+        case [b"begin", *_]:  # The version could outgrow the numbers of moves.
+            raise ValueError("only the leader of the meta group skips versions")
         case [b"node", _, address, peer, *_]:
             Client([address.decode()])  # raises as it would for every client; it connects to nobody
             normalize_address(peer.decode())

@@ -21,7 +21,7 @@ from pyraft.pem_files import Reloading, load_authority, load_certificate, read_p
 
 from .. import guards
 from ..client import KeyValueError, ShardClient
-from ..levels import LEVEL
+from ..levels import CHANGES_NODES
 from ..meta.changes import RefusedError, members_after
 from ..meta.cluster_map import ClusterMap, ShardGroup
 from ..node import MAX_CONNECTIONS
@@ -147,7 +147,7 @@ class Service:
             raise RefusedError(f"expected a change_type that this node knows, got {request.change_type}")
         is_added = request.change_type == pb.ADD_SERVER
         await guards.check_members(routes, number, [server] if is_added else [])
-        if routes.map.level >= LEVEL:
+        if routes.map.level >= CHANGES_NODES:
             return f"{'add' if is_added else 'remove'} {number} {server}", request.config_version
         found = await routes.refresh()  # the list is right for this version alone
         nodes = members_after(found, number, server, is_added)

@@ -29,7 +29,7 @@ class Kind(IntEnum):
     """Operations on a key."""
 
     OPEN = 1
-    """Open a session in the key's slot; the reply is its number."""
+    """Open a session in the key's slot; the reply is its number. From level 3 on, the argument is a nonce."""
     PUT = 2
     DELETE = 3
     """The reply is 1, or 0 if the key was absent."""

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from pyraft.host import Request
 
-from ..levels import LEVEL, LEVELS
+from ..levels import CHANGES_NODES, LEVELS, SKIPS_NUMBERS
 from ..slots import SLOTS, slot_of
 from .commands import Code, Operation, Order, Reply, decode_command
 from .operations import AFTER_PAIRS, PAIR, carry_out
@@ -137,7 +137,8 @@ class BaseShard(ABC):
             return refusal.encode()
         records = slot.writable()
         before = records.size
-        reply = carry_out(records, operation, MAX_BYTES - self._size if self.version < LEVEL else sys.maxsize)
+        free = MAX_BYTES - self._size if self.version < CHANGES_NODES else sys.maxsize
+        reply = carry_out(records, operation, free, takes_nonce=self.version >= SKIPS_NUMBERS)
         self._size += records.size - before
         return reply
 

@@ -19,10 +19,13 @@ MAX_KEY_BYTES: Final = 64 << 10
 _MAX_DIGITS: Final = 40
 
 
-def carry_out(records: BaseRecords, operation: Operation, free: int) -> bytes:
-    """Carry out an operation, once if it belongs to a session; return the reply. `free`: bytes that may be added."""
+def carry_out(records: BaseRecords, operation: Operation, free: int, *, takes_nonce: bool = False) -> bytes:
+    """Carry out an operation, once if it belongs to a session; return the reply. `free`: bytes that may be added.
+    `takes_nonce`: the argument of OPEN counts.
+    """
     if operation.kind is Kind.OPEN:
-        return Reply(Code.DONE, b"%d" % sessions.open_session(records, slot_of(operation.key))).encode()
+        nonce = operation.argument if takes_nonce else b""
+        return Reply(Code.DONE, b"%d" % sessions.open_session(records, slot_of(operation.key), nonce)).encode()
     if not operation.session:
         return _change(records, operation, free).encode()
     session = sessions.find(records, operation.session)

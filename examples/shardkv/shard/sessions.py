@@ -14,6 +14,7 @@ Source: thesis §6.3.
 
 from __future__ import annotations
 
+from hashlib import blake2b
 from struct import Struct, error
 from typing import Final
 
@@ -33,6 +34,8 @@ _SLOT_SHIFT: Final = 48
 """The bits of a session's number that count; those above are the slot. A client that takes the session of one slot for
 that of another is refused, and does not use up the numbers of somebody else.
 """
+_DRAWN: Final = 1 << _SLOT_SHIFT - 1
+"""This bit is set in numbers that are made of a nonce. No count reaches it."""
 _HEAD: Final = Struct(">QQ")
 _REPLY: Final = Struct(">QI")
 
@@ -93,10 +96,15 @@ def opened(records: BaseRecords) -> int:
     return int.from_bytes(records.get(_OPENED) or b"")
 
 
-def open_session(records: BaseRecords, slot: int) -> int:
-    """Open a session in `slot`; return its number, which no other session ever has."""
+def open_session(records: BaseRecords, slot: int, nonce: bytes = b"") -> int:
+    """Open a session in `slot`; return its number, which no other session has. With a `nonce` that holds also for the
+    sessions that a restore or a recovery has lost, whose clients may still run.
+    """
     count = opened(records) + 1
     number = slot << _SLOT_SHIFT | count
+    if nonce:
+        drawn = int.from_bytes(blake2b(count.to_bytes(_NUMBER_BYTES) + nonce, digest_size=_NUMBER_BYTES).digest())
+        number = slot << _SLOT_SHIFT | _DRAWN | drawn % _DRAWN
     records.put(_OPENED, count.to_bytes(_NUMBER_BYTES))
     save(records, number, Session(count))
     rows = list(records.range(_PREFIX, _AFTER))

@@ -3,7 +3,7 @@
 snapshot   magic | slots
 slot       number | status | epoch | peer | length of the records | records, in the order of their keys
 
-The magic names the level. At level 1 the length has four bytes, and at level 2 eight.
+The magic names the level. At level 1 the length has four bytes, and from level 2 on eight.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from .slot import Slot, SlotStatus
 
 Pairs = Iterable[tuple[bytes, bytes]]
 
-_MAGICS: Final = {1: b"shard 1\n", 2: b"shard 2\n"}
-_HEADS: Final = {1: Struct(">HBQQI"), 2: Struct(">HBQQQ")}
+_MAGICS: Final = {1: b"shard 1\n", 2: b"shard 2\n", 3: b"shard 3\n"}
+_HEADS: Final = {1: Struct(">HBQQI"), 2: Struct(">HBQQQ"), 3: Struct(">HBQQQ")}
 
 
 class Head(NamedTuple):

@@ -140,7 +140,7 @@ def test_the_limit_holds_until_the_log_raises_the_level(monkeypatch):
     before, _, later = give(shard, put, LEVELS.request(2), put)
     assert (Reply.decode(before).code, Reply.decode(later).code) == (Code.TOO_LARGE, Code.DONE)
     with pytest.raises(NewerVersionError):
-        give(shard, LEVELS.request(3))
+        give(shard, LEVELS.request(4))
 
 
 def test_a_page_of_few_buckets_does_not_read_a_whole_slot(monkeypatch):

@@ -1,0 +1,75 @@
+"""shardkv gives no session and no version of the map twice, while the clients of the lost history keep running."""
+
+import asyncio
+
+import pytest
+from deployment import simulate
+from test_shardkv_backup import begin_again
+from test_shardkv_recovery import KEYS, Shards
+
+from examples.shardkv.backup import save
+from examples.shardkv.client import ShardClient
+from examples.shardkv.routes import Routes
+from pyraft.host.recovery import recover
+
+TAG = b"{%s}" % KEYS[0]
+
+
+async def check_cut(cluster, cut):
+    """Let one client write and change the map, cut that off, and let a new client write beside the old one."""
+    servers = [cluster.server(id) for id in cluster.nodes]
+    async with Routes(servers, seconds=30) as old_routes, Routes(servers, seconds=30) as new_routes:
+        await old_routes.refresh()
+        old, new = ShardClient(old_routes), ShardClient(new_routes)
+        await old.put(TAG + b"lost", b"1")
+        await old_routes.change("node 9 10.0.0.9:8301 10.0.0.9:9021")
+        lost = (await old_routes.refresh()).version
+        await cut()
+        assert lost < (await new_routes.refresh()).version < 2**53
+        assert 9 not in (await old_routes.refresh()).nodes
+        await new.put(TAG + b"one", b"1")
+        await new.put(TAG + b"two", b"2")
+        await old.put(TAG + b"paid", b"yes")
+        assert (await new.get(TAG + b"lost"), await new.get(TAG + b"paid")) == (None, b"yes")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("years", [0, -50, 9000], ids=["right clock", "behind", "far ahead"])
+def test_one_file_is_restored_twice(tmp_path, monkeypatch, years):
+    file = tmp_path / "store.backup"
+
+    def read_clock():
+        return int((1_800_000_000 + years * 36_000_000 + asyncio.get_running_loop().time()) * 10**9)
+
+    async def scenario(cluster):
+        cluster.meta = (1,)
+        await cluster.begin(1, "1")
+        async with Routes([cluster.server(1)], seconds=10) as routes:
+            assert (await routes.refresh()).version < 20
+            await save(routes, file)
+        await begin_again(cluster, file, (1,))
+        await check_cut(cluster, lambda: begin_again(cluster, file, (1,)))
+        async with Routes([cluster.server(1)], seconds=30) as routes:
+            version = (await routes.refresh()).version
+            cluster.kill(1)
+            await cluster.start(1)
+            assert (await routes.refresh()).version == version
+
+    monkeypatch.setattr("examples.shardkv.origin.time_ns", read_clock)
+    simulate(scenario, tmp_path, kind=Shards)
+
+
+@pytest.mark.slow
+def test_a_follower_that_has_missed_them_is_recovered(tmp_path):
+    async def scenario(cluster):
+        async def cut():
+            cluster.kill(1, 2)
+            recover(cluster.nodes[3].directory, ["meta", "shard-1"])
+            await cluster.start(3)
+
+        await cluster.begin(3, "1,2,3")
+        await asyncio.sleep(1)
+        cluster.kill(3)
+        await check_cut(cluster, cut)
+
+    simulate(scenario, tmp_path, kind=Shards)
