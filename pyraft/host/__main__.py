@@ -87,11 +87,11 @@ def parser(more: Iterable[Callable[..., None]] = ()) -> argparse.ArgumentParser:
     add("backup", type=path, help=_BACKUP)
     add("directory", type=path)
     add("--name", type=typed_text, required=True, help="the name of the new cluster")
-    add("--node", type=argument(_id), required=True, metavar="ID", help="the founder's id")
+    add("--node", type=argument(_node), required=True, help="the founder's id; its HOST:PORT if the list has no ids")
     add("--log", type=kind, metavar=kinds, help="the kind of log (default: that of the first start)")
     add("--keep-voters", action="store_true", help="each group of a directory has its old voters, not all founders")
     add("--unlisted", action="store_true", help=_UNLISTED)
-    add("founders", nargs="+", metavar="ID=HOST:PORT", help="the addresses of all founders")
+    add("founders", nargs="+", metavar="[ID=]HOST:PORT", help="all founders; without ids, only the first is restored")
     add = command("migrate-log", _migrate, "convert the log of a directory to another kind")
     add("--from", dest="source", type=kind, metavar=kinds, required=True, help="the present kind")
     add("--to", dest="target", type=kind, metavar=kinds, required=True, help="the new kind")
@@ -195,7 +195,7 @@ def _verify(options: Namespace) -> int:
 
 
 def _restore(options: Namespace) -> int:
-    founders, directory, node = _addresses(options.founders), options.directory, options.node
+    founders, directory, node = _founders(options.founders), options.directory, options.node
     new = {"cluster": options.name, "node": node, "founders": founders, "log": options.log or ""}
     if options.backup.is_dir():
         how = {"keep_voters": options.keep_voters, "unlisted": options.unlisted}
@@ -204,7 +204,10 @@ def _restore(options: Namespace) -> int:
         raise ValueError(f"--keep-voters is for the directory of `backup --all`, and {options.backup} is none")
     else:
         _say(f"restored {_describe(restore(options.backup, directory, **new))}")
-    _say(f"do the same for each founder; then start node {node} with {directory}, as a founder")
+    if isinstance(founders, dict):
+        _say(f"do the same for each founder; then start node {node} with {directory}, as a founder")
+    else:
+        _say(f"start {node} with {directory}, and all other replicas with empty directories")
     return 0
 
 
@@ -238,6 +241,19 @@ def _id(text: str) -> int:
     if not digits.isdecimal() or len(digits) > 20 or not 0 < int(digits) <= MAX_ID:
         raise ValueError(f"expected the id of a node, a number from 1 to 2^63 - 1, got {quoted(text)}")
     return int(digits)
+
+
+def _node(text: str) -> int | str:
+    """Read the id of a node, or the address of a replica. Raises ValueError."""
+    return normalize_address(typed_text(text)) if ":" in text else _id(text)
+
+
+def _founders(texts: list[str]) -> dict[int, str] | list[str]:
+    """Read a list in which all addresses have ids, or none has. Raises ValueError."""
+    items = [item for text in texts for item in typed_list(text)]
+    if items and not any("=" in item for item in items):
+        return items
+    return _addresses(texts)
 
 
 def _addresses(texts: list[str]) -> dict[int, str]:

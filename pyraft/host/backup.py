@@ -9,6 +9,7 @@
 
 Every founder is restored from the same archive with the same list. They begin with equal logs: one snapshot, whose
 members they are. The new cluster has an id of its own, so nodes of the old one and of the new refuse each other.
+Of replicas with a list without ids, only the first is restored: it founds the cluster alone, and the others join it.
 
 Source: etcdctl snapshot restore.
 """
@@ -17,8 +18,9 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import secrets
 import tempfile
-from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing, closing
 from dataclasses import dataclass, replace
 from hashlib import blake2b
@@ -27,7 +29,7 @@ from typing import BinaryIO, TypeVar
 
 from pyraft.host.group import Group
 from pyraft.host.host import Host
-from pyraft.host.identity import cluster_id, group_number, normalize_address
+from pyraft.host.identity import cluster_id, drawn_id, group_number, normalize_address
 from pyraft.host.log.directory import sync_directory
 from pyraft.host.log.interface import NodesRecord
 from pyraft.host.log.kinds import choose_kind, find_kind
@@ -155,13 +157,23 @@ def _verify_set(directory: Path, unlisted: bool, progress: _Progress) -> dict[Pa
 
 
 def restore(
-    path: StrPath, directory: StrPath, *, cluster: str, node: int, founders: Mapping[int, str], log: str = ""
+    path: StrPath,
+    directory: StrPath,
+    *,
+    cluster: str,
+    node: int | str,
+    founders: Mapping[int, str] | Sequence[str],
+    log: str = "",
 ) -> Backup:
     """Make `directory` that of `node`, a founder of a new cluster that begins with the state in an archive.
 
     `founders`: the addresses of all of them, by id. `log`: its kind, as in `HostOptions.log`; if empty, the first start
     chooses it. Then start each as a founder, with its directory and the same list. If it is interrupted, no node starts
     on the directory: call it again.
+
+    For replicas of one template, `founders` is their list without ids, and `node` is the address that comes first in
+    sorted order. That replica draws an id and is the only member; start the others with empty directories.
+
     Raises ArchiveError, OSError; ValueError for founders that cannot be; DataDirectoryError if the directory is in use.
     """
     path, directory = as_path(path), as_path(directory, "directory")
@@ -172,7 +184,7 @@ def restore(
         archive = Archive(file)
         manifest = _with_members(archive.manifest, options.founders)
         group = archive.about.group
-        with closing(NewDirectory(directory, cluster=cluster, node=node, is_kind_chosen=bool(log))) as new:
+        with closing(NewDirectory(directory, cluster=cluster, node=options.node, is_kind_chosen=bool(log))) as new:
             snapshot = _unpack(archive, manifest, group_number(group), new.snapshots)
             _finish(new, options, {group: snapshot}, [manifest.reference().digest])
     return _describe(archive)
@@ -183,8 +195,8 @@ def restore_all(
     directory: StrPath,
     *,
     cluster: str,
-    node: int,
-    founders: Mapping[int, str],
+    node: int | str,
+    founders: Mapping[int, str] | Sequence[str],
     log: str = "",
     keep_voters: bool = False,
     unlisted: bool = False,
@@ -200,17 +212,17 @@ def restore_all(
     options = _options_of(cluster, node, founders, log)
     backups = _verify_set(source, unlisted, lambda done, total: progress(done, 2 * total))
     for backup in backups.values():
-        if keep_voters and (lacking := sorted({*backup.voters} - founders.keys())):
+        if keep_voters and (lacking := sorted({*backup.voters} - options.founders.keys())):
             raise ValueError(f"group {backup.group} had the voter {lacking[0]}, which is not among the founders")
-    with closing(NewDirectory(directory, cluster=cluster, node=node, is_kind_chosen=bool(log))) as new:
+    with closing(NewDirectory(directory, cluster=cluster, node=options.node, is_kind_chosen=bool(log))) as new:
         snapshots, digests = {}, []
         for path, backup in backups.items():
-            voters = sorted(backup.voters if keep_voters else founders)
+            voters = sorted(backup.voters if keep_voters else options.founders)
             with reading(path) as archive:
                 if _describe(archive) != backup:
                     raise ArchiveError("it was replaced meanwhile")
                 manifest = _with_members(archive.manifest, {id: options.founders[id] for id in voters})
-                if node in voters:
+                if options.node in voters:
                     snapshots[backup.group] = _unpack(archive, manifest, group_number(backup.group), new.snapshots)
             digests.append(manifest.reference().digest + backup.group.encode())
             progress(len(backups) + len(digests), 2 * len(backups))
@@ -218,14 +230,37 @@ def restore_all(
     return [backup for backup in backups.values() if backup.group in snapshots]
 
 
-def _options_of(cluster: str, node: int, founders: Mapping[int, str], log: str) -> HostOptions:
+def _options_of(cluster: str, node: int | str, founders: Mapping[int, str] | Sequence[str], log: str) -> HostOptions:
     """Raise ValueError for what no node could start with."""
+    if not isinstance(founders, Mapping):
+        address = _founding_replica(node, founders)
+        # A new id gives a new cluster id too, so that replicas from an earlier restore of this file are refused.
+        node = drawn_id(secrets.randbits(62))
+        founders = {node: address}
     addresses = {id: normalize_address(address) for id, address in sorted(founders.items())}
-    if node not in addresses:
+    if isinstance(node, str) or node not in addresses:
         raise ValueError(f"node {node} is not among the founders {sorted(addresses)}")
     options = HostOptions(cluster=cluster, node=node, founders=addresses, log=log)
     find_kind(choose_kind(None, options.log))
     return options
+
+
+def _founding_replica(node: int | str, listed: Sequence[str]) -> str:
+    """Return the address of the one replica that is restored. Raises ValueError unless that is `node`."""
+    if isinstance(listed, str):
+        raise TypeError(f"founders is {listed!r:.60}; expected a dict of addresses by id, or a list of them")
+    addresses = sorted(map(normalize_address, listed))
+    if not addresses:
+        raise ValueError("the list of founders is empty")
+    first = addresses[0]
+    if not isinstance(node, str):
+        raise ValueError(f"expected ID=HOST:PORT for node {node}; in a list without ids, the node is {first}")
+    address = normalize_address(node)
+    if address not in addresses:
+        raise ValueError(f"{address} is not among the founders {', '.join(addresses)}")
+    if address != first:  # two restored replicas would be two clusters
+        raise ValueError(f"only {first} is restored; start {address} with an empty directory, and it gets the data")
+    return first
 
 
 def _finish(new: NewDirectory, options: HostOptions, groups: Mapping[str, Snapshot], digests: Iterable[bytes]) -> None:

@@ -126,6 +126,33 @@ def test_a_backup_is_restored_into_one_listed_replica(tmp_path):
     play(tmp_path, story)
 
 
+def test_restore_takes_the_list_and_the_directory_of_a_replica_that_has_only_waited(tmp_path, capsys):
+    archive = tmp_path / "backup"
+
+    async def restore(three, number):
+        names = ["--name", "pyraft", "--node", three.addresses[number], ",".join(reversed(three.addresses))]
+        return await asyncio.to_thread(pyraft, ["restore", str(archive), str(three.directories[number]), *names])
+
+    async def story(three):
+        await three.start(0, 1, 2)
+        await three.call(0, Shop.add, "tea", 3)
+        archive.write_bytes(b"".join([piece async for piece in three.running[0].node.group.backup()]))
+        await three.stop()
+        assert await restore(three, 0) == 1
+        assert "holds groups already" in capsys.readouterr().err
+        for directory in three.directories:
+            shutil.rmtree(directory)
+        await three.start(0, 1, 2, NEW_CLUSTER="no")
+        await three.says(0, "restore a backup")
+        await three.stop()
+        assert [await restore(three, number) for number in range(3)] == [0, 1, 1]
+        assert capsys.readouterr().err.count(f"only {three.addresses[0]} is restored") == 2
+        await three.start(0, 1, 2, NEW_CLUSTER="no")
+        await three.check_whole()
+
+    play(tmp_path, story)
+
+
 def test_a_cluster_with_ids_converts_node_by_node(tmp_path):
     async def story(three):
         founders = ",".join(f"{id}={address}" for id, address in enumerate(three.addresses, 1))

@@ -17,7 +17,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final
 
-from pyraft.host.identity import founding_number, group_number
+from pyraft.host.identity import drawn_id, founding_number, group_number
 from pyraft.host.log.directory import (
     ANY_KIND,
     DATA,
@@ -31,6 +31,7 @@ from pyraft.host.log.directory import (
 from pyraft.host.log.first_start import leave_kind_open
 from pyraft.host.log.interface import GroupRecord, LogStore, NodesRecord, Write
 from pyraft.host.log.kinds import choose_kind, kind_in
+from pyraft.host.log.transaction import Contents
 from pyraft.host.snapshots.store import snapshots_in
 from raftpb import HardState, Snapshot
 
@@ -45,8 +46,9 @@ class NewDirectory:
     """A directory that is being written: put snapshots into `snapshots`, then `finish` it. Always `close` it."""
 
     def __init__(self, path: Path, *, cluster: str, node: int, is_kind_chosen: bool) -> None:
-        """Lock it for `node` of the new `cluster`. Remove what an attempt that was interrupted has left, or a log of
-        that node which has never had a group. Raises DataDirectoryError, OSError.
+        """Lock it for `node` of the new `cluster`. Remove what an attempt that was interrupted has left, a log of
+        that node which has never had a group, or that of a replica which was never let into a cluster.
+        Raises DataDirectoryError, OSError.
         """
         self._path = path
         self._owner = (cluster, node)
@@ -86,10 +88,13 @@ class NewDirectory:
         """Return why the log in the directory must not be replaced; empty if it may be."""
         try:
             with kind_in(self._path).look(self._lock) as view:
-                identity, has_groups = view.contents.identity, bool(view.contents.groups)
+                contents = view.contents
         except DataDirectoryError:
             return "is that of a node already"
-        if has_groups:
+        identity = contents.identity
+        if identity.cluster == self._owner[0] and _has_only_waited(contents):
+            return ""
+        if contents.groups:
             return "holds groups already"
         return "" if (identity.cluster, identity.node) == self._owner else "is that of a node already"
 
@@ -118,3 +123,11 @@ class NewDirectory:
     def close(self) -> None:
         """Let another process have the directory."""
         self._lock.close()
+
+
+def _has_only_waited(contents: Contents) -> bool:
+    """Return True for the log of a replica that has drawn its id, and has neither founded a cluster nor joined one."""
+    identity = contents.identity
+    if identity.cluster_id or identity.node != drawn_id(identity.directory):
+        return False
+    return not any(log.term or log.last for log in contents.logs.values())
