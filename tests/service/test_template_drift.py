@@ -5,7 +5,9 @@ from dataclasses import replace
 
 import pytest
 from shops import Shop
-from test_template import address, check_waits, check_whole, founded, ready, roll, virtual
+from test_template import APP, QUICK, address, check_waits, check_whole, founded, ready, roll, virtual
+
+from rafttest.service.replicas import Replicas
 
 pytestmark = pytest.mark.slow
 
@@ -131,3 +133,12 @@ async def test_new_replicas_with_a_longer_list_vote_before_the_old_ones_have_it(
         cluster.scale_up()
     await cluster.start()
     await check_whole(cluster)
+
+
+@virtual
+async def test_a_sole_voter_leads_without_an_election_timeout_after_a_restart():
+    cluster = Replicas(APP, 1, replace(QUICK, election_ticks=50))
+    await cluster.start()
+    await ready(cluster, seconds=20)
+    await cluster[1].restart()
+    await ready(cluster, seconds=1)

@@ -86,6 +86,8 @@ class LostLeaders:
             if candidates and candidates[vacancy.age // _TURN_TICKS % len(candidates)] == group.id:
                 _campaign(group)
             vacancy.age += 1
+        elif _is_sole_voter_without_leader(group) and not _is_starting(group):
+            _campaign(group)  # no other node can lead, so there is nobody to wait for
         if number in self._delays:
             self._delays[number] -= 1
             if group.basic_status().soft_state.role is not Role.StatePreCandidate:
@@ -113,6 +115,15 @@ class LostLeaders:
             for id in order
             if id == group.id or not (id == group.elections.last_leader or is_absent(group.group, id))
         ]
+
+
+def _is_sole_voter_without_leader(group: Driver) -> bool:
+    """Return True if this node is the only voter, and has not campaigned since it started."""
+    if group.leader or group.elections.last_leader or group.members.voters != {group.id}:
+        return False
+    if group.elections.has_leases:  # it may have promised an earlier leader not to vote yet
+        return False
+    return group.basic_status().soft_state.role is Role.StateFollower
 
 
 def _is_starting(group: Driver) -> bool:
