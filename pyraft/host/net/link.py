@@ -26,11 +26,14 @@ from pyraft.host.net.frames import (
 )
 from pyraft.host.net.handshake import FAILURES
 from pyraft.host.net.message_lane import MessageLane
-from pyraft.host.net.nodes import PeerRefusedError, Refusal, RefusedByPeerError
+from pyraft.host.net.nodes import Hello, PeerRefusedError, Refusal, RefusedByPeerError
 from pyraft.host.net.problems import describe, report_crash
+from pyraft.host.net.resolver import is_name
 from pyraft.host.net.snapshot_lane import SnapshotLane
 
 _OF_DIRECTORY: Final = (Refusal.OTHER_CLUSTER, Refusal.OTHER_DIRECTORY, Refusal.STALE, Refusal.REMOVED)
+_FIRST_SHORT_SECONDS: Final = 1.0
+_SHORT_GROWTH: Final = 1.5
 
 
 class Link:
@@ -59,6 +62,11 @@ class Link:
         self._when_idle = when_idle
         self._is_used = True
         self._nudged = asyncio.Event()
+        self._expected = 0
+        """The nonce of the last process of the peer that has connected to this node."""
+        self._short_seconds: float | None = None
+        """The timeout of the next attempt, if it is shorter than usual."""
+        self._dialing: asyncio.Timeout | None = None
         self._tasks: list[asyncio.Task[None]] = []
 
     def keep(self) -> None:
@@ -87,6 +95,19 @@ class Link:
     def nudge(self) -> None:
         """Try again now: the peer has just shown that it is there."""
         self._nudged.set()
+
+    def expect(self, process: int) -> None:
+        """Take note that a process of the peer has connected. If it is new, the next attempts get short timeouts.
+
+        A restarted pod has the same name and another IP address. An attempt at the old one gets no answer at all, and
+        would take the whole timeout. The short ones grow, so a slow link is connected in the end.
+        """
+        if process == self._expected or not is_name(self.address):
+            return
+        self._expected = process
+        self._short_seconds = _FIRST_SHORT_SECONDS
+        if self._dialing is not None and not self._dialing.expired():
+            self._dialing.reschedule(asyncio.get_running_loop().time() + _FIRST_SHORT_SECONDS)
 
     def use(self) -> None:
         """Take note that there was something to send."""
@@ -125,7 +146,7 @@ class Link:
         if not self.address:
             return ConnectionRefusedError("no address is known")
         try:
-            connection, hello = await self._shared.dialer.dial(self.address, self.peer, Lane.MESSAGES)
+            connection, hello = await self._dial()
         except FAILURES as error:
             return error
         self.process = hello.node.nonce
@@ -143,6 +164,21 @@ class Link:
             return refusals[0] if refusals else reason
         finally:
             connection.end(ConnectionResetError("hung up"))
+
+    async def _dial(self) -> tuple[Connection, Hello]:
+        """Connect and shake hands. Raises one of FAILURES."""
+        try:
+            async with asyncio.timeout(self._short_seconds) as self._dialing:
+                dialed = await self._shared.dialer.dial(self.address, self.peer, Lane.MESSAGES)
+        except TimeoutError:
+            if self._short_seconds is not None:
+                longer = _SHORT_GROWTH * self._short_seconds
+                self._short_seconds = longer if longer < self._shared.limits.handshake_seconds else None
+            raise
+        finally:
+            self._dialing = None
+        self._short_seconds = None
+        return dialed
 
     def _take(self, connection: Connection, refusals: list[PeerRefusedError], kind: int, body: bytes) -> int:
         """Take what the peer says over a connection that is there for what this node says."""

@@ -81,6 +81,16 @@ def _settle(result: asyncio.Future[list[Target]], found: list[Target], failure: 
         result.set_exception(failure or OSError("the name has no address"))
 
 
+def is_name(address: str) -> bool:
+    """Return True if the host of `host:port` has to be looked up."""
+    host = address.rpartition(":")[0].strip("[]")
+    try:
+        ip_address(host)
+    except ValueError:
+        return bool(host)
+    return False
+
+
 def split_address(listen: str) -> tuple[str, int]:
     """Return host and port. Raises ValueError."""
     check_type("an address", listen, str, "text of the form host:port")

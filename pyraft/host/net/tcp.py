@@ -13,6 +13,7 @@ from pyraft.host.base import forks
 from pyraft.host.base.system import System
 from pyraft.host.base.workers import outlive
 from pyraft.host.net.limits import Limits
+from pyraft.host.net.open_ports import is_loopback
 from pyraft.host.net.problems import describe, report_crash
 from pyraft.host.net.quiet_log import QuietLog
 from pyraft.host.net.resolver import Resolver, Target, split_address
@@ -83,6 +84,13 @@ class TcpStreams:
         except OSError as error:
             raise OSError(error.errno, f"cannot listen at {address}: {error.strerror}") from error
         server.address = f"{f'[{host}]' if ':' in host else host}:{server.place[1]}"
+        bound = f"{server.place[0]}:{server.place[1]}"
+        if is_loopback(bound) and not is_loopback(server.address):  # Debian gives a machine's own name 127.0.1.1
+            self._log.warn(
+                0,
+                f"{host} is {server.place[0]} on this machine, so no other machine reaches the port {server.address}. "
+                "If one must, listen at 0.0.0.0 or at the machine's IP address, or correct /etc/hosts",
+            )
         return server
 
 

@@ -412,9 +412,10 @@ class Transport:
             return
         if not link.process:
             link.nudge()
+            link.expect(node.nonce)
         elif link.process != node.nonce:
             self._unlink(id)
-            self._link(id)
+            self._link(id).expect(node.nonce)
 
     def _note_move(self, id: int) -> None:
         if self._shared is None:

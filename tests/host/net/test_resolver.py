@@ -7,12 +7,13 @@ import socket
 import threading
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 
 import pytest
-from transport_hosts import Host, heartbeat, hosts, run, running, until
+from transport_hosts import QUICK, Host, heartbeat, hosts, listening, run, running, until
 
 from pyraft.host.net.limits import Limits
-from pyraft.host.net.resolver import Resolver
+from pyraft.host.net.resolver import Resolver, split_address
 
 
 class LookUps:
@@ -96,5 +97,41 @@ def test_a_number_needs_no_look_up(host: str, family: socket.AddressFamily, look
     async def test() -> None:
         assert await Resolver(0).resolve(host, 7) == [(family, (host, 7))]
         assert look_ups.asked == []
+
+    run(test())
+
+
+@pytest.mark.parametrize(("name", "is_warned"), [("known.example", True), ("127.0.0.1", False)])
+def test_a_name_that_binds_loopback_is_logged_with_that_address(look_ups, caplog, name, is_warned):
+    async def test():
+        one = Host(1)
+        await one.start(f"{name}:0")
+        await one.close()
+
+    run(test())
+    assert ("is 127.0.0.1 on this machine" in caplog.text) == is_warned
+
+
+@pytest.mark.slow
+def test_an_attempt_at_the_old_place_of_a_name_is_given_up_soon_after_the_peer_has_called(monkeypatch):
+    async def test():
+        places, attempts = [], []
+
+        async def never_answer(wire):
+            attempts.append(wire)
+            await asyncio.Event().wait()
+
+        def look_up(host, port, **options):
+            return [(socket.AF_INET, 0, 0, "", split_address(places[-1]))]
+
+        monkeypatch.setattr(socket, "getaddrinfo", look_up)
+        one, two = Host(1, replace(QUICK, handshake_seconds=20.0)), Host(2, address="pod.example:1")
+        async with running(one, two), listening(never_answer) as old_place:
+            places.append(old_place)
+            one.meet(2, "pod.example:1")
+            await until(lambda: bool(attempts))
+            places.append(two.address)
+            two.meet(1, one.address)
+            await until(lambda: one.connected(2), seconds=8)
 
     run(test())
