@@ -43,6 +43,7 @@ from .clients import ClientListener, is_of_client, with_any_url
 from .connections import Connection
 from .convert.record import data_directory
 from .founding import is_first_leader, raise_when_all_can
+from .lost_revisions import note_origin, skip_lost_revisions, was_recovered
 from .operation.endpoints import Operation
 from .operation.events import Events
 from .operation.traffic import Traffic
@@ -97,6 +98,7 @@ class Node:
         self._was_empty = False
         """The data directory had nothing of the store when this process began."""
         self._founding: asyncio.Task[None] | None = None
+        self._noting: asyncio.Task[None] | None = None
         self._log = QuietLog(logger, time.monotonic)
         self._stream: ClientServer | None = None
         self._clients: ClientListener
@@ -147,6 +149,10 @@ class Node:
         self._was_empty = not self.host.founding_of(GROUP)
         self.group = await self.host.open_group(GROUP, self.store, options=group_options, listener=events)
         self._is_founder = not options.join and self.store.is_new
+        directory = self.host.options.data_dir
+        assert directory is not None
+        if not self._was_empty and was_recovered(directory, self.host, GROUP):
+            await skip_lost_revisions(self.group, self.store)
         traffic = Traffic()
         self.operation = Operation(credentials, self.host, self.group, self.store, traffic)
         self.api = HttpApi(
@@ -192,6 +198,8 @@ class Node:
             max_headers=_MAX_HEADERS,
         )
         address, self.client_port = await self._clients.start(connect, options.bind, options.port)
+        self._noting = asyncio.create_task(note_origin(directory, self.host, GROUP))
+        self._noting.add_done_callback(report_crash)
         logger.info(
             "node %d serves other nodes at %s and clients at %s:%d",
             options.id,
@@ -231,8 +239,9 @@ class Node:
         Every request gets an answer: what is not done after a second is answered when its group closes.
         """
         self.operation.health.leave()
-        if self._founding is not None:
-            self._founding.cancel()
+        for task in (self._founding, self._noting):
+            if task is not None:
+                task.cancel()
         if self.group.leader == self.host.node and len(self.group.members.voters) > 1:
             try:
                 await self.group.transfer(seconds=_TRANSFER_TICKS * self.host.options.tick_seconds)

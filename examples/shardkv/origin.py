@@ -7,7 +7,6 @@ The founders of a restored store cannot choose that version: each restores by it
 
 from __future__ import annotations
 
-
 from collections.abc import Mapping
 from time import time_ns
 from typing import Final
@@ -19,9 +18,11 @@ from .levels import SKIPS_NUMBERS
 from .meta.cluster_map import ClusterMap
 from .routes import META_NAME
 
-_LEAST_SKIPPED: Final = 10**9
+_EARLIEST_CLOCK: Final = 10**15
 _LATEST_CLOCK: Final = 8 * 10**15
-"""The year 2223, in microseconds. Versions do not follow a later clock, so that JSON holds them exactly."""
+"""The years 2001 and 2223, in microseconds. JSON holds the numbers between them exactly."""
+_LEAST_SKIPPED: Final = 10**9
+_MOST_ADDED: Final = 10**12
 
 
 def must_begin(host: Host, found: ClusterMap) -> bool:
@@ -44,9 +45,10 @@ def check_begun(host: Host, found: ClusterMap) -> None:
 
 def begin_command(host: Host, found: ClusterMap) -> bytes:
     """Return the command that takes the map beyond all versions of another history."""
-    clock, least = time_ns() // 1000, found.version + _LEAST_SKIPPED
-    # Even a wrong clock tells two restores of one file apart.
-    version = clock if least <= clock <= _LATEST_CLOCK else least + clock // 1000 % _LEAST_SKIPPED
+    version = clock = time_ns() // 1000
+    if not max(found.version, _EARLIEST_CLOCK) < clock <= _LATEST_CLOCK:
+        # This clock is wrong, or an earlier one was. It still tells two restores of one file apart.
+        version = found.version + _LEAST_SKIPPED + clock % _MOST_ADDED
     return f"0 begin {_origin(host)} {version}".encode()
 
 

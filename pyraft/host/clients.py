@@ -70,9 +70,10 @@ async def serve_clients(
 ) -> ClientServer:
     """Open a port for clients of `group` at `listen` (host:port; port 0: any free port). Close the server to stop.
 
-    `query` answers their reads; `check` raises ValueError for a request that they may not make. Only the leader serves
-    requests; other nodes send clients to it. `tls`: clients need a certificate that `tls.authority` has signed; it must
-    not have the name of a node (`TlsFiles.node_name`). `system`: as for `Host.open`.
+    `query` answers their reads; `check` raises ValueError for a request that they may not make. Either may raise
+    NotServedError, so that the client asks again. Only the leader serves requests; other nodes send clients to it.
+    `tls`: clients need a certificate that `tls.authority` has signed; it must not have the name of a node
+    (`TlsFiles.node_name`). `system`: as for `Host.open`.
 
     Raises ValueError if `listen` is no address, OSError if it cannot be bound or the certificates cannot be read;
     TypeError if `query` or `check` is `async def`.

@@ -85,7 +85,7 @@ async def _leave_revisions_behind(cluster: Cluster, saved: backup_file.Backup) -
                 f"no key was written: the store cannot be advanced beyond revision {saved.revision} of the backup: "
                 f"{error}. If no client has kept a revision of the old store, use --reuse-revisions"
             ) from error
-    elif saved.revision is None and saved.pairs and now == 1:  # nothing was ever written
+    elif now == 1 and (saved.pairs or saved.revision is not None):  # nothing was ever written
         try:
             await skip_revisions(cluster, now)
         except RefusedError as error:

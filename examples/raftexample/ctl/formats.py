@@ -3,20 +3,19 @@
 from __future__ import annotations
 
 import sys
-import time
 from argparse import Namespace
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
 from ..client import RefusedError, UnavailableError
+from ..revisions import revision_beyond
 from .cluster import Cluster, Effect
 from .output import Output
 
 _FIRST_FORMAT: Final = 3
 """That of versions whose status does not name one."""
 _SKIPPING_FORMAT: Final = 5
-_LEAST_SKIPPED: Final = 10**9
 
 
 async def upgrade(cluster: Cluster, _: Namespace, output: Output) -> bool:
@@ -39,18 +38,14 @@ async def present_revision(cluster: Cluster) -> int:
 
 
 async def skip_revisions(cluster: Cluster, known: int) -> int:
-    """Advance the store beyond all revisions of a history that is known up to `known`; return its revision.
-
-    That history may have gone on for any time, also in another store that was restored from the same backup. None has a
-    million writes in a second, so none gets ahead of the microseconds since 1970, which JSON holds exactly.
-    """
+    """Advance the store beyond all revisions of a history that is known up to `known`; return its revision."""
     if (await cluster.ask(cluster.client.describe)).get("format", _FIRST_FORMAT) < _SKIPPING_FORMAT:
         now, to = await _raise_format(cluster)
         if to < _SKIPPING_FORMAT:
             raise RefusedError("the members run a version that cannot skip revisions: start the new one there first")
         if to > now:
             print(f"ctl: the store was upgraded to format {to}, which can skip revisions", file=sys.stderr)
-    goal = max(known + _LEAST_SKIPPED, time.time_ns() // 1000)
+    goal = revision_beyond(known)
     return await cluster.ask(lambda node: cluster.client.advance_revision(node, goal), Effect.REPEATED)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import random
+import shutil
 import urllib.request
 from urllib.error import HTTPError
 
@@ -11,6 +12,8 @@ import pytest
 from store_cluster import StoreCluster
 
 from examples.raftexample.ctl import backup_file, main
+from examples.raftexample.revisions import revision_beyond
+from pyraft.host.recovery import recover
 from pyraft.user_input import InputError
 
 VALUES = {b"a": b"pay 1000", b"b": "grün\u2028".encode(), b"\xff": b"\x00\x80", b"d": b""}
@@ -151,3 +154,43 @@ def test_revisions_can_be_skipped_after_a_recovery(tmp_path, ctl):
         assert ask(cluster, "POST", f"/-/revision?to={(1 << 62) + 1}") == 400
         assert ask(cluster, "PUT", "/a", {"If-Match": '"2"'}) == 204
         assert cluster.nodes[1].store.revision > 10**9
+
+
+@pytest.mark.long
+def test_a_recovered_node_skips_the_lost_revisions_by_itself_and_only_once(tmp_path, ctl):
+    def write(cluster):
+        assert ctl(cluster, "put", "a", "1")[0] == 0
+        return cluster.nodes[1].store.revision
+
+    with StoreCluster(tmp_path / "store", 1) as cluster:
+        assert ctl(cluster, "upgrade")[0] == 0
+        first = write(cluster)
+        directory = cluster.nodes[1].host.options.data_dir
+    shutil.copytree(directory, tmp_path / "survivor")
+    with StoreCluster(tmp_path / "store", 1) as cluster:
+        lost = write(cluster)
+    shutil.rmtree(directory)
+    (tmp_path / "survivor").rename(directory)
+    recover(directory)
+    with StoreCluster(tmp_path / "store", 1) as cluster:
+        recovered = write(cluster)
+        assert ask(cluster, "PUT", "/a", {"If-Match": f'"{lost}"'}) == 412
+    with StoreCluster(tmp_path / "store", 1) as cluster:
+        assert (lost, write(cluster)) == (first + 1, recovered + 1)
+
+
+@pytest.mark.slow
+def test_the_backup_of_an_empty_store_also_leaves_its_revisions_behind(tmp_path, ctl):
+    backup_file.write(tmp_path / "backup", 1, {})
+    with StoreCluster(tmp_path / "new", 1) as cluster:
+        assert ctl(cluster, "restore", tmp_path / "backup")[0] == 0
+        assert ask(cluster, "GET", "/-/watch?from=2") == 410
+
+
+@pytest.mark.parametrize("seconds", [5, 1_700_000_000, 1_900_000_000, 300_000_000_000])
+@pytest.mark.parametrize("known", [18, 1_800_000_000 * 10**6])
+def test_a_later_restore_of_one_file_begins_higher_by_any_clock(monkeypatch, known, seconds):
+    clock = iter([seconds * 10**9, (seconds + 10) * 10**9])
+    monkeypatch.setattr("examples.raftexample.revisions.time_ns", lambda: next(clock))
+    first, second = revision_beyond(known), revision_beyond(known)
+    assert known + 10**6 < first < second - 10**6 < 2**53
