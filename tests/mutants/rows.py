@@ -55,6 +55,7 @@ FILES: Final = (
     "ways_out.toml",
     "together.toml",
     "backups.toml",
+    "numbers.toml",
     "durable.toml",
     "io_storage.toml",
 )

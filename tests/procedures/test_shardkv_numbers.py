@@ -34,7 +34,7 @@ async def check_cut(cluster, cut):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("years", [0, -50, 9000], ids=["right clock", "behind", "far ahead"])
+@pytest.mark.parametrize("years", [0, -50, pytest.param(9000, marks=pytest.mark.extended)])
 def test_one_file_is_restored_twice(tmp_path, monkeypatch, years):
     file = tmp_path / "store.backup"
 
@@ -59,7 +59,7 @@ def test_one_file_is_restored_twice(tmp_path, monkeypatch, years):
     simulate(scenario, tmp_path, kind=Shards)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_a_follower_that_has_missed_them_is_recovered(tmp_path):
     async def scenario(cluster):
         async def cut():

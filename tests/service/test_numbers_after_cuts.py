@@ -1,6 +1,7 @@
 """No token, revision or epoch is given twice after volumes were put back or a backup was restored, by any clock."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
@@ -12,6 +13,7 @@ from pyraft.service.levels import LEVELS
 from pyraft.service.machine import Machine, begin
 from pyraft.service.parts.state import PartsState
 from pyraft.service.surroundings import WALL_CLOCK
+from pyraft.service.tokens import raise_floor
 from rafttest.service import cluster as virtual
 from rafttest.service import run, start_cluster
 from rafttest.service.replicas import Replicas
@@ -95,6 +97,21 @@ def test_a_change_of_leader_raises_the_tokens_to_the_clock_and_ends_no_watch(clo
     run(main())
 
 
+def test_a_client_gets_no_token_before_the_floor_of_the_term(clock, monkeypatch):
+    async def raise_floor_late(*arguments):
+        await asyncio.sleep(3)
+        await raise_floor(*arguments)
+
+    async def main():
+        nodes = await start_cluster(Service(), 1)
+        await asyncio.sleep(10)
+        await nodes[1].restart()
+        assert await token(nodes.client()) > (TODAY + 10) * 10**6
+
+    monkeypatch.setattr("pyraft.service.node.raise_floor", raise_floor_late)
+    run(main())
+
+
 def machine_at(level):
     machine = Machine(Service().schema)
     machine.apply([Request(1, 1, LEVELS.request(level)), Request(2, 1, begin("first", TODAY, 1))])
@@ -161,3 +178,21 @@ def test_two_restores_by_a_clock_that_is_behind_repeat_no_revision_or_token(tmp_
         given.append(asyncio.run(serve(str(number), TODAY - YEAR + 60 * number)))
     for numbers in zip(*given, strict=True):
         assert numbers[0] < numbers[1] < numbers[2]
+
+
+def test_founders_of_two_releases_begin_at_the_level_that_all_know(monkeypatch):
+    make = Machine.__init__
+
+    def make_older_once(machine, schema):
+        make(machine, schema)
+        machine.format_levels = replace(LEVELS, newest=2)
+        monkeypatch.setattr(Machine, "__init__", make)
+
+    async def main():
+        nodes = await start_cluster(Service())
+        await asyncio.sleep(5)
+        assert [one.node.level for one in nodes] == [2, 2, 2]
+
+    monkeypatch.setattr(virtual, "LEVELS", replace(LEVELS, newest=2))
+    monkeypatch.setattr(Machine, "__init__", make_older_once)
+    run(main())

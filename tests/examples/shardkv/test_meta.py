@@ -11,7 +11,7 @@ from examples.shardkv.meta import Meta
 from examples.shardkv.meta.balance import rebalance
 from examples.shardkv.meta.changes import RefusedError
 from examples.shardkv.meta.cluster_map import ClusterMap
-from examples.shardkv.meta.machine import USAGE, decode_reply, end_command
+from examples.shardkv.meta.machine import USAGE, check_command, decode_reply, end_command
 from examples.shardkv.upkeep import spread_leaders
 from pyraft.host import Request
 
@@ -245,3 +245,26 @@ def test_a_change_of_nodes_that_is_refused_changes_nothing(command: str, reason:
 
 def test_leaders_are_spread_over_the_nodes() -> None:
     assert spread_leaders(upgraded("1,2,3 1,2,3 1 1,2,3 1,2,3").map) == {3: 1, 1: 2, 2: 3, 4: 1, 5: 2, 0: 3}
+
+
+def test_versions_are_skipped_from_level_3_on_and_once_in_a_history() -> None:
+    meta = upgraded("1,2,3")
+    with pytest.raises(RefusedError, match="expected VERSION"):
+        give(meta, "0 begin first 1000")
+    meta.apply([Request(1, 1, LEVELS.request(3))])
+    assert b"origin" not in meta.map.encode()
+    commands = ("first 1000", "first 2000", "second 5")
+    assert [give(meta, f"0 begin {words}") for words in commands] == [1001, 1001, 1002]
+    assert ClusterMap.decode(meta.map.encode()) == meta.map
+    with pytest.raises(ValueError, match="only the leader"):
+        check_command(b"0 begin third 3000")
+
+
+def test_a_new_member_needs_the_level_of_the_map() -> None:
+    meta = upgraded("1,2,3")
+    meta.apply([Request(1, 1, LEVELS.request(3))])
+    with pytest.raises(RefusedError, match="node 4 has not reported level 3"):
+        give(meta, "0 add 1 4")
+    give(meta, "0 node 4 host:1 host:2 3")
+    give(meta, "0 add 1 4")
+    assert meta.map.groups[1].nodes == (1, 2, 3, 4)

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from examples.shardkv.levels import LEVELS
 from examples.shardkv.shard import Shard, machine
 from examples.shardkv.shard.commands import Code, Kind, Operation, Order, Reply, Step
 from examples.shardkv.shard.machine import Found
@@ -240,3 +241,15 @@ def test_equal_records_have_equal_sums_however_often_they_changed(seed: int) -> 
     for key, value in contents.items():
         written.put(key, value)
     assert (changed.sums(), changed.size) == (written.sums(), written.size)
+
+
+def test_a_nonce_makes_the_number_of_a_session_from_level_3_on() -> None:
+    def first_session(level, nonce):
+        shard = owning(SLOT)
+        shard.apply([Request(1, 1, LEVELS.request(level))])
+        return int(give(shard, Operation(Kind.OPEN, KEY, nonce)).data)
+
+    counted = SLOT << 48 | 1
+    assert first_session(2, b"a") == first_session(3, b"") == counted
+    numbers = {counted, first_session(3, b"a"), first_session(3, b"b")}
+    assert [number >> 48 for number in numbers] == [SLOT] * 3
