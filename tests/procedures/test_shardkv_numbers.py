@@ -44,10 +44,12 @@ def test_one_file_is_restored_twice(tmp_path, monkeypatch, years):
     async def scenario(cluster):
         cluster.meta = (1,)
         await cluster.begin(1, "1")
+        await asyncio.sleep(10)
         async with Routes([cluster.server(1)], seconds=10) as routes:
             assert (await routes.refresh()).version < 20
             await save(routes, file)
         await begin_again(cluster, file, (1,))
+        await asyncio.sleep(10)
         await check_cut(cluster, lambda: begin_again(cluster, file, (1,)))
         async with Routes([cluster.server(1)], seconds=30) as routes:
             version = (await routes.refresh()).version
@@ -55,6 +57,7 @@ def test_one_file_is_restored_twice(tmp_path, monkeypatch, years):
             await cluster.start(1)
             assert (await routes.refresh()).version == version
 
+    monkeypatch.setattr("examples.shardkv.upkeep._LOOK_SECONDS", 3.0)  # Clients ask before the leader has looked.
     monkeypatch.setattr("examples.shardkv.origin.time_ns", read_clock)
     simulate(scenario, tmp_path, kind=Shards)
 

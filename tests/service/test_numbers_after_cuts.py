@@ -97,7 +97,8 @@ def test_a_change_of_leader_raises_the_tokens_to_the_clock_and_ends_no_watch(clo
     run(main())
 
 
-def test_a_client_gets_no_token_before_the_floor_of_the_term(clock, monkeypatch):
+@pytest.mark.parametrize("asks", ["client", "node"])
+def test_nobody_gets_a_token_before_the_floor_of_the_term(clock, monkeypatch, asks):
     async def raise_floor_late(*arguments):
         await asyncio.sleep(3)
         await raise_floor(*arguments)
@@ -106,7 +107,7 @@ def test_a_client_gets_no_token_before_the_floor_of_the_term(clock, monkeypatch)
         nodes = await start_cluster(Service(), 1)
         await asyncio.sleep(10)
         await nodes[1].restart()
-        assert await token(nodes.client()) > (TODAY + 10) * 10**6
+        assert await token(nodes.client() if asks == "client" else nodes[1]) > (TODAY + 10) * 10**6
 
     monkeypatch.setattr("pyraft.service.node.raise_floor", raise_floor_late)
     run(main())

@@ -122,6 +122,7 @@ def test_the_setting_of_the_epoch_does_not_replace_the_clock():
         assert 0 < nodes[1].settings.epoch < 1000
         async with nodes[1].lock("a") as lock:
             assert lock.token > 1000 * state.PER_EPOCH
+        assert nodes[1].node.machine.epoch >= 1000
 
     run(main())
 
