@@ -38,6 +38,7 @@ from typing import Final
 
 from pyraft.host.base import forks
 from pyraft.host.log import format_1
+from pyraft.host.log.file_owner import give_to_owner
 from pyraft.host.log.watch import FileWatch
 from raftpb.errors import reduce_error
 
@@ -205,6 +206,7 @@ class DataDirectory(LogPlace):
         super().__init__(path / DATA[kind], path / "raft.mark")
         self._new_kind = ""
         """The kind that the directory gets once it is accepted, if it has another."""
+        self._is_for_command = not create
         try:
             _refuse_format_1(path)
             if not create and not self._has_data():
@@ -222,6 +224,12 @@ class DataDirectory(LogPlace):
             raise DataDirectoryError(
                 path, f"cannot be used: {error}", "Check the path, its permissions and the space on the disk"
             ) from error
+
+    def close(self) -> None:
+        """Let another process have the directory. After a command that root has run, its owner gets the new files."""
+        if self._is_for_command and self._lock_fd >= 0:
+            give_to_owner(self.path, like=self.path)
+        super().close()
 
     def _take_kind(self, kind: str) -> None:
         """Make sure that the directory is one for `kind`; a new one becomes that in `open_mark`."""

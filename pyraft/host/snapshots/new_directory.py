@@ -28,6 +28,7 @@ from pyraft.host.log.directory import (
     refuse_traces,
     sync_directory,
 )
+from pyraft.host.log.file_owner import first_missing, give_to_owner
 from pyraft.host.log.first_start import leave_kind_open
 from pyraft.host.log.interface import GroupRecord, LogStore, NodesRecord, Write
 from pyraft.host.log.kinds import choose_kind, kind_in
@@ -55,8 +56,11 @@ class NewDirectory:
         self._is_kind_chosen = is_kind_chosen
         self._note = path / "snapshots" / "unfinished"
         self._log = path / "unfinished-log"
+        made = first_missing(path)
         self._lock = DataDirectory(path, choose_kind(path))
         try:
+            if made is not None:
+                give_to_owner(made, like=made.parent)
             self._check_unused()
             make_directory(self._note.parent, 0o700)
             with self._note.open("a") as file:  # it is never empty again
@@ -121,7 +125,8 @@ class NewDirectory:
         shutil.rmtree(self._log)
 
     def close(self) -> None:
-        """Let another process have the directory."""
+        """Let another process have the directory. If root has written it, its owner gets the files."""
+        give_to_owner(self._path, like=self._path)
         self._lock.close()
 
 
