@@ -68,7 +68,10 @@ def _client(options: Namespace) -> AdminClient:
 
     addresses = typed_list(",".join(options.admin or [variable("") or variable("_LISTEN")]))
     if not addresses:
-        options.parser.error("name the admin port of a node with --admin HOST:PORT, or in $PYRAFT_ADMIN")
+        options.parser.error(
+            "name the admin port of a node with --admin HOST:PORT, or in $PYRAFT_ADMIN. A service has one only if it "
+            "was started with PYRAFT_ADMIN_LISTEN, such as 127.0.0.1:9121"
+        )
     token_file = path(options.token_file, "_TOKEN_FILE")
     authority, certificate = path(options.ca_file, "_CA"), path(options.cert_file, "_CERT")
     if options.secret_file is not None:  # options count before variables, and certificates before the secret
