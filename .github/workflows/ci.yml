@@ -26,6 +26,8 @@ jobs:
           go-version: stable
           cache-dependency-path: rafttest/reference/go.sum
       - run: .ci/run
+      - uses: mamba-org/setup-micromamba@v2
+        if: github.event_name == 'schedule'
       - run: .ci/extended
         if: github.event_name == 'schedule'
 

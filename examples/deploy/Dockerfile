@@ -19,6 +19,7 @@ RUN useradd --system --uid 10001 shop && install -d -o shop -m 700 /data
 COPY --from=build /opt/env /opt/env
 WORKDIR /app
 COPY --chown=shop data.py shop.py ./
+COPY backup.sh ./
 
 USER 10001
 ENV PATH=/opt/env/bin:$PATH

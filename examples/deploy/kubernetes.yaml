@@ -1,5 +1,5 @@
 # Three replicas; see docs/deploying.md. Build the image as the Dockerfile says. Load it into the cluster
-# (`kind load docker-image`), or push it to your registry and change `image` here and in recover.yaml. Then:
+# (`kind load docker-image`), or push it to your registry and change `image` here and in the jobs. Then:
 #
 #   env/bin/pyraft secret | kubectl create secret generic shop --from-file=value=/dev/stdin
 #   kubectl apply -f kubernetes.yaml
@@ -70,6 +70,8 @@ spec:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: DoNotSchedule
+          # Otherwise a tainted machine counts as one without a replica, and no other machine gets a second one.
+          nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels: {app: shop}
       containers:

@@ -56,6 +56,7 @@ FILES: Final = (
     "together.toml",
     "backups.toml",
     "numbers.toml",
+    "deploying.toml",
     "durable.toml",
     "io_storage.toml",
 )

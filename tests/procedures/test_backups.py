@@ -10,6 +10,7 @@ from manual import records, refuse, run, succeed
 
 from pyraft.host import BlockingHost, GroupOptions, HostOptions, NotServedError, RemovedError
 from pyraft.host.backup import restore, save, verify
+from pyraft.host.log.offline import describe
 from pyraft.processes import free_ports
 
 FOUNDER = ["--name", "new", "--node", "1", "1=10.0.1.1:9021"]
@@ -112,6 +113,10 @@ def test_a_blocking_group(tmp_path):
         (["--name", "new", "--node", "1", "1=a:1", "1=b:1"], "two addresses"),
         (["--name", "new", "--node", "1", "a:1"], "expected ID=HOST:PORT"),
         (["--name", "new", "--node", "1", "1=a:1", "0=b:1"], "expected the id of a node"),
+        (["--name", "new", "--node", "c:1", "a:1,b:1"], "c:1 is not among the founders"),
+        (["--name", "new", "--node", "b:1", "b:1,a:1"], "only a:1 is restored"),
+        (["--name", "new", "--node", "a:1", "1=a:1"], "node a:1 is not among the founders"),
+        (["--name", "new", "--node", "a:1", "a:1,2=b:1"], "expected ID=HOST:PORT"),
         (FOUNDER, "is damaged"),
     ],
 )
@@ -129,6 +134,15 @@ def test_a_restore_into_the_directory_of_that_node_counts_as_no_start(log, tmp_p
     directory = tmp_path / "data-1"
     words = ["pyraft", "restore", str(tmp_path / "backup"), str(directory), "--log", log, "--name", "shop"]
     refuse([*words, "--node", "1", "1=10.0.0.1:9021"], directory, "holds groups already")
+
+
+def test_each_restore_of_a_template_is_a_cluster_of_its_own(tmp_path):
+    simulate(backed_up, tmp_path)
+    for name in ("first", "second"):
+        restore(tmp_path / "backup", tmp_path / name, cluster="new", node="a:1", founders=["b:1", "a:1"])
+    first, second = (describe(tmp_path / name) for name in ("first", "second"))
+    assert first.identity.cluster_id != second.identity.cluster_id
+    assert list(first.groups[0].members.voters) == [first.identity.node]
 
 
 def test_values_as_people_type_them(tmp_path, monkeypatch):

@@ -56,8 +56,19 @@ def image_command():
     return json.loads(re.search(r"^CMD (.+)", (DEPLOY / "Dockerfile").read_text(), re.M)[1])
 
 
-def unit_values(key):
-    return re.findall(rf"^{key}=(.*)", (DEPLOY / "shop.service").read_text(), re.M)
+def unit_values(key, unit="shop.service"):
+    return re.findall(rf"^{key}=(.*)", (DEPLOY / unit).read_text(), re.M)
+
+
+def line_of_the_page(start):
+    """Return the rest of the line of docs/deploying.md that begins with `start`."""
+    (rest,) = re.findall(rf"^{re.escape(start)}(.*)", (ROOT / "docs" / "deploying.md").read_text(), re.M)
+    return rest
+
+
+def pod_of_job(file):
+    (job,) = (one["spec"] for (kind, _), one in resources(file).items() if kind in ("Job", "CronJob"))
+    return (job["jobTemplate"]["spec"] if "jobTemplate" in job else job)["template"]
 
 
 class Replicas(Supervisor):
@@ -72,6 +83,9 @@ class Replicas(Supervisor):
         guide = (ROOT / "docs" / "guide" / "fastapi.md").read_text()
         for name, program in re.findall(r"Save this as\s`(\w+\.py)`:\n\n```\w+\n(.*?)^```", guide, re.M | re.S):
             (folder / name).write_text(program)
+        shutil.copy(DEPLOY / "backup.sh", folder)
+        self.backups = folder / "backups"
+        self.backups.mkdir()
         (folder / "secret").mkdir()
         self.secret = self.run_program("pyraft", "secret").strip()
         self.store("secret/value", self.secret)
@@ -87,15 +101,19 @@ class Replicas(Supervisor):
     def mounts(self, number):
         return {"/data": self.volume(number)}
 
-    def local(self, text, number):
-        """Return `text` of replica `number` with the addresses, ports and paths of this machine."""
+    def local(self, text, number, mounts=None):
+        """Return `text` of replica `number`, or of a job, with the addresses, ports and paths of this machine."""
         text = re.sub(r"\b(0\.0\.0\.0|127\.0\.0\.1)\b", f"shop-{number}", text)
         text = re.sub(r"\bshop-(\d)(\.shop-nodes)?\b", r"127.0.0.1\1", text)
         text = re.sub(rf"(?:^|(?<=:))({'|'.join(PORTS)})\b", lambda found: self.ports[found[1]], text)
-        for path, here in self.mounts(number).items():
-            if text.startswith(f"{path}/"):
-                return f"{here}{text.removeprefix(path)}"
-        return text
+        mounts = self.mounts(number) if mounts is None else mounts
+        paths = "|".join(map(re.escape, mounts))
+        return re.sub(rf"(?<!\S)({paths})(?![^/\s])", lambda found: str(mounts[found[1]]), text)
+
+    def run_once(self, command, environment, mounts):
+        """Run a job, which has only these variables and mounts."""
+        variables = {name: self.local(value, 0, mounts) for name, value in environment.items()}
+        return self.attempt(*(self.local(word, 0, mounts) for word in command), **variables)
 
     def variables(self, number):
         return {name: self.local(value, number) for name, value in self.environment(number).items()}
@@ -285,14 +303,48 @@ class Kubernetes(Replicas):
         assert self.mounts(survivor, container).items() <= self.mounts(survivor).items()
         return self.attempt(*(self.local(word, survivor) for word in container["command"]))
 
+    def back_up(self):
+        return self._run_pod("backup.yaml")
+
+    def restore(self, backup):
+        placeholder = line_of_the_page("sed s/CHOSEN/").removesuffix("/ restore.yaml | kubectl create -f -")
+        return self._run_pod("restore.yaml", chosen=placeholder.replace("$BACKUP", backup))
+
+    def _run_pod(self, file, chosen=""):
+        pod = pod_of_job(file)["spec"]
+        (container,) = pod["containers"]
+        assert container["image"] == self.container["image"]
+        stored = {"data-shop-0": self.volume(0), "shop-backups": self.backups, "shop": self.folder / "secret"}
+        sources = {
+            one["name"]: one["secret"]["secretName"] if "secret" in one else one["persistentVolumeClaim"]["claimName"]
+            for one in pod["volumes"]
+        }
+        mounts = {one["mountPath"]: stored[sources[one["name"]]] for one in container["volumeMounts"]}
+        environment = {one["name"]: one["value"] for one in container.get("env", [])}
+        return self.run_once([word.replace("CHOSEN", chosen) for word in container["command"]], environment, mounts)
+
 
 class Compose(Replicas):
+    def services(self):
+        text = re.sub(r"\$\{SHOP_SECRET:.*\}", self.secret, (DEPLOY / "compose.yaml").read_text())
+        return yaml.safe_load(text)["services"]
+
     def service(self, number):
-        return yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"][f"shop-{number}"]
+        return self.services()[f"shop-{number}"]
 
     def environment(self, number):
-        given = self.service(number)["environment"]
-        return {name: re.sub(r"\$\{SHOP_SECRET:.*\}", self.secret, value) for name, value in given.items()}
+        return self.service(number)["environment"]
+
+    def back_up(self):
+        service = self.services()["backup"]
+        (volume,) = service["volumes"]
+        mounts = {volume.removeprefix("/mnt/backups:"): self.backups}
+        return self.run_once(service["command"], service["environment"], mounts)
+
+    def restore(self, backup):
+        line = line_of_the_page("docker compose run --rm --volume /mnt/backups:/backups:ro shop-0 ")
+        mounts = self.mounts(0) | {"/backups": self.backups}
+        return self.run_once(line.replace("$BACKUP", backup).split(), self.environment(0), mounts)
 
     def is_ready(self, number):
         _, *command = self.service(number)["healthcheck"]["test"]
@@ -303,7 +355,20 @@ class Systemd(Replicas):
     def mounts(self, number):
         (state,), (credential,) = unit_values("StateDirectory"), unit_values("LoadCredential")
         self.store(f"secret/{credential.partition(':')[0]}", self.secret)
-        return {f"/var/lib/{state}": self.volume(number), "%d": self.folder / "secret"}
+        return {f"/var/lib/{state}": self.volume(number), "/run/credentials/%n": self.folder / "secret"}
+
+    def back_up(self):
+        unit = "shop-backup.service"
+        assert unit_values("LoadCredential", unit) == unit_values("LoadCredential")
+        environment = dict(line.split("=", 1) for line in unit_values("Environment", unit))
+        environment["PATH"] = environment["PATH"].replace("/opt/shop/env/bin", str(Path(sys.executable).parent))
+        (line,), (writable,) = unit_values("ExecStart", unit), unit_values("ReadWritePaths", unit)
+        return self.run_once(line.split(), environment, self.mounts(0) | {writable: self.backups})
+
+    def restore(self, backup):
+        line = "pyraft restore " + line_of_the_page("sudo /opt/shop/env/bin/pyraft restore ")
+        mounts = self.mounts(0) | {"/mnt/backups": self.backups}
+        return self.run_once(line.replace("$BACKUP", backup).split(), {}, mounts)
 
     def environment(self, number):
         return dict(line.replace("%H", f"shop-{number}").split("=", 1) for line in unit_values("Environment"))

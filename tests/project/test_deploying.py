@@ -10,8 +10,10 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from replicas import DEPLOY, ROOT, Compose, Kubernetes, Systemd, image_command, resources, unit_values
+import yaml
+from replicas import DEPLOY, ROOT, Compose, Kubernetes, Systemd, image_command, pod_of_job, resources, unit_values
 
+JOBS = ("recover.yaml", "backup.yaml", "restore.yaml")
 IS_EXTENDED = bool(os.environ.get("PYRAFT_TEST_EXTENDED"))
 extended = pytest.mark.skipif(not IS_EXTENDED, reason="set PYRAFT_TEST_EXTENDED=1")
 
@@ -60,6 +62,7 @@ def test_the_manifest_survives_emptied_pods_scaling_a_rotation_and_a_lost_quorum
         grow_and_shrink(pods)
         rotate(pods)
     recover(pods)
+    lose_all_and_restore(pods)
 
 
 def grow_and_shrink(pods):
@@ -110,6 +113,89 @@ def recover(pods):
         pods.wait_until_ready()
         voters, learners = pods.members()
         assert (sorted(voters), learners) == ([0, 1, 2], {})
+
+
+def back_up(replicas):
+    """Run the scheduled backup; return the name of its file."""
+    before = set(replicas.backups.iterdir())
+    done = replicas.back_up()
+    assert done.returncode == 0, done.stdout + done.stderr
+    (new,) = set(replicas.backups.iterdir()) - before
+    return new.name
+
+
+def lose_all(replicas):
+    for number in range(3):
+        replicas.kill(number)
+        replicas.empty(number)
+
+
+def restore(replicas, backup):
+    """Restore stopped replicas, start them, and check that each serves all that was acknowledged."""
+    done = replicas.restore(backup)
+    assert done.returncode == 0, done.stdout + done.stderr
+    for number in range(3):
+        replicas.start(number)
+    with replicas.load():
+        replicas.wait_until_ready()
+        voters, learners = replicas.members()
+        assert (sorted(voters), learners) == ([0, 1, 2], {})
+        for number in range(3):
+            replicas.order_at(number)
+
+
+def lose_all_and_restore(pods):
+    old = [f"shop-2020{day:04}T000000Z.backup" for day in range(56)]
+    for name in old:
+        (pods.backups / name).touch()
+    backup = back_up(pods)
+    kept = [*old[1:], backup]
+    assert sorted(os.listdir(pods.backups)) == kept
+    pods.set_variable("PYRAFT_NEW_CLUSTER", "no")
+    lose_all(pods)
+    pods.scale(3)
+    pods.wait_for_reason(0, "restore a backup")
+    (pods.backups / old[0]).touch()  # one too many, which only a backup that succeeds may delete
+    assert pods.back_up().returncode != 0
+    assert sorted(os.listdir(pods.backups)) == [old[0], *kept]
+    pods.scale(0)
+    restore(pods, backup)
+
+
+@extended
+@pytest.mark.long
+def test_a_restore_after_the_empty_replicas_have_founded_a_cluster_and_backed_it_up(deploy):
+    pods = deploy(Kubernetes)
+    pods.order_at(0)
+    good = back_up(pods)
+    lose_all(pods)
+    pods.scale(3)
+    pods.wait_until_ready()
+    assert back_up(pods) != good
+    pods.scale(0)
+    assert good in pods.restore("none").stdout
+    assert "holds groups already" in pods.restore(good).stderr
+    pods.empty(0)
+    assert pods.restore(good).returncode == 0
+    pods.scale(3)
+    pods.wait_for_reason(0, "another cluster answers")
+    pods.scale(0)
+    for number in (1, 2):
+        pods.empty(number)
+    pods.scale(3)
+    with pods.load():
+        pods.wait_until_ready()
+
+
+@extended
+@pytest.mark.long
+@pytest.mark.parametrize("kind", [Compose, Systemd])
+def test_the_other_files_back_up_and_restore(deploy, kind):
+    replicas = deploy(kind)
+    replicas.order_at(0)
+    backup = back_up(replicas)
+    lose_all(replicas)
+    restore(replicas, backup)
 
 
 @extended
@@ -177,15 +263,24 @@ def test_the_manifest_lets_pods_find_each_other_and_keeps_their_volumes():
     assert set(stateful["persistentVolumeClaimRetentionPolicy"].values()) == {"Retain"}
     assert not any("subPath" in key for mount in container["volumeMounts"] for key in mount)
     assert container.keys().isdisjoint({"command", "args"}), "replicas.py runs the image's"
-    job = resources("recover.yaml")["Job", "shop-recover"]["spec"]["template"]
-    assert "metadata" not in job
-    assert job["spec"]["securityContext"] == stateful["template"]["spec"]["securityContext"]
+    for job in map(pod_of_job, JOBS):
+        assert "metadata" not in job
+        assert job["spec"]["securityContext"] == stateful["template"]["spec"]["securityContext"]
+
+
+@pytest.mark.parametrize("folder", [DEPLOY, ROOT / "examples" / "raftexample" / "deploy"])
+def test_one_service_of_compose_builds_the_image_and_none_pulls_it(folder):
+    services = yaml.safe_load((folder / "compose.yaml").read_text())["services"].values()
+    assert len({one["image"] for one in services}) == 1
+    policies = [(one["pull_policy"], "build" in one) for one in services]
+    assert policies == [("build", True)] + [("never", False)] * 3
 
 
 def test_kubernetes_knows_the_manifests():
     validator = pytest.importorskip("kubernetes_validate", reason="kubernetes-validate is not installed")
-    for resource in (resources("kubernetes.yaml") | resources("recover.yaml")).values():
-        validator.validate(resource, "1.32", strict=True)
+    for file in ("kubernetes.yaml", *JOBS):
+        for resource in resources(file).values():
+            validator.validate(resource, "1.32", strict=True)
 
 
 @pytest.mark.checkout
@@ -196,6 +291,7 @@ def test_the_image_copies_what_there_is_and_does_not_run_as_root():
     assert all((ROOT / name).exists() for name in of_checkout)
     (of_guide,) = re.findall(r"^COPY --chown=shop (.+) \S+$", text, re.M)
     assert all(re.search(rf"Save this as\s`{name}`", guide) for name in of_guide.split())
+    assert "\nCOPY backup.sh ./\n" in text
     pod = resources("kubernetes.yaml")["StatefulSet", "shop"]["spec"]["template"]["spec"]
     assert re.findall(r"^USER (.+)", text, re.M) == [str(pod["securityContext"]["runAsUser"])] != ["0"]
     assert unit_values("ExecStart") == ["/opt/shop/env/bin/" + " ".join(image_command())]
@@ -224,8 +320,11 @@ def test_compose_knows_the_file_and_demands_the_secret():
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="there is no systemd-analyze")
 def test_systemd_knows_the_unit(tmp_path):
-    text = (DEPLOY / "shop.service").read_text().replace("/opt/shop/env/bin/uvicorn", sys.executable)
-    (tmp_path / "shop.service").write_text(text)
-    command = ["systemd-analyze", "verify", "--man=no", tmp_path / "shop.service"]
+    units = ("shop.service", "shop-backup.service", "shop-backup.timer")
+    for name in units:
+        text = (DEPLOY / name).read_text().replace("/opt/shop/env/bin/uvicorn", sys.executable)
+        assert "%d" not in text, "it needs systemd 251"
+        (tmp_path / name).write_text(text)
+    command = ["systemd-analyze", "verify", "--man=no", *(tmp_path / name for name in units)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (0, "")

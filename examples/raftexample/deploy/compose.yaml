@@ -8,15 +8,9 @@
 #   docker compose exec node1 cat /certs/operator.token
 name: raftexample
 
-x-image: &image
-  image: raftexample:local
-  pull_policy: build
-  build:
-    context: ../../..
-    dockerfile: examples/raftexample/deploy/Dockerfile
-
 x-node: &node
-  <<: *image
+  image: raftexample:local
+  pull_policy: never
   restart: unless-stopped
   stop_grace_period: 30s
   depends_on:
@@ -50,7 +44,12 @@ x-environment: &environment
 
 services:
   certs:
-    <<: *image
+    # Only this service builds the image: several builds of one tag can collide.
+    image: raftexample:local
+    pull_policy: build
+    build:
+      context: ../../..
+      dockerfile: examples/raftexample/deploy/Dockerfile
     entrypoint: ["sh", "-c"]
     command:
       - >-

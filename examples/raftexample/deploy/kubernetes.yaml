@@ -69,7 +69,6 @@ spec:
     metadata:
       labels: {app: raftexample}
     spec:
-      # Or else the Service becomes variables that look like settings: RAFTEXAMPLE_PORT=tcp://...
       enableServiceLinks: false
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 45
@@ -84,6 +83,8 @@ spec:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: DoNotSchedule
+          # Otherwise a tainted machine counts as one without a replica, and no other machine gets a second one.
+          nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels: {app: raftexample}
       containers:

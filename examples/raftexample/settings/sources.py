@@ -11,6 +11,7 @@ import argparse
 import difflib
 import os
 import platform
+import re
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import Field, fields
@@ -27,6 +28,11 @@ from .values import flag
 PREFIX: Final = "RAFTEXAMPLE_"
 OF_CTL: Final = frozenset({"RAFTEXAMPLE_ENDPOINTS", "RAFTEXAMPLE_TOKEN_FILE", "RAFTEXAMPLE_CA_FILE"})
 """Variables that `ctl` reads; a node lets them be."""
+
+_OF_KUBERNETES: Final = re.compile(
+    r"\w+_(SERVICE_(HOST|PORT(_\w+)?)=.*|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?=.*|PORT=(tcp|udp|sctp)://.*)"
+)
+"""NAME=VALUE of the variables that each pod gets for a Service whose name begins with raftexample."""
 
 _FIELDS: Final[Mapping[str, Field[Any]]] = {one.name.replace("_", "-"): one for one in fields(Settings)}
 
@@ -88,6 +94,8 @@ def _from_environment(environment: Mapping[str, str]) -> Given:
     names = {PREFIX + name.replace("-", "_").upper(): name for name in _FIELDS}
     given = {}
     for variable, text in environment.items():
+        if _OF_KUBERNETES.fullmatch(f"{variable}={text}"):
+            continue
         if variable in names:
             given[names[variable]] = (variable, text)
         elif variable.startswith(PREFIX) and variable not in OF_CTL and variable != f"{PREFIX}CONFIG":

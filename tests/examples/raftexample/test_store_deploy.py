@@ -18,6 +18,7 @@ import pytest
 import yaml
 
 from examples.raftexample.settings import Settings, parse
+from pyraft.service import Settings as ServiceSettings
 
 ROOT = Path(__file__).parents[3]
 DEPLOY = ROOT / "examples" / "raftexample" / "deploy"
@@ -52,7 +53,9 @@ def test_compose_runs_three_nodes() -> None:
         folders = {place.split(":")[1]: place.split(":")[0] for place in service["volumes"]}
         assert folders["/data"] in file["volumes"]
         assert name in services["certs"]["command"][0], "its certificate names it"
-        assert (DEPLOY / service["build"]["context"] / service["build"]["dockerfile"]).samefile(DEPLOY / "Dockerfile")
+        assert service["image"] == services["certs"]["image"]
+    build = services["certs"]["build"]
+    assert (DEPLOY / build["context"] / build["dockerfile"]).samefile(DEPLOY / "Dockerfile")
     data = [place for node in nodes.values() for place in node["volumes"] if place.endswith(":/data")]
     assert len(set(data)) == 3, "each has a disk of its own"
 
@@ -83,7 +86,23 @@ def test_kubernetes_runs_three_nodes() -> None:
     assert {str(path) for path in wanted} <= files
     ports = {port["containerPort"] for port in container["ports"]}
     assert ports == {nodes[0].port, int(nodes[0].listen.rpartition(":")[2])}
-    assert pod["enableServiceLinks"] is False, "RAFTEXAMPLE_PORT would be an address"
+    assert pod["enableServiceLinks"] is False
+
+
+def links_of(service: str, protocol: str) -> dict[str, str]:
+    """Return the variables that Kubernetes gives each pod for a Service."""
+    address, port = f"{protocol}://10.0.0.7:9121", f"PORT_9121_{protocol.upper()}"
+    links = {"SERVICE_HOST": "10.0.0.7", "SERVICE_PORT": "9121", "SERVICE_PORT_CLIENTS": "9121", "PORT": address}
+    links |= {port: address, f"{port}_PROTO": protocol, f"{port}_PORT": "9121", f"{port}_ADDR": "10.0.0.7"}
+    return {f"{service}_{name}": value for name, value in links.items()}
+
+
+@pytest.mark.parametrize("protocol", ["tcp", "udp"])
+@pytest.mark.parametrize("suffix", ["", "_CLIENTS", "_SECRET"])
+def test_the_variables_of_a_service_with_the_programs_name_change_nothing(suffix: str, protocol: str) -> None:
+    assert parse([], links_of(f"RAFTEXAMPLE{suffix}", protocol)) == parse([], {})
+    assert ServiceSettings.from_env(links_of(f"PYRAFT{suffix}", protocol)) == ServiceSettings.from_env({})
+    assert parse([], links_of(f"RAFTEXAMPLE{suffix}", protocol) | {"RAFTEXAMPLE_PORT": "7"}).port == 7
 
 
 def test_kubernetes_knows_the_manifest() -> None:
