@@ -69,6 +69,10 @@ def why_not_ready(host: Host, group: Group, standing: Standing) -> str:
     if not has_leader and any(2 * len(reachable.intersection(half)) <= len(half) for half in halves):
         advice = _RECOVER if host.node in members.voters else "The voters that run say what else can be done"
         return f"there is no quorum; start the voters that cannot be reached: {_away(host, members)}. {advice}"
+    if not standing.has_role and (reason := group.driver.fitness.why_stuck()):
+        return f"this replica cannot catch up: {reason}"
+    if host.node not in members.ids and has_leader:
+        return f"this replica was let in, and is receiving the state from node {group.leader}"
     if host.node not in members.ids:
         return (
             f"this replica was let in, and waits for the leader's log at {host.address}: check that "

@@ -177,7 +177,12 @@ class Incoming:
                 await older.ended.wait()  # it may be the same one, with the same files
                 judge()
             await self._transfers.receive(connection, sender, offer.group, manifest, judge)
+            self._transfers.store.not_taken.pop(offer.group, None)
             return self.hand_in(sender, offer.group, offer.founding, message)
+        except OSError as error:
+            if not connection.has_ended:
+                self._transfers.store.not_taken[offer.group] = error.strerror or describe(error)
+            raise
         finally:
             arrival.ended.set()
             if self._arriving.get(offer.group) is arrival:

@@ -137,7 +137,7 @@ class Driver(Duties):
         self.sender = Sender(replica, self.applier.snapshots.files, {PROMISE: self.elections.promise})
         self.transfers = Transfers(replica)
         self.membership = Membership(replica, self.requests, self.sender, self.transfers)
-        self.fitness = Fitness(replica, self.requests, self.sender)
+        self.fitness = Fitness(replica, self.requests, self.sender, snapshots.not_taken)
         self._start()
 
     def _start(self) -> None:
@@ -261,8 +261,7 @@ class Driver(Duties):
         """Take note that the group gets no ticks, so that `wake` has to ask for them, or that it does again."""
         self.is_resting = is_resting
         if is_resting:
-            self.fitness.note_commit(self.state.index)
-            self.fitness.on_ticks(0)
+            self.fitness.note_rest()
             self.log.write_commit()
             self.applier.send_digest()
 

@@ -8,6 +8,10 @@ whenever it takes longer than an election timeout to apply what it knows to be c
 A heartbeat does not say how far the leader is: its commit index ends where this member's log does. An append says so,
 as do a read and the question whether the group may rest. After a start, a new leader, a lost message or a snapshot the
 member needs one of these. If none comes, it makes a read.
+
+Each of them says how far the leader was when it was sent, and on a slow link that is long ago. So a member that
+still gets entries after an election timeout of catching up is fit only after a read that has taken less, or that has
+found nothing more to apply.
 """
 
 from __future__ import annotations
@@ -30,7 +34,8 @@ _ASK_TICKS: Final = 3
 class Fitness:
     """What one member knows of its lag."""
 
-    def __init__(self, replica: Replica, requests: Requests, sender: Sender) -> None:
+    def __init__(self, replica: Replica, requests: Requests, sender: Sender, not_taken: dict[int, str]) -> None:
+        """`not_taken`: that of the `SnapshotStore`."""
         self.is_asking = False
         """One of the reads that wait is this part's."""
         self._replica = replica
@@ -45,12 +50,21 @@ class Fitness:
         """The ticks for which it has had a leader and not known how far that is; None if it knows."""
         self._snapshot_index = 0
         """That of the last snapshot that a leader has sent."""
+        self._behind_ticks = 0
+        """The ticks since it has begun to catch up with a leader; 0 while it is not behind."""
+        self._early_index = 0
+        """The end of its log in the first election timeout of these ticks. Later entries may have taken long."""
+        self._not_taken = not_taken
+        self._old_loss = ""
+        """The core never withdraws its suspicion of a lost log. This one was followed by catching up."""
 
     def why_unfit(self) -> str:
         """Return why the others cannot count on this member; empty if they can."""
         replica = self._replica
         if replica.life.refusal:
             return replica.life.refusal
+        if reason := self.why_stuck():
+            return reason
         if not replica.leadership.leader:
             return "no leader is known"
         if replica.life.phase is Phase.REPLAYING:
@@ -58,6 +72,20 @@ class Fitness:
         if self._is_behind():
             return "it has not applied what the leader has committed"
         return "its disk is slow" if replica.log.ticks_under_way > replica.options.election_ticks else ""
+
+    def why_stuck(self) -> str:
+        """Return why this member will not catch up by waiting, and what the operator can do; otherwise empty."""
+        if not self._is_behind():
+            return ""
+        if reason := self._not_taken.get(self._replica.group):
+            return f"it cannot write the leader's snapshot ({reason}): give its volume more space, or repair it"
+        loss = self._replica.node.status().log_loss_suspected
+        if loss and loss != self._old_loss:
+            return (
+                f"it has lost entries that it had acknowledged ({loss}). Start it with the data directory that it had "
+                "last; if that is gone, replace this node, or empty the volume of a replica without an id"
+            )
+        return ""
 
     @property
     def is_catching_up(self) -> bool:
@@ -68,7 +96,15 @@ class Fitness:
         return self._was_behind and not self._has_reached()
 
     def _has_reached(self) -> bool:
+        return self._has_applied_mark() and not self._needs_prompt_read()
+
+    def _has_applied_mark(self) -> bool:
         return self._unsure_ticks is None and self._replica.state.index >= self._mark
+
+    def _needs_prompt_read(self) -> bool:
+        replica = self._replica
+        is_slow = self._behind_ticks > replica.options.election_ticks
+        return is_slow and replica.state.index > self._early_index and not replica.leads
 
     def note_commit(self, index: int) -> None:
         """Take the leader's commit index."""
@@ -82,6 +118,12 @@ class Fitness:
         self.note_commit(index)
         self._snapshot_index, self._unsure_ticks = index, 0
         self._was_behind, self._mark, self._age = True, self._known, 0
+
+    def note_rest(self) -> None:
+        """Take note that the group rests: this node has applied the leader's last entry, and gets no more ticks."""
+        self._behind_ticks = 0
+        self.note_commit(self._replica.state.index)
+        self.on_ticks(0)
 
     def note_leader(self) -> None:
         """Take note that there is a new leader."""
@@ -105,17 +147,35 @@ class Fitness:
         if has_leader or replica.state.index < self._mark <= commit:
             self._age += ticks
         has_reached = self._has_reached()
+        if has_reached and (self._was_behind or self._behind_ticks):
+            self._note_caught_up()
+        elif self._was_behind and (has_leader or self._behind_ticks):  # A large append holds up the heartbeats.
+            self._behind_ticks += ticks
+            if self._behind_ticks <= replica.options.election_ticks:
+                self._early_index = replica.node.basic_status().last_index
         if has_reached or self._age > replica.options.election_ticks:
             self._was_behind, self._mark, self._age = not has_reached, self._known, 0
             self._was_fit |= has_reached
-        if has_leader and (self._unsure_ticks or 0) >= _ASK_TICKS and not (replica.life.refusal or self.is_asking):
+        is_unsure = (self._unsure_ticks or 0) >= _ASK_TICKS
+        needs_read = is_unsure or (self._needs_prompt_read() and self._has_applied_mark())
+        if has_leader and needs_read and not (replica.life.refusal or self.is_asking):
             with suppress(NotServedError):  # too many reads wait
-                self._requests.read().add_done_callback(partial(self._note_answer, replica.state.index))
+                self._requests.read().add_done_callback(
+                    partial(self._note_answer, replica.state.index, self._behind_ticks)
+                )
                 self.is_asking = True
         self._sender.announce_own(BEHIND, int(bool(replica.life.refusal) or self._is_behind()))
 
-    def _note_answer(self, applied_before: int, read: asyncio.Future[None]) -> None:
+    def _note_caught_up(self) -> None:
+        self._behind_ticks = 0
+        self._not_taken.pop(self._replica.group, None)
+        self._old_loss = self._replica.node.status().log_loss_suspected
+
+    def _note_answer(self, applied_before: int, behind_ticks_before: int, read: asyncio.Future[None]) -> None:
         self.is_asking = False
         # A read that has waited for a snapshot says only how far the leader was before that.
         if read.exception() is None and applied_before >= self._snapshot_index:
             self.note_commit(self._replica.state.index)
+            is_prompt = self._behind_ticks - behind_ticks_before <= self._replica.options.election_ticks
+            if is_prompt or self._replica.state.index == applied_before:
+                self._behind_ticks = 0

@@ -83,6 +83,8 @@ class SnapshotStore:
         """Bytes that are still to come, by directory."""
         self.copied: set[int] = set()
         """Groups whose state machines are durable: they copy a snapshot, and need its size once more."""
+        self.not_taken: dict[int, str] = {}
+        """By group, why the last snapshot that a leader has offered could not be written. For the event loop only."""
         self._copies: dict[int, int] = {}
         """Bytes that they will need for that, by group."""
         self._arrived: set[int] = set()

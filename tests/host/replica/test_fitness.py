@@ -176,3 +176,21 @@ def test_a_node_that_has_started_and_opened_no_group_is_not_fit():
         assert await problems(hosts, 1)
 
     play(scenario)
+
+
+@pytest.mark.slow
+def test_a_node_that_catches_up_by_one_slow_append_is_not_fit_while_it_lacks_what_was_committed_meanwhile():
+    async def scenario(hosts: Hosts) -> None:
+        await hosts.start_all("main")
+        await hosts.lead(1)
+        hosts.kill(3)
+        await hosts.propose(1, bytes(100_000))
+        hosts.network.bytes_per_second[3] = 20_000
+        await hosts.start(3, "main")
+        await asyncio.sleep(3)
+        assert not hosts.notebooks[3, "main"].lines, "the append is still on its way"
+        await hosts.propose(1, bytes(60_000))
+        await hosts.until(lambda: not hosts.group(3).why_unfit() or not hosts.group(1).why_unfit(3), 60)
+        assert len(hosts.notebooks[3, "main"].lines) == 2
+
+    play(scenario)
