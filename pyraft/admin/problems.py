@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 
 from pyraft.host import Group, Host
+from pyraft.host.support import differing_from
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,24 +50,25 @@ def judge_node(application: str, failure: str) -> list[Problem]:
 
 def group_problems(group: Group) -> list[Problem]:
     """Return the problems of this node in `group`. It sends nothing."""
-    applier, unfit = group.driver.applier, group.why_unfit()
+    status = group.status()
     problems = judge_member(
         group.name,
         failure=group.closed,
-        has_leader=bool(group.leader),
-        unfit=unfit,
-        why_waiting=group.status().why_waiting if unfit else "",  # The status is too slow for thousands of groups.
-        differing=applier.differing(group.driver.id),
-        voters=group.members.voters,
-        snapshot_problem=applier.snapshots.problem,
+        has_leader=bool(status.leader),
+        unfit=group.why_unfit(),
+        why_waiting=status.why_waiting,
+        differing=status.differing,
+        voters=status.members.voters,
+        snapshot_problem=status.snapshot_problem,
     )
     return list(problems)
 
 
 def peer_problems(group: Group, id: int) -> list[Problem]:
     """Return the problems of another member, as far as this node knows them without asking."""
-    differing = group.driver.applier.differing(id)
-    return list(judge_member(group.name, unfit=group.why_unfit(id), differing=differing, voters=group.members.voters))
+    members, announced = group.members, group.announcements()
+    differing = differing_from(id, members.ids, announced.__getitem__)
+    return list(judge_member(group.name, unfit=group.why_unfit(id), differing=differing, voters=members.voters))
 
 
 def judge_member(

@@ -151,7 +151,8 @@ class HasDigest(Protocol):
         event loop, about every 1,000 entries, and when the group has become quiet.
 
         If it covers another part of the state each time, set the attribute `has_partial_digest`: a difference is then
-        not forgotten when later digests are equal.
+        not forgotten when later digests are equal. If you change what it returns for the same state, raise the
+        attribute `digest_version` (an int, 0 by default): members compare only digests of one version.
         """
         ...
 

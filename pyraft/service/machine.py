@@ -89,6 +89,9 @@ class Machine:
         """Make snapshots that change the state, also from level 2 on."""
         self.snapshot_problem = ""
         self.has_partial_digest = False
+        users = schema.classes[""]
+        self.digest_version = 2 if has_hook(users, "digest") else 1 if has_own_snapshot(users) else 0
+        """A rollout may add these hooks. Its first replica would otherwise seem to differ, and never be ready."""
         self.on_apply: Callable[[], None] = lambda: None
         """Called after requests were applied."""
         self.on_programs: Callable[[], None] = lambda: None

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import json
 import struct
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from types import MappingProxyType
 from typing import Final
 
@@ -31,6 +31,10 @@ BEHIND: Final = "pyraft.behind"
 """The node does not keep up (`pyraft.host.replica.fitness`), or does not serve the group."""
 FAILED: Final = "pyraft.failed"
 """The key of a request that has failed on the node, which waits for a verdict (`replica.skipping.rules`)."""
+DIFFERS: Final = "pyraft.differs."
+"""Before a member's id: the index at which its state was seen to differ from the node's (`replica.machine.digests`)."""
+DIGEST_VERSION: Final = "pyraft.digest_version"
+"""How the node's state machine makes its digest. Digests of different versions are not compared."""
 
 HOST: Final = 0
 """No group has this number. The levels below are announced for it, and hold for the whole process."""
@@ -68,6 +72,18 @@ def with_level(levels: Levels, name: str, level: int) -> Levels:
     if sum(not key.startswith(OWN_PREFIX) for key in new) > _MOST_NAMES:
         raise ValueError(f"expected at most {_MOST_NAMES} names for a group; level 0 withdraws one")
     return new
+
+
+def differing_from(member: int, members: Iterable[int], announced: Callable[[int], Levels]) -> dict[int, int]:
+    """Return the `members` whose state differs from that of `member`, as either of the two has announced, and since
+    which index.
+    """
+    own, name = announced(member), f"{DIFFERS}{member}"
+    found: dict[int, int] = {}
+    for other in sorted(members):
+        if index := own.get(f"{DIFFERS}{other}") or announced(other).get(name):
+            found[other] = index
+    return found
 
 
 def encode(levels: Levels, groups: Sequence[int]) -> Iterator[bytes]:

@@ -14,6 +14,7 @@ from functools import partial
 from typing import Final
 
 from pyraft import DrivenNode, LogWrite, ReadState, StepError
+from pyraft.host.base.announcements import DIFFERS, DIGEST_VERSION, differing_from
 from pyraft.host.base.apply_queue import CALL_SECONDS
 from pyraft.host.base.lifecycle import Phase
 from pyraft.host.base.turns import Turns
@@ -42,7 +43,7 @@ _APPLYING: Final = Mode.APPLYING
 
 
 class Applier:
-    """See the module. `members_changed` gets the members as they were before."""
+    """See the module. `members_changed` gets the members as they were before; `announce` takes a level of the host."""
 
     def __init__(
         self,
@@ -54,6 +55,7 @@ class Applier:
         requests: Requests,
         members_changed: Callable[[Members], None],
         skipper: Skipper | None,
+        announce: Callable[[str, int], None],
     ) -> None:
         options, life = replica.options, replica.life
         self.digests = Digests()
@@ -63,6 +65,9 @@ class Applier:
             replica.group, self.owner, replica.storage, log, store, life, options, self._needed_from, replica.wake
         )
         self._skipper = skipper
+        self._announce = announce
+        self._announced: dict[int, int] = {}
+        """The differences that this node has announced."""
         self._replica = replica
         self._state = replica.state
         self._driven = driven
@@ -121,7 +126,7 @@ class Applier:
         self.owner.on_ticks(ticks)
         if self._skipper is not None:
             self._skipper.propose()
-        if self.is_readable and self.digests.is_quiet_after(ticks, self._state.index):
+        if self.is_readable and (self.digests.is_quiet_after(ticks, self._state.index) or self._owes_digest()):
             self.send_digest()
         if self._driven.wants_snapshot:
             self._driven.wants_snapshot = False
@@ -328,6 +333,7 @@ class Applier:
         self.answer_reads(held)
         replica.life.scope.spawn(self.snapshots.sweep())
         self.digests.restart()
+        self._announce_differing()
         outbox.take_session(self._state.processes.find(outbox.session))
         self._members_changed(before)
         self.note_replayed()
@@ -344,19 +350,38 @@ class Applier:
         digest = self.digests.own(state.index) or state.digest()
         for member in self.digests.add(state.index, digest, state.has_partial_digest):
             self._note_differing(member)
+        self._announce_differing()
         replica.network.send_digest(replica.group, state.members.ids - {replica.id}, state.index, digest)
 
     def compare_digest(self, member: int, index: int, digest: bytes) -> None:
         """Take the digest of another member's state."""
+        if self._replica.announced(member).get(DIGEST_VERSION, 0) != self._state.digest_version:
+            return
         if self.digests.compare(member, index, digest):
             self._note_differing(member)
+        self._announce_differing()
 
-    def differing(self, member: int) -> dict[int, int]:
-        """Return the members whose state is known to differ from that of `member`, and since which index."""
-        own = self.digests.differing
-        if member == self._replica.id:
-            return dict(own)
-        return {self._replica.id: own[member]} if member in own else {}
+    def forget_member(self, member: int) -> None:
+        """Forget the digests of a member that was removed."""
+        self.digests.forget(member)
+        self._announce_differing()
+
+    def differing(self) -> dict[int, int]:
+        """Return the members whose state differs from this one's, as either has seen, and since which index."""
+        replica = self._replica
+        return differing_from(replica.id, self._state.members.ids, replica.announced) | self.digests.differing
+
+    def _owes_digest(self) -> bool:
+        """Return True if a member that has seen a difference waits for the digest of the state as it is now."""
+        waiting = self.digests.waiting_at(self._state.index)
+        return bool(waiting) and not self.differing().keys().isdisjoint(waiting)
+
+    def _announce_differing(self) -> None:
+        now = self.digests.differing
+        if now != self._announced:
+            before, self._announced = self._announced, dict(now)
+            for member in sorted(before.keys() | now.keys()):
+                self._announce(f"{DIFFERS}{member}", now.get(member, 0))
 
     def _note_differing(self, member: int) -> None:
         logger.error(

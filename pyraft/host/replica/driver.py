@@ -41,7 +41,7 @@ from pyraft import (
     SoftState,
     StepError,
 )
-from pyraft.host.base.announcements import ENTRY_REQUESTS, FAILED, PROMISE
+from pyraft.host.base.announcements import DIGEST_VERSION, ENTRY_REQUESTS, FAILED, PROMISE
 from pyraft.host.base.figures import Figures
 from pyraft.host.base.lifecycle import Lifecycle, Phase
 from pyraft.host.base.turns import Turns
@@ -132,9 +132,12 @@ class Driver(Duties):
         skipper = None
         if isinstance(self.state.machine, CanSkip):
             skipper = Skipper(replica, self._driven, snapshots, loaded.marks, self._announce_failure)
-        self.applier = Applier(replica, self._driven, turns, log, snapshots, self.requests, self._note_members, skipper)
+        self.applier = Applier(
+            replica, self._driven, turns, log, snapshots, self.requests, self._note_members, skipper, self._announce_own
+        )
         self.elections = Elections(replica)
-        self.sender = Sender(replica, self.applier.snapshots.files, {PROMISE: self.elections.promise})
+        levels = {PROMISE: self.elections.promise, DIGEST_VERSION: replica.state.digest_version}
+        self.sender = Sender(replica, self.applier.snapshots.files, levels)
         self.transfers = Transfers(replica)
         self.membership = Membership(replica, self.requests, self.sender, self.transfers)
         self.fitness = Fitness(replica, self.requests, self.sender, snapshots.not_taken)
@@ -184,7 +187,7 @@ class Driver(Duties):
             is_resting=self.is_resting,
             digest_index=digests.last[0],
             digest=digests.last[1].hex(),
-            differing=dict(digests.differing),
+            differing=self.applier.differing(),
             waiting_requests=len(requests.outbox),
             waiting_reads=max(0, len(requests.reads) - self.fitness.is_asking),
             dropped_proposals=self._dropped_proposals,
@@ -323,6 +326,9 @@ class Driver(Duties):
         self.elections.note_announcements()
         self.requests.note_announcements()
 
+    def _announce_own(self, name: str, level: int) -> None:
+        self.sender.announce_own(name, level)
+
     def _announce_failure(self, key: int) -> None:
         self.sender.announce_own(FAILED, key)
 
@@ -397,7 +403,7 @@ class Driver(Duties):
         now = self.state.members
         self.membership.note_change(before)
         for id in now.removed - before.removed:
-            self.applier.digests.forget(id)
+            self.applier.forget_member(id)
         if now != before:
             self.note_announcements()
             self.leadership.notify("members_changed", now)

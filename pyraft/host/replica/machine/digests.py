@@ -1,13 +1,15 @@
 """Digests: members compare their states, so that two histories under one name do not go unnoticed.
 
-At every `EVERY`th index, and at each membership change, each member computes a digest of its state and sends it to the
-others: of members, sessions, all replies so far, and of the state machine if it has a digest (`ReplicaState.digest`).
+At every `EVERY`th index, and at each membership change after the founding, each member sends the others a digest: of
+members, sessions, all replies so far, and of the state machine if it has a digest (`ReplicaState.digest`).
 Who has another one at the same index has another state: a state machine that depends on more than the log, a damaged
 memory, or a log that was joined from two histories. It is logged once for each member and shown in `Group.status()`
-until a later digest is equal; what to do is the operator's decision.
+until a later digest is equal; what to do is the operator's decision. Each member announces the differences that it has
+seen, so one that restarts learns of them again when it connects.
 
 A quiet group may not reach such an index for months. So members also send the digest of their last index when they go
-to rest, and every `QUIET_TICKS` while they do not rest and apply nothing.
+to rest, and every `QUIET_TICKS` while they do not rest and apply nothing. While a difference is known they do so in
+any case: otherwise a member that was mended would stay out of service for up to `EVERY` entries.
 """
 
 from __future__ import annotations
@@ -40,13 +42,20 @@ class Digests:
         return self._own.get(index)
 
     def is_quiet_after(self, ticks: int, index: int) -> bool:
-        """Count ticks; return True each time that the state has stayed at `index` for another `QUIET_TICKS`."""
-        self._quiet_ticks = self._quiet_ticks + ticks if index and index == self._quiet_index else 0
+        """Count ticks; return True each time that the state has stayed at `index`, or a member has differed, for
+        another `QUIET_TICKS`.
+        """
+        is_counted = index == self._quiet_index or bool(self.differing)
+        self._quiet_ticks = self._quiet_ticks + ticks if index and is_counted else 0
         self._quiet_index = index
         if self._quiet_ticks < QUIET_TICKS:
             return False
         self._quiet_ticks = 0
         return True
+
+    def waiting_at(self, index: int) -> list[int]:
+        """Return the members whose digest of `index` waits for this node's."""
+        return [member for member, (at, _) in self._early.items() if at == index]
 
     def add(self, index: int, digest: bytes, is_partial: bool = False) -> list[int]:
         """Take this node's digest; return the members that are now known to differ."""
@@ -65,8 +74,11 @@ class Digests:
                 self._early[member] = (index, digest)
             return False
         self._early.pop(member, None)
-        if own == digest and not self._is_partial and index > self.differing.get(member, index):
-            del self.differing[member]  # as after a change of `digest` itself
+        if own == digest and member in self.differing:
+            # A partial digest covers the part that has differed only at the same index.
+            first = self.differing[member]
+            if index == first or (index > first and not self._is_partial):
+                del self.differing[member]
         if own == digest or member in self.differing:
             return False
         self.differing[member] = index

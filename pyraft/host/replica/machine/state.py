@@ -332,6 +332,12 @@ class ReplicaState:
         return problem if isinstance(problem, str) else ""
 
     @property
+    def digest_version(self) -> int:
+        """How the state machine makes its digest; 0 if it does not say."""
+        version: Any = getattr(self.machine, "digest_version", 0)
+        return version if type(version) is int and version > 0 else 0
+
+    @property
     def has_partial_digest(self) -> bool:
         """True if the state machine's last digest has covered only a part of its state."""
         return getattr(self.machine, "has_partial_digest", False) is True
