@@ -18,6 +18,7 @@ from itertools import count
 from types import TracebackType
 from typing import Final
 
+from pyraft.admin import group_problems
 from pyraft.host import (
     ClientLimits,
     ClientServer,
@@ -152,7 +153,12 @@ class Node:
             judged = status.members.ids if status.leader == host.node else {host.node}
             unfit = {id: why for id in judged if (why := group.why_unfit(id))}
             replica = partial(
-                Replica, status.leader, status.term, snapshot_problem=status.snapshot_problem, unfit=unfit
+                Replica,
+                status.leader,
+                status.term,
+                snapshot_problem=status.snapshot_problem,
+                unfit=unfit,
+                problems=group_problems(group),
             )
             if shard is not None:
                 kind = self.states.kinds.get(number, "")

@@ -9,6 +9,7 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
+from pyraft.admin import Problem
 from pyraft.host import Client, NotServedError, TlsFiles, UnknownGroupError
 
 from .meta.cluster_map import ClusterMap
@@ -20,6 +21,8 @@ ASK_MAP: Final = b"map"
 """The question for the map that it knows; the answer to any other is its report."""
 
 _SECONDS: Final = 3.0
+_WORDING: Final = {"snapshot": "the last snapshot on node {}", "differs": "node {}", "waiting": "node {} waits"}
+"""By the code of a problem, what is said before its text; for any other code, that the node is not fit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +39,17 @@ class Replica:
     snapshot_problem: str = ""
     unfit: Mapping[int, str] = field(default_factory=dict)
     """`Group.why_unfit`, where that is not empty: for this node, and on the leader for each member."""
+    problems: Sequence[Problem] | None = None
+    """All that is wrong with it on this node; None from release 0.4 and before, which read the two fields above."""
+
+    def own_problems(self, node: int) -> list[Problem]:
+        """Return the problems that bar stopping another member. `node`: the one that has reported it."""
+        if self.problems is not None:
+            return [problem for problem in self.problems if problem.bars_stopping]
+        problems = [Problem("unfit", self.unfit[node])] if node in self.unfit else []
+        if self.snapshot_problem:
+            problems.append(Problem("snapshot", self.snapshot_problem, bars_serving=False))
+        return problems
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +88,12 @@ def _decode_replica(said: dict[str, Any]) -> Replica:
     """Read a replica in a report; those of earlier releases end with `size`."""
     unfit = {int(id): str(why) for id, why in said.get("unfit", {}).items()}
     first = (said["leader"], said["term"], said["level"], said["kind"], said["size"])
-    return Replica(*first, said.get("running"), said.get("snapshot_problem", ""), unfit)
+    problems = None if said.get("problems") is None else [_decode_problem(one) for one in said["problems"]]
+    return Replica(*first, said.get("running"), said.get("snapshot_problem", ""), unfit, problems)
+
+
+def _decode_problem(said: dict[str, Any]) -> Problem:
+    return Problem(said["code"], said["text"], said["group"], said["bars_serving"], said["bars_stopping"])
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,12 +161,16 @@ class Survey:
         if not self.leader(group):
             yield "it has no leader"
         replicas = {id: one.groups[group] for id, one in self.reports.items() if group in one.groups}
-        unfit = dict(replicas[leader].unfit) if (leader := self.leader(group)) in replicas else {}
-        unfit |= {id: one.unfit[id] for id, one in replicas.items() if id in one.unfit}
-        yield from (f"node {id} is not fit: {why}" for id, why in sorted(unfit.items()))
-        for id, one in sorted(replicas.items()):
-            if one.snapshot_problem:
-                yield f"the last snapshot on node {id}: {one.snapshot_problem}"
+        leader = self.leader(group)
+        found = (
+            {id: [Problem("unfit", why)] for id, why in replicas[leader].unfit.items()} if leader in replicas else {}
+        )
+        for id, replica in replicas.items():
+            own = replica.own_problems(id)
+            found[id] = own if any(problem.bars_serving for problem in own) else found.get(id, []) + own
+        for id, problems in sorted(found.items()):
+            for problem in problems:
+                yield f"{_WORDING.get(problem.code, 'node {} is not fit').format(id)}: {problem.text}"
 
     def _running(self, group: int) -> int:
         """Return the slots that a group serves, as bits. An earlier release does not say, and is believed to."""

@@ -8,6 +8,7 @@
 It uses only the public names of the host.
 
     server, guard, operations, directory    the port: who may ask, what is done, where the other nodes' ports are
+    problems                                what is wrong with one node; readiness, the check and a drain filter it
     state, status                           what one node says of itself; what follows from all of them
     data, data_operations, paging           the keys, locks and jobs that a service passes in; data_report prints them
     client, channel                         AdminClient, and its requests
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
     from pyraft.admin.http_port import HttpConnection, HttpPort
     from pyraft.admin.metrics import Metrics, metric_families
     from pyraft.admin.overview import Overview, describe_members
+    from pyraft.admin.problems import Problem, group_problems
     from pyraft.admin.server import AdminServer, serve_admin
     from pyraft.admin.state import Changed, Upgraded
     from pyraft.admin.status import ClusterStatus, GroupSummary, NodeSummary, Replica
@@ -64,6 +66,7 @@ __all__ = [
     "Metrics",
     "NodeSummary",
     "Overview",
+    "Problem",
     "RefusedError",
     "Replica",
     "Role",
@@ -75,6 +78,7 @@ __all__ = [
     "Upgraded",
     "check_secret",
     "describe_members",
+    "group_problems",
     "is_loopback",
     "join_address",
     "metric_families",
@@ -94,6 +98,7 @@ _MODULES: Final = {
     "http_port": ("HttpConnection", "HttpPort"),
     "metrics": ("Metrics", "metric_families"),
     "overview": ("Overview", "describe_members"),
+    "problems": ("Problem", "group_problems"),
     "secret_files": ("check_secret", "read_secret", "write_secret"),
     "server": ("AdminServer", "serve_admin"),
     "state": ("Changed", "Upgraded"),

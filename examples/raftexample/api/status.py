@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import asdict
 
 import pyraft
+from pyraft.admin import group_problems
 from pyraft.host import Group, Host
 
 from .. import store as kv
@@ -32,6 +33,7 @@ def describe(host: Host, group: Group, store: kv.Store, members: MembersApi, wat
         "waiting_requests": status.waiting_requests,
         "waiting_reads": status.waiting_reads,
         "why_waiting": status.why_waiting,
+        "problems": [asdict(problem) for problem in group_problems(group)],
         "why_unfit": group.why_unfit(),
         "snapshot_problem": status.snapshot_problem,
         "dropped_proposals": status.dropped_proposals,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from argparse import Namespace
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import Any, Final
 
@@ -25,6 +25,9 @@ _COLUMNS: Final = (
     "KEYS",
     "BYTES",
 )
+
+_WORDING: Final = {"snapshot": "makes no snapshots", "differs": "may be wrong", "differs_from_quorum": "is wrong"}
+"""By the code of a problem, what is said of the member; for any other code, that it is not fit."""
 
 State = dict[str, Any]
 
@@ -77,15 +80,25 @@ def _problem(id: int, states: Mapping[int, State | None]) -> str:
         return f"is not at its URL, where node {state['id']} answers: start it with the right --client-url"
     if not state["leader"]:
         return "knows no leader: see its log, and whether it reaches the others"
+    own = next(_own_problems(state), "")
     if not state["is_caught_up"]:
-        return "has not caught up with the leader: wait, or see its log"
-    if state.get("why_unfit"):
-        return f"is not fit: {state['why_unfit']}"
-    if state.get("snapshot_problem"):
-        return f"makes no snapshots: {state['snapshot_problem']}"
+        return f"has not caught up with the leader: wait, or see its log{own and f'; it {own}'}"
+    if own:
+        return own
     if {one["id"] for one in state["members"]} != states.keys():
         return "knows other members than the node that was asked first: ask again, or ask another node"
     return ""
+
+
+def _own_problems(state: State) -> Iterator[str]:
+    """Yield the problems that a member lists, and that bar stopping another one."""
+    if "problems" in state:
+        found = [(one["code"], one["text"]) for one in state["problems"] if one["bars_stopping"]]
+    else:  # Release 0.4 and those before it send no list.
+        found = [("unfit", state.get("why_unfit")), ("snapshot", state.get("snapshot_problem"))]
+        if state.get("differing"):
+            found.append(("differs", f"its state differs from that on {', '.join(state['differing'])}"))
+    return (f"{_WORDING.get(code, 'is not fit')}: {text}" for code, text in found if text)
 
 
 def _role(state: State) -> str:

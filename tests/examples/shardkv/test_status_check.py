@@ -14,6 +14,7 @@ from examples.shardkv import ctl
 from examples.shardkv.meta.cluster_map import ClusterMap, Move, ShardGroup
 from examples.shardkv.shard.commands import GROUP_BYTES, Order, Step
 from examples.shardkv.survey import Replica, Report, Survey
+from pyraft.admin import Problem
 from pyraft.host import Group
 
 MAP = ClusterMap(groups={1: ShardGroup((1, 2)), 2: ShardGroup((1, 2))}, owners=(1, 1, 2, 2))
@@ -37,6 +38,11 @@ def test_a_member_is_judged_by_itself_and_by_its_leader() -> None:
     assert problems(WELL, replace(WELL, unfit={2: "own"})) == ["group 1: node 2 is not fit: own"]
     assert problems(replace(WELL, unfit={2: "seen"})) == ["group 1: node 2 is not fit: seen"]
     assert problems(WELL, replace(WELL, snapshot_problem="full")) == ["group 1: the last snapshot on node 2: full"]
+
+
+def test_the_problems_that_a_member_lists_are_filtered() -> None:
+    listed = [Problem("later", "new", bars_serving=False), Problem("harmless", "no matter", bars_stopping=False)]
+    assert problems(WELL, replace(WELL, problems=listed)) == ["group 1: node 2 is not fit: new"]
 
 
 def test_the_report_of_an_earlier_release_is_read() -> None:
@@ -71,6 +77,8 @@ def test_the_check_fails_with_the_reason(
                 status = Group.status
                 patch.setattr(Group, "status", lambda group: replace(status(group), snapshot_problem="no space"))
                 await fails_with("group 1: the last snapshot on node 1: no space")
+                patch.setattr(Group, "status", lambda group: replace(status(group), differing={2: 5}))
+                await fails_with("group 1: node 1: its state differs from that on 2")
             await nodes[1].host.groups["shard-1"].propose(Order(Step.FREEZE, 7, 99, bytes(GROUP_BYTES)).encode())
             await fails_with("nobody serves 1 slots of group 1, from slot 7 on")
 
