@@ -381,9 +381,10 @@ class Cluster:
         for one in self:
             if one.is_up and (differing := one.node.group.status().differing):
                 raise AssertionError(f"the state of node {one.id} differs from that of the nodes {sorted(differing)}")
-        first: dict[int, Node] = {}
+        first: dict[tuple[int, int], Node] = {}
         for node in (node for node in self._serving() if node.group.driver.applier.is_readable):
-            other = first.setdefault(node.group.status().applied, node)
+            # In a rollout that adds a `digest`, equal states have different digests.
+            other = first.setdefault((node.group.status().applied, node.machine.digest_version), node)
             if other is not node and other.machine.digest(is_whole=True) != node.machine.digest(is_whole=True):
                 raise AssertionError(
                     f"the nodes {other.id} and {node.id} have different states after the same commands: a query or a "
