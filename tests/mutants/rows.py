@@ -59,6 +59,7 @@ FILES: Final = (
     "deploying.toml",
     "durable.toml",
     "io_storage.toml",
+    "readiness.toml",
 )
 
 

@@ -1,0 +1,191 @@
+"""One list of problems decides readiness, the check and a drain: members whose states differ, or that are stuck."""
+
+import asyncio
+
+import pytest
+from host_cluster import Notebook
+from msgspec.structs import replace
+from virtual_hosts import Hosts, address, play
+
+from pyraft.admin import Health, group_problems
+from pyraft.admin.operations import Operations, Query
+from pyraft.admin.state import describe
+from pyraft.admin.status import summarize
+from pyraft.host import GroupOptions, NotServedError
+
+pytestmark = pytest.mark.slow
+
+
+class Flavoured(Notebook):
+    """Its digest depends on more than the log."""
+
+    def __init__(self, flavour: bytes, **attributes) -> None:
+        super().__init__()
+        self.flavour = flavour
+        vars(self).update(attributes)
+
+    def digest(self) -> bytes:
+        return self.flavour
+
+
+async def start(hosts: Hosts, id: int, flavour: str, **attributes) -> None:
+    if id in hosts.hosts:
+        hosts.kill(id)
+    host = await hosts.start(id)
+    machine = hosts.notebooks[id, "main"] = Flavoured(flavour.encode(), **attributes)
+    await hosts.on(id, host.open_group("main", machine))
+
+
+async def found(hosts: Hosts, flavours: str, **attributes) -> None:
+    """Start a node for each letter, and give them the time to compare their states."""
+    for id, flavour in enumerate(flavours, 1):
+        await start(hosts, id, flavour, **attributes)
+    await hosts.lead(1)
+    await hosts.propose(1)
+    await asyncio.sleep(7)
+
+
+async def why_not_ready(hosts: Hosts, id: int) -> str:
+    return await hosts.on(id, Health(hosts.hosts[id]).problem())
+
+
+async def not_ready(hosts: Hosts) -> list[int]:
+    return [id for id in sorted(hosts.hosts) if await why_not_ready(hosts, id)]
+
+
+async def check(hosts: Hosts, **fields) -> list[str]:
+    states = {str(id): await hosts.on(id, describe(host, ())) for id, host in hosts.hosts.items()}
+    return summarize({url: replace(state, **fields) for url, state in states.items()}, [], {}).problems
+
+
+async def write_now_and_then(hosts: Hosts) -> None:
+    """Keep the group from being quiet, and from reaching the next regular digest."""
+    while True:
+        await hosts.propose(1)
+        await asyncio.sleep(0.7)
+
+
+@pytest.mark.parametrize(
+    ("flavours", "out"), [("aab", [3]), ("baa", [1]), ("abc", [1, 2, 3]), ("ab", []), ("aabb", []), ("aaabb", [4, 5])]
+)
+def test_only_a_member_that_differs_from_a_quorum_is_not_ready(flavours, out):
+    async def scenario(hosts: Hosts) -> None:
+        await found(hosts, flavours)
+        assert await not_ready(hosts) == out
+        said = await check(hosts)
+        assert len(said) == len(flavours)
+        assert said[0].startswith("group main: the state on node 1 differs from that on ")
+        assert await check(hosts, problems=None) == said, "nodes of release 0.4 are judged alike"
+
+    play(scenario, len(flavours))
+
+
+def test_a_drain_does_not_count_on_a_member_that_differs():
+    async def scenario(hosts: Hosts) -> None:
+        async def drain(id: int) -> None:
+            await hosts.on(id, Operations(hosts.hosts[id], "").drain(None, Query(seconds=2)))
+
+        await found(hosts, "aab")
+        with pytest.raises(NotServedError, match="node 3 is not fit: its state differs from that on 1, 2"):
+            await drain(2)
+        await drain(3)
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("is_partial", [False, True])
+def test_a_member_that_restarts_is_told_that_it_differs(is_partial):
+    async def scenario(hosts: Hosts) -> None:
+        await found(hosts, "aab", has_partial_digest=is_partial)
+        await hosts.propose(1)
+        await start(hosts, 3, "b", has_partial_digest=is_partial)
+        await hosts.until(lambda: not hosts.group(3).why_unfit())
+        assert not hosts.group(3).status().digest_index, "it has compared nothing itself"
+        assert await not_ready(hosts) == [3]
+
+    play(scenario)
+
+
+@pytest.mark.parametrize(("is_quiet", "is_partial"), [(True, False), (True, True), (False, False)])
+def test_a_member_that_was_mended_is_soon_ready(is_quiet, is_partial):
+    async def scenario(hosts: Hosts) -> None:
+        await found(hosts, "aab", has_partial_digest=is_partial)
+        writing = None if is_quiet else asyncio.create_task(write_now_and_then(hosts))
+        await start(hosts, 3, "a", has_partial_digest=is_partial)
+        await asyncio.sleep(15)
+        assert (await not_ready(hosts), await check(hosts)) == ([], [])
+        if writing:
+            writing.cancel()
+
+    play(scenario)
+
+
+def test_a_rollout_of_a_new_digest_version_keeps_all_ready_and_comparing_goes_on():
+    async def scenario(hosts: Hosts) -> None:
+        await found(hosts, "aaa")
+        for id, flavour, out in [(3, "b", []), (2, "b", []), (1, "c", [1])]:
+            await start(hosts, id, flavour, digest_version=1)
+            await asyncio.sleep(10)
+            assert await not_ready(hosts) == out
+
+    play(scenario)
+
+
+def test_a_follower_that_has_lost_entries_says_so():
+    async def scenario(hosts: Hosts) -> None:
+        await hosts.start_all("main")
+        await hosts.lead(1)
+        await asyncio.sleep(1)
+        older = hosts.disks[3].copy()
+        await hosts.propose(1)
+        await asyncio.sleep(1)
+        hosts.kill(3)
+        hosts.disks[3] = older
+        await hosts.start(3, "main")
+        await asyncio.sleep(5)
+        assert "it has lost entries that it had acknowledged" in await why_not_ready(hosts, 3)
+        assert "node 3 is not fit: it has lost entries" in "".join(await check(hosts))
+        await hosts.on(1, hosts.group(1).transfer(2))  # A new leader finds out anew where each log ends.
+        await hosts.until(lambda: not group_problems(hosts.group(3)))
+        hosts.group(3).driver._driven.pause_applying()
+        await hosts.propose(2)
+        await asyncio.sleep(4)
+        assert hosts.group(3).why_unfit() == "it has not applied what the leader has committed"
+
+    play(scenario)
+
+
+def test_a_member_without_space_for_the_snapshot_says_so(monkeypatch):
+    async def scenario(hosts: Hosts) -> None:
+        options = GroupOptions(snapshot_entries=5, catch_up_entries=1, slow_follower_bytes=0)
+        await hosts.start_all("main", options=options)
+        await hosts.lead(1)
+        hosts.kill(3)
+        for _ in range(20):
+            await hosts.propose(1, bytes(10_000))
+        await asyncio.sleep(3)
+        with monkeypatch.context() as patch:
+            patch.setattr(hosts.disks[3].files, "free", lambda: 0)
+            await hosts.start(3, "main", options=options)
+            await asyncio.sleep(5)
+            assert "it cannot write the leader's snapshot (a snapshot needs" in await why_not_ready(hosts, 3)
+        await hosts.until(lambda: not group_problems(hosts.group(3)))
+
+    play(scenario)
+
+
+def test_a_dead_voter_at_the_address_of_another_member_is_to_be_removed():
+    async def scenario(hosts: Hosts) -> None:
+        await hosts.start_all("main")
+        await hosts.lead(1)
+        hosts.kill(2)
+        hosts.kill(3)
+        hosts.machines[2] = hosts.machines.pop(3)
+        await hosts.start(2, "main", listen=address(3), advertise=address(3))
+        await asyncio.sleep(10)
+        state = await hosts.on(1, describe(hosts.hosts[1], (), listed=list(hosts.founders.values())))
+        assert [problem.code for problem in state.problems] == ["superseded", "missing_voter"]
+        assert "another member has its address: run `pyraft remove 3`" in state.problems[0].text
+        assert await not_ready(hosts) == []
+
+    play(scenario)
