@@ -78,11 +78,12 @@ def _problem(id: int, states: Mapping[int, State | None]) -> str:
         return "does not answer"
     if state["id"] != id:
         return f"is not at its URL, where node {state['id']} answers: start it with the right --client-url"
-    if not state["leader"]:
-        return "knows no leader: see its log, and whether it reaches the others"
     own = next(_own_problems(state), "")
+    cause = f"; it {own}" if own else ""
+    if not state["leader"]:
+        return f"knows no leader: see its log, and whether it reaches the others{cause}"
     if not state["is_caught_up"]:
-        return f"has not caught up with the leader: wait, or see its log{own and f'; it {own}'}"
+        return f"has not caught up with the leader: wait, or see its log{cause}"
     if own:
         return own
     if {one["id"] for one in state["members"]} != states.keys():

@@ -166,6 +166,7 @@ def test_members(ctl: Shell) -> None:
     names, *rows = map(str.split, said.splitlines())
     assert (code, sorted(row[1] for row in rows)) == (0, ["follower", "follower", "leader"])
     assert {row[names.index("VERSION")] for row in rows} == {pyraft.__version__}
+    assert [state["problems"] for state in json.loads(ctl("--json", "status")[1]).values()] == [[]] * 3
 
 
 def test_what_cannot_be_done_has_an_exit_code(ctl: Shell) -> None:

@@ -167,12 +167,22 @@ def test_learners_and_silent_members_are_shown_as_such(capsys: pytest.CaptureFix
     assert [(id, role.strip()) for id, role in rows] == [("1", "leader"), ("2", "learner"), ("3", "no answer")]
 
 
+def problem(code, bars_stopping=True):
+    return {"code": code, "text": "why", "bars_stopping": bars_stopping}
+
+
 @pytest.mark.parametrize(
     ("changes", "behind", "words"),
     [
         ({3: None}, (), "member 3 does not answer"),
         ({3: {"leader": 0}}, (3,), "member 3 knows no leader"),
         ({}, (3,), "member 3 has not caught up"),
+        ({3: {"leader": 0, "problems": [problem("no_leader")]}}, (3,), "the others; it is not fit: why"),
+        ({3: {"problems": [problem("differs_from_quorum")]}}, (), "member 3 is wrong: why"),
+        ({3: {"problems": [problem("harmless", False), problem("snapshot")]}}, (), "member 3 makes no snapshots: why"),
+        ({3: {"why_unfit": "why"}}, (), "member 3 is not fit: why"),
+        ({3: {"snapshot_problem": "why"}}, (), "member 3 makes no snapshots: why"),
+        ({3: {"differing": {"1": 5}}}, (), "member 3 may be wrong: its state differs from that on 1"),
         ({3: {"id": 1}}, (), "member 3 is not at its URL"),
         ({3: {"members": []}}, (), "member 3 knows other members"),
         ({1: {"members": []}}, (), "has not joined yet"),
