@@ -186,6 +186,7 @@ def test_a_dead_voter_at_the_address_of_another_member_is_to_be_removed():
         state = await hosts.on(1, describe(hosts.hosts[1], (), listed=list(hosts.founders.values())))
         assert [problem.code for problem in state.problems] == ["superseded", "missing_voter"]
         assert "another member has its address: run `pyraft remove 3`" in state.problems[0].text
+        assert not any(problem.bars_serving for problem in state.problems)
         assert await not_ready(hosts) == []
 
     play(scenario)
