@@ -1,6 +1,7 @@
 """One definition of a fit member serves readiness, the status, a drain and every choice of a leader."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 from virtual_hosts import Hosts, play
@@ -48,8 +49,11 @@ def test_a_node_that_lacks_what_is_committed_is_neither_ready_nor_green(count):
     play(scenario)
 
 
+@pytest.mark.parametrize("election_ticks", [10, 100], ids=["longer than an election timeout", "shorter"])
 @pytest.mark.parametrize("snapshot_seconds", [4, 8], ids=["a read outlasts it", "no read outlasts it"])
-def test_a_node_with_a_snapshot_is_not_fit_while_it_lacks_what_was_committed_meanwhile(snapshot_seconds):
+def test_a_node_with_a_snapshot_is_not_fit_while_it_lacks_what_was_committed_meanwhile(
+    snapshot_seconds, election_ticks
+):
     async def scenario(hosts: Hosts) -> None:
         options = GroupOptions(snapshot_entries=10, catch_up_entries=1, slow_follower_bytes=0)
         await hosts.start_all("main", options=options)
@@ -58,6 +62,7 @@ def test_a_node_with_a_snapshot_is_not_fit_while_it_lacks_what_was_committed_mea
         for _ in range(25):  # the log ends with a snapshot, so that it alone satisfies an early read
             await hosts.propose(1, bytes(snapshot_seconds * 10_000))
         hosts.latency = 0.05
+        options = replace(options, election_ticks=election_ticks)
         await hosts.start(3, "main", options=options, limits=Limits(snapshot_bytes_per_second_in=500_000))
         await asyncio.sleep(2)
         for _ in range(3):
