@@ -16,12 +16,13 @@ from pyraft.host.errors import LogError
 from pyraft.host.identity import MAX_ID, normalize_address
 from pyraft.host.log.directory import DATA, DataDirectoryError
 from pyraft.host.log.migration import migrate
+from pyraft.host.log.offline import has_drawn_id
 from pyraft.host.membership import list_ids
 from pyraft.host.recovery import move, readmit, recover, show
 from pyraft.host.snapshots.archive import ArchiveError
 from pyraft.host.snapshots.archive_set import is_list
 from pyraft.host.snapshots.store import SnapshotDamagedError
-from pyraft.host.survivors import Choice, compare, has_drawn_id
+from pyraft.host.survivors import Choice, compare
 from pyraft.user_input import argument, printable, quoted, typed_choice, typed_list, typed_path, typed_text
 
 _WARNING = """\

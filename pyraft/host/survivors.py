@@ -13,7 +13,6 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
-from pyraft.host.identity import drawn_id
 from pyraft.host.log.offline import reading
 from pyraft.host.log.transaction import View
 from pyraft.host.membership import Members
@@ -72,13 +71,6 @@ def compare(directories: Iterable[StrPath]) -> list[Choice]:
             for survivor in _read(path, view):
                 groups.setdefault(survivor.replay.record.name, []).append(survivor)
         return [_choose(name, groups[name]) for name in sorted(groups)]
-
-
-def has_drawn_id(directory: Path) -> bool:
-    """Return True if the directory has drawn its id, as that of a replica does. Raises DataDirectoryError."""
-    with reading(directory) as view:
-        identity = view.contents.identity
-    return identity.node == drawn_id(identity.directory)
 
 
 def _check_one_cluster(views: dict[Path, View]) -> None:

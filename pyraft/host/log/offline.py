@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pyraft.host.errors import LogError
-from pyraft.host.identity import Identity
+from pyraft.host.identity import Identity, drawn_id
 from pyraft.host.log.directory import DATA, DataDirectory
 from pyraft.host.log.interface import GroupRecord
 from pyraft.host.log.kinds import choose_kind, find_kind, kind_in
@@ -63,6 +63,13 @@ def describe(directory: Path) -> Description:
             numbers = (log.term, log.vote, log.commit, log.offset + 1, log.last, log.snapshot)
             groups.append(GroupDescription(record, *numbers, view.load(group).snapshot().metadata.conf_state))
         return Description(place_of(directory), contents.identity, contents.nodes, tuple(groups))
+
+
+def has_drawn_id(directory: Path) -> bool:
+    """Return True if the directory has drawn its id, as that of a replica does. Raises DataDirectoryError."""
+    with reading(directory) as view:
+        identity = view.contents.identity
+    return identity.node == drawn_id(identity.directory)
 
 
 def place_of(directory: Path) -> Path:
