@@ -44,4 +44,5 @@ def test_the_image_that_was_built_is_not_pulled():
     (container,) = resources["StatefulSet"]["spec"]["template"]["spec"]["containers"]
     assert (container["image"], container["imagePullPolicy"]) == ("raftexample:local", "IfNotPresent")
     services = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"].values()
-    assert {(one["image"], one["pull_policy"]) for one in services} == {("raftexample:local", "build")}
+    assert {one["image"] for one in services} == {"raftexample:local"}
+    assert sorted(one["pull_policy"] for one in services) == ["build", "never", "never", "never"]
