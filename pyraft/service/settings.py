@@ -120,7 +120,7 @@ class Settings:
 
     def _check_blanks(self, blank: Collection[str], options: HostOptions, has_id: bool) -> None:
         """Compose, Helm and shells leave a variable empty when its value is missing. Raise SettingsError if a new
-        directory would then found a cluster of its own, or lie outside its volume; warn if that is not likely.
+        directory would then found a cluster of its own; otherwise warn.
         """
         assert options.data_dir is not None
         is_harmful = False
@@ -132,7 +132,6 @@ class Settings:
         elif self.listed and not self.data_dir and "DATA_DIR" in blank:
             problem = f"PYRAFT_DATA_DIR is set but empty, so the data is in {options.data_dir.absolute()}"
             remedy = "name a directory on the replica's volume, or unset it"
-            is_harmful = True
         elif self.new_cluster and "NEW_CLUSTER" in blank:
             problem = "PYRAFT_NEW_CLUSTER is set but empty, so empty directories may found a new cluster"
             remedy = "write yes or no"

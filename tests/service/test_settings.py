@@ -138,10 +138,9 @@ def test_a_replica_does_not_overlook_the_directory_that_it_had_with_an_id(tmp_pa
         ("FOUNDERS", {"FOUNDERS": '""', "ADVERTISE": "", "LISTEN": "10.0.0.2:1"}),
         ("JOIN", {"JOIN": "", "ADVERTISE": "a.shop:1"}),
         ("JOIN", {"JOIN": ", ,", "ADVERTISE": "a.shop:1"}),
-        ("DATA_DIR", {"FOUNDERS": LISTED, "ADVERTISE": "a.shop:1", "DATA_DIR": ""}),
     ],
 )
-def test_an_empty_variable_that_would_split_or_lose_a_new_cluster_is_refused(name, given, tmp_path, monkeypatch):
+def test_an_empty_variable_that_would_split_a_new_cluster_is_refused(name, given, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with pytest.raises(SettingsError, match=f"PYRAFT_{name} is set but empty"):
         read(**given)
@@ -152,6 +151,7 @@ def test_an_empty_variable_that_would_split_or_lose_a_new_cluster_is_refused(nam
     [
         ({"FOUNDERS": ""}, ["PYRAFT_FOUNDERS"]),
         ({"JOIN": "", "NODE": "1", "ADVERTISE": "a.shop:1"}, ["PYRAFT_JOIN"]),
+        ({"FOUNDERS": LISTED, "ADVERTISE": "a.shop:1", "DATA_DIR": ""}, ["PYRAFT_DATA_DIR"]),
         ({"NEW_CLUSTER": ""}, ["PYRAFT_NEW_CLUSTER"]),
         ({"FOUNDERS": "", "JOIN": "a.shop:1", "NODE": "2", "ADVERTISE": "b.shop:1", "DATA_DIR": ""}, []),
         ({"FOUNDERS": LISTED, "JOIN": "", "ADVERTISE": "a.shop:1"}, []),
