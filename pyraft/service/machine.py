@@ -31,7 +31,7 @@ from pyraft.service.levels import LEVELS
 from pyraft.service.lost_fields import LostFields
 from pyraft.service.method import FORMAT, SKIPPED, Method, failure
 from pyraft.service.programs import PROGRAM, Program, Programs
-from pyraft.service.schema import Schema, has_hook, has_own_snapshot
+from pyraft.service.schema import Schema, digest_version, has_hook, has_own_snapshot
 from pyraft.service.snapshots import Encoded, FieldSnapshots, OwnSnapshots, UnfitError
 from pyraft.service.state import State
 from pyraft.service.value_types import NOT_ENCODED, has_varying_defaults
@@ -89,9 +89,7 @@ class Machine:
         """Make snapshots that change the state, also from level 2 on."""
         self.snapshot_problem = ""
         self.has_partial_digest = False
-        users = schema.classes[""]
-        self.digest_version = 2 if has_hook(users, "digest") else 1 if has_own_snapshot(users) else 0
-        """A rollout may add these hooks. Its first replica would otherwise seem to differ, and never be ready."""
+        self.digest_version = digest_version(schema.classes[""])
         self.on_apply: Callable[[], None] = lambda: None
         """Called after requests were applied."""
         self.on_programs: Callable[[], None] = lambda: None

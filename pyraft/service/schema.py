@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import sys
+import zlib
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final, cast
 
@@ -94,6 +95,23 @@ def has_hook(cls: type[State], name: str) -> bool:
     """Return True if the class has a plain method of that name. A field, a command or a query may have it by chance."""
     function = getattr(cls, name, None)
     return callable(function) and mark_of(function) is None
+
+
+def digest_version(cls: type[State]) -> int:
+    """Return a number for the code that makes the class's digest; 0 if the library makes it.
+
+    A rollout may change that code, or the fields that it reads. Its first replica would then seem to differ from the
+    others and never be ready, so members compare only digests of the same code.
+    """
+    name = "digest" if has_hook(cls, "digest") else "capture"
+    if name == "capture" and not has_own_snapshot(cls):
+        return 0
+    try:
+        source = inspect.getsource(getattr(cls, name))
+    except (OSError, TypeError):  # compiled, or shipped without its source
+        source = name
+    fields = [field for base in cls.__mro__ for field in inspect.get_annotations(base)]
+    return 1 + zlib.crc32(" ".join([source, *fields]).encode())
 
 
 def _check_state(cls: type[State]) -> None:

@@ -181,3 +181,34 @@ async def test_a_rollout_may_add_a_digest_or_a_field(added):
     await cluster[1].call(Tally.add)
     await asyncio.sleep(7)
     assert await check(*cluster) == ""
+
+
+def digest_of_one_byte(state):
+    return bytes([state.total])
+
+
+def digest_as_text(state):
+    return str(state.total).encode()
+
+
+@virtual
+async def test_a_rollout_may_change_the_digest_and_new_replicas_still_compare():
+    cluster = Replicas(tally(digest=digest_of_one_byte), 3, QUICK)
+    await cluster.start()
+    await ready(cluster)
+    await cluster[3].restart(tally(digest=digest_as_text))
+    await cluster[1].call(Tally.add)
+    await asyncio.sleep(7)
+    assert await check(*cluster) == ""
+    await cluster[2].restart(tally(digest=digest_as_text))
+    await ready(cluster)
+    await cluster[1].call(Tally.add)
+    await asyncio.sleep(1)
+    cluster[3].node.state(Tally).total += 1
+    await cluster[1].call(Tally.add)
+    await asyncio.sleep(7)
+    assert "differ" in await check(*cluster)
+    cluster[3].node.state(Tally).total -= 1
+    await cluster[1].call(Tally.add)
+    await asyncio.sleep(7)
+    assert await check(*cluster) == ""
