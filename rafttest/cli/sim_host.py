@@ -51,7 +51,7 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
         "--parts", action="store_true", help="the keys, locks and jobs of pyraft.service, with their laws"
     )
     what.add_argument(
-        "--replicas", action="store_true", help="replicas with one template, whose volumes are emptied and return"
+        "--replicas", action="store_true", help="replicas with one template, and what their operator does to them"
     )
     what.add_argument(
         "--slow",

@@ -34,6 +34,11 @@ class Replica(ClusterNode):
         return self._vm.disk
 
     @property
+    def cluster_id(self) -> str:
+        """The cluster of the volume that is mounted; empty if none has let it in."""
+        return self.volume.identity.cluster_id
+
+    @property
     def is_listed(self) -> bool:
         """True if its own list names it."""
         return self.settings.advertise in self.settings.listed
@@ -66,22 +71,43 @@ class Replica(ClusterNode):
 
 
 class Replicas(Cluster):
-    """Replicas with the numbers from 1 on, the first `listed` of which are in the list. None is started yet."""
+    """Replicas with the numbers from 1 on, the first `listed` of which are in the list. None is started yet.
 
-    def __init__(self, service: Service, listed: int = 3, options: GroupOptions | None = None, **settings: Any) -> None:
+    `has_names`: they advertise names such as `replica-1`, which the caller has to resolve, and not IP addresses.
+    """
+
+    def __init__(
+        self,
+        service: Service,
+        listed: int = 3,
+        options: GroupOptions | None = None,
+        *,
+        has_names: bool = False,
+        **settings: Any,
+    ) -> None:
         super().__init__(cast(_Loop, asyncio.get_running_loop()), service, 0, options or GroupOptions(), replay=False)
         self.wrote: Callable[[Replica, Sequence[Record]], None] = lambda *_: None
         """Is called with what a replica has committed to its volume."""
         self.all: list[Replica] = []
         self._service = service
+        self._has_names = has_names
         self._template = Settings(epoch=1, group=self._options, **settings)
         self.set_list(listed)
         for _ in range(listed):
             self.scale_up()
 
+    @property
+    def listed(self) -> int:
+        """The length of the template's list."""
+        return len(self._template.listed)
+
+    def address_of(self, number: int) -> str:
+        """Return what the replica of this number advertises."""
+        return f"replica-{number}:9021" if self._has_names else self._address(number)
+
     def set_list(self, listed: int) -> None:
         """Let the list name the first so many replicas, for each from its next start on."""
-        founders = [self._address(number) for number in range(1, listed + 1)]
+        founders = [self.address_of(number) for number in range(1, listed + 1)]
         self._template = replace(self._template, founders=founders)
         for one in self.all:
             one.settings = replace(one.settings, founders=founders)
@@ -89,8 +115,8 @@ class Replicas(Cluster):
     def scale_up(self) -> Replica:
         """Return a further replica, with an empty volume, which is not started yet."""
         number = len(self.all) + 1
-        own = self._address(number)
-        settings = replace(self._template, listen=own, advertise=own, client_listen=self._address(number, 8021))
+        listen, clients = self._address(number), self._address(number, 8021)
+        settings = replace(self._template, listen=listen, advertise=self.address_of(number), client_listen=clients)
         self._nodes[number] = replica = Replica(self, self._service, settings, number)
         self.all.append(replica)
         return replica
@@ -112,7 +138,7 @@ class Replicas(Cluster):
         answers = await asyncio.gather(*(one.is_ready() for one in replicas))
         return all(answers) and all(process.is_alive for process in processes)
 
-    def members(self) -> Members:
-        """Return the newest members that a running replica knows."""
-        known = [one.node.group.members for one in self.all if one.is_up]
+    def members(self, cluster_id: str | None = None) -> Members:
+        """Return the newest members that a running replica knows, of any cluster or of this one."""
+        known = [one.node.group.members for one in self.all if one.is_up and cluster_id in (None, one.cluster_id)]
         return max(known, key=lambda members: members.version, default=Members())

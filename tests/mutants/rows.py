@@ -60,6 +60,7 @@ FILES: Final = (
     "durable.toml",
     "io_storage.toml",
     "readiness.toml",
+    "operator.toml",
 )
 
 

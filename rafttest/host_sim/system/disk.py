@@ -97,6 +97,11 @@ class VirtualDisk:
         return self._store.nodes
 
     @property
+    def identity(self) -> Identity:
+        """The node, the cluster and the number of starts that are written there."""
+        return self._store.identity
+
+    @property
     def directory(self) -> int:
         """The number that tells this directory from others."""
         return self._store.identity.directory

@@ -1,13 +1,19 @@
 """`rafttest sim-host --replicas`: its laws hold, and each of them fails for a planted bug."""
 
+import re
+from pathlib import Path
+
 import pytest
 
-from pyraft.host import Host
+from pyraft.admin import state, status
+from pyraft.host import Host, NotServedError
+from pyraft.service import tokens
 from pyraft.service.machine import Machine
 from pyraft.service.node import Node
 from pyraft.service.template import Template
 from rafttest.__main__ import main
-from rafttest.replica_sim.laws import LAWS
+from rafttest.replica_sim.laws import LAWS, Exemption
+from rafttest.replica_sim.options import FAULTS
 from rafttest.replica_sim.run import ReplicasRun, simulate
 
 
@@ -53,14 +59,57 @@ def a_joiner_cannot_load_a_snapshot(patch):
     patch.setattr(Machine, "install", lambda self, data: 1 // 0)
 
 
-FEW = ("crash", "power", "slow-link", "slow-disk", "stop", "scale", "list")
+def the_check_asks_only_whether_nodes_answer(patch):
+    patch.setattr(status, "_node_problems", lambda *_: ())
+    patch.setattr(status, "_group_problems", lambda *_: ())
+    patch.setattr(status, "_differing_lists", lambda *_: ())
+
+
+def tokens_have_no_floor(patch):
+    patch.setattr(tokens, "FLOOR_LEVEL", 99)
+
+
+def the_check_ignores_the_list(patch):
+    patch.setattr(state, "drift_problems", lambda *_: [])
+
+
+def a_call_needs_every_member(patch):
+    send = Node._prepare_and_send
+
+    async def demanding(self, method, request):
+        if not self.group.members.ids <= self.host.reachable():
+            raise NotServedError("a member is away", may_still_happen=False)
+        return await send(self, method, request)
+
+    patch.setattr(Node, "_prepare_and_send", demanding)
+
+
+def a_late_request_replaces_the_successor(patch):
+    add = Template.add
+
+    async def add_at_any_version(self, node, address, version):
+        await add(self, node, address, self._group.members.version)
+
+    patch.setattr(Template, "add", add_at_any_version)
+
+
+def only(*faults):
+    return tuple(name for name in FAULTS if name not in faults)
+
+
+VOLUMES = only("pause", "cut", "empty", "return")
 BUGS = [
-    ("T1", silence_counts_as_empty, ReplicasRun(1, FEW, 80)),
-    ("T2", a_query_does_not_wait_for_the_leader, ReplicasRun(6, FEW, 80)),
-    ("T3", the_founder_serves_alone, ReplicasRun(1, ("empty", "return"), 30)),
-    ("T4", a_learner_is_ready, ReplicasRun(3, FEW, 80)),
-    ("T5", a_returned_volume_awaits_its_successor, ReplicasRun(3, FEW, 80)),
-    ("T6", a_joiner_cannot_load_a_snapshot, ReplicasRun(4, FEW, 80)),
+    ("T1", silence_counts_as_empty, ReplicasRun(11, only("name-missing", "empty"), 80)),
+    ("T2", a_query_does_not_wait_for_the_leader, ReplicasRun(1, VOLUMES, 80)),
+    ("T3", the_founder_serves_alone, ReplicasRun(1, only("pause", "cut"), 30)),
+    ("T4", a_learner_is_ready, ReplicasRun(1, VOLUMES, 80)),
+    ("T5", a_returned_volume_awaits_its_successor, ReplicasRun(27, VOLUMES, 80)),
+    ("T6", a_joiner_cannot_load_a_snapshot, ReplicasRun(1, VOLUMES, 80)),
+    ("T7", the_check_asks_only_whether_nodes_answer, ReplicasRun(6, only("careless", "fork"), 60)),
+    ("T8", tokens_have_no_floor, ReplicasRun(20, only("careless", "copy"), 100)),
+    ("T9", the_check_ignores_the_list, ReplicasRun(49, only("careless", "other-list"), 60)),
+    ("T10", a_call_needs_every_member, ReplicasRun(1, only(), 5)),
+    ("T11", a_late_request_replaces_the_successor, ReplicasRun(9, only("late-request"), 120)),
 ]
 
 
@@ -75,6 +124,31 @@ def test_a_law_fails_for_a_planted_bug(law, plant, first, monkeypatch):
 
 def test_each_law_has_a_planted_bug():
     assert {law for law, _, _ in BUGS} == set(LAWS)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("run", "point"),
+    [
+        pytest.param(ReplicasRun(11, only("name-missing", "empty"), 80), "names missing", id="name-without-record"),
+        pytest.param(ReplicasRun(9, only("late-request"), 120), "requests overtaken", id="late-request"),
+        pytest.param(ReplicasRun(1, VOLUMES, 80), "writes acknowledged", id="early-readiness"),
+    ],
+)
+def test_a_seed_that_has_shown_a_bug_passes(run, point):
+    """The bugs are those of tests/mutants/operator.toml."""
+    result = simulate(run)
+    assert result.violation is None
+    assert result.counts[point] > 0
+
+
+@pytest.mark.checkout
+def test_the_exemptions_are_what_the_manual_says_cannot_be_known():
+    manual = (Path(__file__).parents[3] / "docs" / "deploying.md").read_text()
+    section = manual.partition("## What cannot be known")[2].partition("\n## ")[0]
+    needs_two_deployments = "Whether a joiner is meant for this cluster."
+    items = set(re.findall(r"^- \*\*(.+?)\*\*", section, re.MULTILINE))
+    assert items == {needs_two_deployments, *(one.value for one in Exemption)}
 
 
 @pytest.mark.slow

@@ -1,0 +1,72 @@
+"""Options: what a seed decides."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from random import Random
+from typing import Final
+
+from rafttest.host_sim.fault_loop import COMMON_SHARES
+
+TICK_SECONDS: Final = 0.1
+MOST_REPLICAS: Final = 6
+
+_NAMES: Final = {
+    "name-late": 0.4,  # a name has no record while its replica is down, and for a while after the start
+    "name-missing": 0.5,
+    "name-wrong": 0.3,
+}
+_PROCEDURES: Final = {
+    "stop": 0.3,
+    "empty": 0.85,
+    "return": 0.45,
+    "late-request": 0.4,
+    "scale": 0.35,
+    "list": 0.4,
+    "recover": 0.2,
+    "restore": 0.2,
+}
+MISTAKES: Final = {
+    "lose": 0.4,
+    "swap": 0.3,
+    "copy": 0.3,
+    "other-list": 0.3,
+    "shrink": 0.3,
+    "remove": 0.25,
+    "fork": 0.15,
+}
+"""Only the seeds with the fault `careless` have any of these."""
+FAULTS: Final = {**COMMON_SHARES, **_NAMES, **_PROCEDURES, "careless": 0.45, **MISTAKES}
+"""Each kind, and the share of the seeds that have it."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Options:
+    """The decisions of a seed. Times are in virtual seconds."""
+
+    listed: int
+    seconds: float
+    """The time for which there are faults."""
+    latency: float
+    thread_seconds: float
+    """The longest time before work in a thread has its effect, and again before its result comes."""
+    snapshot_entries: int
+    faults: tuple[str, ...]
+
+    @property
+    def is_careless(self) -> bool:
+        """True if the operator does not keep to the manual."""
+        return "careless" in self.faults
+
+
+def draw_options(random: Random) -> Options:
+    """Return the options of a seed."""
+    faults = [name for name, share in FAULTS.items() if random.random() < share]
+    return Options(
+        listed=random.choice((1, 2, 3, 3, 3, 3, 3, 3, 4, 5)),
+        seconds=random.uniform(8.0, 25.0),
+        latency=random.choice((0.0005, 0.005, 0.03)),
+        thread_seconds=random.choice((0.0, 0.002, 0.02)),
+        snapshot_entries=random.choice((8, 10_000)),
+        faults=tuple(name for name in faults if "careless" in faults or name not in MISTAKES),
+    )
