@@ -177,11 +177,11 @@ class Incoming:
                 await older.ended.wait()  # it may be the same one, with the same files
                 judge()
             await self._transfers.receive(connection, sender, offer.group, manifest, judge)
-            self._transfers.store.not_taken.pop(offer.group, None)
+            self._transfers.store.forget_not_taken(offer.group)
             return self.hand_in(sender, offer.group, offer.founding, message)
         except OSError as error:
             if not connection.has_ended:
-                self._transfers.store.not_taken[offer.group] = error.strerror or describe(error)
+                self._transfers.store.note_not_taken(offer.group, error.strerror or describe(error))
             raise
         finally:
             arrival.ended.set()

@@ -140,7 +140,7 @@ class Driver(Duties):
         self.sender = Sender(replica, self.applier.snapshots.files, levels)
         self.transfers = Transfers(replica)
         self.membership = Membership(replica, self.requests, self.sender, self.transfers)
-        self.fitness = Fitness(replica, self.requests, self.sender, snapshots.not_taken)
+        self.fitness = Fitness(replica, self.requests, self.sender, snapshots)
         self._start()
 
     def _start(self) -> None:

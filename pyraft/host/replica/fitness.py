@@ -27,6 +27,7 @@ from pyraft.host.errors import NotServedError
 from pyraft.host.replica.replica import Replica
 from pyraft.host.replica.requests.requests import Requests
 from pyraft.host.replica.sending.sender import Sender
+from pyraft.host.snapshots.store import SnapshotStore
 
 _ASK_TICKS: Final = 3
 
@@ -34,8 +35,7 @@ _ASK_TICKS: Final = 3
 class Fitness:
     """What one member knows of its lag."""
 
-    def __init__(self, replica: Replica, requests: Requests, sender: Sender, not_taken: dict[int, str]) -> None:
-        """`not_taken`: that of the `SnapshotStore`."""
+    def __init__(self, replica: Replica, requests: Requests, sender: Sender, snapshots: SnapshotStore) -> None:
         self.is_asking = False
         """One of the reads that wait is this part's."""
         self._replica = replica
@@ -54,7 +54,7 @@ class Fitness:
         """The ticks since it has begun to catch up with a leader; 0 while it is not behind."""
         self._early_index = 0
         """The end of its log in the first election timeout of these ticks. Later entries may have taken long."""
-        self._not_taken = not_taken
+        self._snapshots = snapshots
         self._old_loss = ""
         """The core never withdraws its suspicion of a lost log. This one was followed by catching up."""
 
@@ -77,7 +77,7 @@ class Fitness:
         """Return why this member will not catch up by waiting, and what the operator can do; otherwise empty."""
         if not self._is_behind():
             return ""
-        if reason := self._not_taken.get(self._replica.group):
+        if reason := self._snapshots.why_not_taken(self._replica.group):
             return f"it cannot write the leader's snapshot ({reason}): give its volume more space, or repair it"
         loss = self._replica.node.status().log_loss_suspected
         if loss and loss != self._old_loss:
@@ -168,7 +168,7 @@ class Fitness:
 
     def _note_caught_up(self) -> None:
         self._behind_ticks = 0
-        self._not_taken.pop(self._replica.group, None)
+        self._snapshots.forget_not_taken(self._replica.group)
         self._old_loss = self._replica.node.status().log_loss_suspected
 
     def _note_answer(self, applied_before: int, behind_ticks_before: int, read: asyncio.Future[None]) -> None:

@@ -83,8 +83,7 @@ class SnapshotStore:
         """Bytes that are still to come, by directory."""
         self.copied: set[int] = set()
         """Groups whose state machines are durable: they copy a snapshot, and need its size once more."""
-        self.not_taken: dict[int, str] = {}
-        """By group, why the last snapshot that a leader has offered could not be written. For the event loop only."""
+        self._not_taken: dict[int, str] = {}
         self._copies: dict[int, int] = {}
         """Bytes that they will need for that, by group."""
         self._arrived: set[int] = set()
@@ -98,6 +97,18 @@ class SnapshotStore:
     def name_of(self, group: int) -> str:
         """Return what the log calls a group."""
         return self._names.get(group, str(group))
+
+    def note_not_taken(self, group: int, reason: str) -> None:
+        """Remember why a snapshot that a leader has offered could not be written. For the event loop only."""
+        self._not_taken[group] = reason
+
+    def forget_not_taken(self, group: int) -> None:
+        """Forget that reason: a snapshot has arrived, or the group needs none any more."""
+        self._not_taken.pop(group, None)
+
+    def why_not_taken(self, group: int) -> str:
+        """Return that reason; empty if there is none."""
+        return self._not_taken.get(group, "")
 
     def begin(self, group: int, is_wanted: Callable[[], bool] = lambda: True) -> SnapshotWriter:
         """Begin to make a snapshot; end it by `finish` or `abandon`. Writing stops once `is_wanted` says no."""
