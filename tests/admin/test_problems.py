@@ -1,6 +1,7 @@
 """One list of problems decides readiness, the check and a drain: members whose states differ, or that are stuck."""
 
 import asyncio
+from itertools import product
 
 import pytest
 from host_cluster import Notebook
@@ -188,5 +189,36 @@ def test_a_dead_voter_at_the_address_of_another_member_is_to_be_removed():
         assert "another member has its address: run `pyraft remove 3`" in state.problems[0].text
         assert not any(problem.bars_serving for problem in state.problems)
         assert await not_ready(hosts) == []
+
+    play(scenario)
+
+
+@pytest.mark.parametrize(("voters", "learners", "out"), [("aab", "b", [3, 4]), ("aaa", "bb", [4, 5])])
+def test_learners_are_no_part_of_a_quorum_that_differs(voters, learners, out):
+    async def scenario(hosts: Hosts) -> None:
+        await found(hosts, voters)
+        for id, flavour in enumerate(learners, len(voters) + 1):
+            await hosts.on(1, hosts.group(1).change(learners={id: address(id)}, wait=False))
+            await start(hosts, id, flavour)
+            await asyncio.sleep(10)
+        assert await not_ready(hosts) == out
+
+    play(scenario, len(voters))
+
+
+def test_the_check_sees_a_change_of_members_that_only_some_answers_have():
+    """Nodes answer at different moments, and apply an entry at different moments."""
+
+    async def scenario(hosts: Hosts) -> None:
+        async def answers() -> list:
+            return [await hosts.on(id, describe(host, ())) for id, host in hosts.hosts.items()]
+
+        await found(hosts, "aaa")
+        before = await answers()
+        await hosts.on(1, hosts.group(1).change(add={4: address(4)}, wait=False))
+        await asyncio.sleep(1)
+        for mix in product(*zip(before, await answers(), strict=True)):
+            problems = summarize({str(state.id): state for state in mix}, [], {}).problems
+            assert ("group main: a membership change is under way" in problems) == (list(mix) != before)
 
     play(scenario)

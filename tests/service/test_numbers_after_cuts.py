@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from pyraft.host import Request
+from pyraft.host import Group, Request
 from pyraft.host.backup import restore, save
 from pyraft.processes import free_ports
 from pyraft.service import Service, Settings
@@ -108,6 +108,35 @@ def test_nobody_gets_a_token_before_the_floor_of_the_term(clock, monkeypatch, as
         await asyncio.sleep(10)
         await nodes[1].restart()
         assert await token(nodes.client() if asks == "client" else nodes[1]) > (TODAY + 10) * 10**6
+
+    monkeypatch.setattr("pyraft.service.node.raise_floor", raise_floor_late)
+    run(main())
+
+
+@pytest.mark.slow
+def test_a_call_that_outlives_its_leader_waits_for_the_floor_of_the_next_term(clock, monkeypatch):
+    async def raise_floor_late(*arguments):
+        await asyncio.sleep(3)
+        await raise_floor(*arguments)
+
+    async def main():
+        replicas = Replicas(Service())
+        await replicas.start()
+        await asyncio.sleep(10)
+        leader = await replicas.leader()
+        follower = next(one for one in replicas if one is not leader)
+        propose = Group.propose
+
+        async def lose_leader_and_propose(group, request, **arguments):
+            if request.startswith(for_tokens):
+                leader.kill()
+            return await propose(group, request, **arguments)
+
+        methods = follower.node.machine._methods
+        for_tokens = tuple(head for head, method in methods.items() if method.gives_token)
+        monkeypatch.setattr(Group, "propose", lose_leader_and_propose)
+        assert await token(follower) > (TODAY + 10) * 10**6
+        assert not leader.is_up
 
     monkeypatch.setattr("pyraft.service.node.raise_floor", raise_floor_late)
     run(main())

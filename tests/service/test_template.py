@@ -440,6 +440,25 @@ async def test_a_successor_is_emptied_twice_before_it_votes():
     await check_whole(cluster)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("is_to_vote", [False, True])
+@virtual
+async def test_a_successor_gets_the_role_that_a_change_under_way_has_for_its_predecessor(is_to_vote):
+    cluster = await founded()
+    last, group = cluster.scale_up(), cluster[1].node.group
+    await cluster.start()
+    await ready(cluster)
+    if not is_to_vote:
+        await cluster[1].run(group.change(add={last.id: ""}))
+    role, absent = {last.id: ""}, {7: cluster.address_of(7)}
+    wish = {"add": absent | role} if is_to_vote else {"add": absent, "learners": role}
+    await cluster[1].run(group.change(**wish, wait=False))
+    last.empty()
+    await cluster.start()
+    await cluster.until(lambda: last.id in group.members.ids)
+    assert (last.id in group.members.goal.voters) == is_to_vote
+
+
 # -- scaling
 
 

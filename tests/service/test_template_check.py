@@ -212,3 +212,22 @@ async def test_a_rollout_may_change_the_digest_and_new_replicas_still_compare():
     await cluster[1].call(Tally.add)
     await asyncio.sleep(7)
     assert await check(*cluster) == ""
+
+
+@pytest.mark.parametrize("inherits", [False, True])
+@virtual
+async def test_a_rollout_may_add_a_field_that_an_unchanged_digest_reads(inherits):
+    def digest(state):
+        return f"{state.total} {getattr(state, 'note', None)}".encode()
+
+    def program(**fields):
+        base = type("Base", (Tally,), fields if inherits else {})
+        return Service(type("Tally", (base,), {"digest": digest} | ({} if inherits else fields)))
+
+    cluster = Replicas(program(), 3, QUICK)
+    await cluster.start()
+    await ready(cluster)
+    await cluster[3].restart(program(__annotations__={"note": str}, note=""))
+    await cluster[1].call(Tally.add)
+    await asyncio.sleep(7)
+    assert await check(*cluster) == ""
