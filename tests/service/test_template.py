@@ -479,6 +479,21 @@ async def test_further_replicas_are_learners_and_can_go_at_once():
     await check_whole(cluster)
 
 
+@pytest.mark.slow
+@virtual
+async def test_a_learner_that_was_removed_while_it_was_down_is_told_so():
+    cluster = await founded()
+    learner = cluster.scale_up()
+    await cluster.start()
+    await check_whole(cluster)
+    id = learner.id
+    await learner.stop()
+    await cluster[1].run(cluster[1].node.group.change(remove=[id]))
+    await learner.restart()
+    await asyncio.sleep(35)  # The members accept a removed node's connections for 30 seconds.
+    await check_waits(learner, "refuses this volume", "removed")
+
+
 async def roll(cluster, listed):
     cluster.set_list(listed)
     for one in reversed(cluster.all):
