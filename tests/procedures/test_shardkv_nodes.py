@@ -16,6 +16,7 @@ from test_shardkv_recovery import KEYS, SLOTS, Shards
 
 from examples.shardkv import ctl, states
 from examples.shardkv.client import NoSpaceError, ShardClient
+from examples.shardkv.levels import LEVEL
 from examples.shardkv.node import Node
 from examples.shardkv.routes import Routes
 from examples.shardkv.states import StateOptions
@@ -97,7 +98,7 @@ def test_all_founders_are_replaced(tmp_path):
             await cluster.start(4, 5, 6)
             assert await add(idle) == {3}
         await cluster.start(1, 2)
-        text = await cluster.until_status(r"meta +[456] +2 +4,5,6", to=(1,))
+        text = await cluster.until_status(rf"meta +[456] +{LEVEL} +4,5,6", to=(1,))
         assert re.findall(r"node (\d) at \S+ is up\n", text) == ["4", "5", "6"]
         await asyncio.sleep(2)
         assert not cluster.nodes[1].host.groups, "it was down, and has learned of it since"
@@ -146,7 +147,7 @@ def test_leaders_are_spread_and_a_replica_keeps_its_kind(tmp_path, caplog):
     async def scenario(cluster):
         cluster.kinds[3] = OTHER
         await cluster.found_store(3, "1,2,3", "1,2,3", "1,2,3")
-        even = r"\n +1 +\d +1 +2 +sqlite.*\n +2 +\d +2 +2 +sqlite.*\n +3 +\d +3 +2 +"
+        even = rf"\n +1 +\d +1 +{LEVEL} +sqlite.*\n +2 +\d +2 +{LEVEL} +sqlite.*\n +3 +\d +3 +{LEVEL} +"
         await cluster.until_status(even + OTHER)
         assert not [one for one in caplog.records if one.levelno >= logging.WARNING and "refus" in one.getMessage()]
         cluster.kill(1, 2, 3)
@@ -195,7 +196,7 @@ def test_balancing_gives_no_group_to_a_node_whose_disk_is_full(tmp_path, monkeyp
             await cluster.start(3)
             await asyncio.sleep(15)
             assert await cluster.count() == {3}
-        await cluster.until_status(r"\n +3 +\d +3 +2 +sqlite")
+        await cluster.until_status(rf"\n +3 +\d +3 +{LEVEL} +sqlite")
 
     simulate(scenario, tmp_path, kind=Store)
 
