@@ -94,6 +94,28 @@ def test_a_drain_does_not_count_on_a_member_that_differs():
     play(scenario)
 
 
+@pytest.mark.parametrize(("voters", "dead"), [(4, 0), (4, 1), (5, 1), (5, 2), (6, 2)])
+def test_a_drain_succeeds_just_if_the_group_goes_on_without_the_node(voters, dead):
+    async def succeeds(call) -> bool:
+        try:
+            await call
+        except NotServedError:
+            return False
+        return True
+
+    async def scenario(hosts: Hosts) -> None:
+        await hosts.start_all("main")
+        await hosts.lead(1)
+        for id in range(3, 3 + dead):
+            hosts.kill(id)
+        await asyncio.sleep(3)
+        may_stop = await succeeds(hosts.on(2, Operations(hosts.hosts[2], "").drain(None, Query(seconds=2))))
+        hosts.kill(2)
+        assert await succeeds(hosts.propose(1)) == may_stop
+
+    play(scenario, voters)
+
+
 @pytest.mark.parametrize("is_partial", [False, True])
 def test_a_member_that_restarts_is_told_that_it_differs(is_partial):
     async def scenario(hosts: Hosts) -> None:

@@ -62,6 +62,28 @@ def test_one_file_is_restored_twice(tmp_path, monkeypatch, years):
     simulate(scenario, tmp_path, kind=Shards)
 
 
+@pytest.mark.slow
+def test_the_clock_is_set_back_between_two_restores(tmp_path, monkeypatch):
+    """The second file has a version from the first clock, which the second one has not reached."""
+
+    async def scenario(cluster):
+        async def back_up(name):
+            await asyncio.sleep(10)
+            async with Routes([cluster.server(1)], seconds=10) as routes:
+                await save(routes, tmp_path / name)
+            return tmp_path / name
+
+        cluster.meta = (1,)
+        await cluster.begin(1, "1")
+        monkeypatch.setattr("examples.shardkv.origin.time_ns", lambda: 1_900_000_000 * 10**9)
+        await begin_again(cluster, await back_up("first.backup"), (1,))
+        second = await back_up("second.backup")
+        monkeypatch.setattr("examples.shardkv.origin.time_ns", lambda: 1_800_000_000 * 10**9)
+        await check_cut(cluster, lambda: begin_again(cluster, second, (1,)))
+
+    simulate(scenario, tmp_path, kind=Shards)
+
+
 @pytest.mark.long
 def test_a_follower_that_has_missed_them_is_recovered(tmp_path):
     async def scenario(cluster):

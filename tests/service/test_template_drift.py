@@ -40,6 +40,21 @@ async def test_an_empty_replica_with_another_cluster_name_does_not_stop_the_only
     await check_waits(stranger, "correct the name of the cluster")
 
 
+@virtual
+async def test_learners_that_reach_only_each_other_keep_emptied_voters_from_founding():
+    cluster = await founded()
+    cluster.scale_up()
+    cluster.scale_up()
+    await cluster.start()
+    await check_whole(cluster)
+    listed = cluster.all[:3]
+    for one in listed:
+        one.empty()
+    await cluster.start()
+    await asyncio.sleep(8)
+    assert [one.cluster_id for one in listed] == [""] * 3
+
+
 # -- volumes that move
 
 
