@@ -416,7 +416,7 @@ class Group:
         wish = Wish(_normalized(add), _normalized(learners), frozenset(remove), dict(priorities or {}))
         patience = 0 if catch_up_seconds == math.inf else int(catch_up_seconds / self._tick_seconds + 0.999)
         leaving = wish.remove if version in (None, self.members.version) else frozenset()
-        with self.driver.applier.removing(leaving, force):
+        with self.driver.applier.removing(leaving, bool(force)):
             number = await self._set_goal(wish, version, patience, force)
         if not wait:
             return self.members

@@ -57,7 +57,8 @@ def differences_of_the_core():
 @pytest.mark.long
 @pytest.mark.parametrize("subject", SUBJECTS)
 def test_the_outcomes_are_those_of_the_interpreted_build(subject):
-    found = cells_of(subprocess.check_output([sys.executable, HERE / "outcomes.py", subject], text=True))
+    command = [sys.executable, HERE / "outcomes.py", subject]
+    found = cells_of(subprocess.check_output(command, text=True, timeout=300))
     expected = recorded(subject)
     assert found.keys() == expected.keys(), "the programs have changed; record their outcomes"
     differing = {cell: f"{expected[cell]}, here {found[cell]}" for cell in expected if found[cell] != expected[cell]}

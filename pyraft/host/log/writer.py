@@ -17,7 +17,7 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Executor
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Final, Protocol, TypeVar
 
 from pyraft import WritableStorage
 from pyraft.host.base.figures import Figures
@@ -30,6 +30,9 @@ from raftpb.errors import with_cause
 
 T = TypeVar("T")
 Work = asyncio.Future[None]
+
+_MAINTENANCE_PAUSE_SECONDS: Final = 0.01
+"""Between two calls of `maintain` on an idle log, so that a store which always has more to do takes no whole core."""
 
 
 class Done(Protocol):
@@ -78,6 +81,7 @@ class LogWriter:
         """A commit is under way, or begins with the loop's next turn."""
         self._wants_maintenance = False
         """The store has more to do, also if nothing is written."""
+        self._maintenance_timer: asyncio.TimerHandle | None = None
         self._began: float | None = None
         self._idle = asyncio.Event()
         self._idle.set()
@@ -126,6 +130,8 @@ class LogWriter:
         if self._closed:
             return
         self._closed = True
+        if self._maintenance_timer is not None:
+            self._maintenance_timer.cancel()
         await self._idle.wait()
         try:
             await self._in_thread(self.store.close)
@@ -165,11 +171,19 @@ class LogWriter:
                 text = "what followed a write to the log has failed"
                 loop.call_exception_handler({"message": text, "exception": problem})
                 self._failed(problem)
-        if self._waiting or (self._wants_maintenance and failure is None and not self._closed):
+        if self._waiting:
             loop.call_soon(self._begin)
-        else:
-            self._is_busy = False
-            self._idle.set()
+            return
+        self._is_busy = False
+        self._idle.set()
+        if self._wants_maintenance and self._maintenance_timer is None and not self._closed:
+            self._maintenance_timer = loop.call_later(_MAINTENANCE_PAUSE_SECONDS, self._maintain)
+
+    def _maintain(self) -> None:
+        """Begin an empty commit, which gives the store a call of `maintain`."""
+        self._maintenance_timer = None
+        if self._problem is None:
+            self.submit((), lambda _: None)
 
     def _commit(self, records: list[Record]) -> None:
         # Here, and not after the commit: nobody waits for it who need not, and no turn is lost.
