@@ -22,7 +22,8 @@ async def check_cut(cluster, cut):
         await old_routes.refresh()
         old, new = ShardClient(old_routes), ShardClient(new_routes)
         await old.put(TAG + b"lost", b"1")
-        await old_routes.change("node 9 10.0.0.9:8301 10.0.0.9:9021")
+        for port in range(9021, 9031):  # more versions than a restored map takes by itself
+            await old_routes.change(f"node 9 10.0.0.9:8301 10.0.0.9:{port}")
         lost = (await old_routes.refresh()).version
         await cut()
         assert lost < (await new_routes.refresh()).version < 2**53
@@ -78,7 +79,10 @@ def test_the_clock_is_set_back_between_two_restores(tmp_path, monkeypatch):
         monkeypatch.setattr("examples.shardkv.origin.time_ns", lambda: 1_900_000_000 * 10**9)
         await begin_again(cluster, await back_up("first.backup"), (1,))
         second = await back_up("second.backup")
-        monkeypatch.setattr("examples.shardkv.origin.time_ns", lambda: 1_800_000_000 * 10**9)
+        loop = asyncio.get_running_loop()
+        monkeypatch.setattr("examples.shardkv.origin.time_ns", lambda: int((1_800_000_000 + loop.time()) * 10**9))
+        await begin_again(cluster, second, (1,))
+        await asyncio.sleep(10)
         await check_cut(cluster, lambda: begin_again(cluster, second, (1,)))
 
     simulate(scenario, tmp_path, kind=Shards)

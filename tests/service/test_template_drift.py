@@ -48,6 +48,8 @@ async def test_learners_that_reach_only_each_other_keep_emptied_voters_from_foun
     await cluster.start()
     await check_whole(cluster)
     listed = cluster.all[:3]
+    for one in cluster:
+        await one.stop()
     for one in listed:
         one.empty()
     await cluster.start()
