@@ -22,7 +22,7 @@ from pyraft.service.credentials import SharedTls, client_tls_from_env
 from pyraft.service.method import Method
 from pyraft.service.parts import STATES, AsyncParts, BlockingParts
 from pyraft.service.parts.contention import Queues
-from pyraft.service.port import error_of
+from pyraft.service.port import NOT_SERVING, error_of
 from pyraft.service.schema import GROUP, Schema
 from pyraft.service.settings import addresses_from_env
 from pyraft.service.state import State
@@ -96,7 +96,7 @@ class AsyncClient(AsyncParts, NeedsAsyncWith):
         end = loop.time() + self._seconds
         while not (reply := await self._client().read(request)):
             if loop.time() > end:
-                raise NotServedError("the cluster is new, and its founding is not complete", may_still_happen=False)
+                raise NotServedError(NOT_SERVING, may_still_happen=False)
             await asyncio.sleep(_ASK_AGAIN_SECONDS)
         return reply
 

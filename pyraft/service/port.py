@@ -25,6 +25,7 @@ from pyraft.service.parts.waiters import Waiters
 from pyraft.service.tokens import has_floor
 
 _SCAN: Final = "parts.scan"
+NOT_SERVING: Final = "the leader does not serve calls yet; if this lasts, its /-/ready says why"
 _COMMIT: Final = "parts.commit"
 OF_TABLES: Final = (_COMMIT, "parts.read")
 """They have no substitute at level 1, so they wait while a new cluster is about to raise it."""
@@ -74,7 +75,7 @@ class Port:
         if self._group.leader != self._node:  # the client is sent to the leader, whose program may be newer
             return
         if not (self._is_ready() and self._gate.is_logged):
-            raise NotServedError("this node has only just begun to lead", may_still_happen=False)
+            raise NotServedError(NOT_SERVING, may_still_happen=False)
         if self._is_early(request):
             raise NotServedError("the cluster is new, and waits for its last founder", may_still_happen=False)
         method = self._method_of(request)
