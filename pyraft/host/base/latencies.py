@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from itertools import accumulate
+from math import inf
 from time import monotonic
 from typing import Final
 
 BOUNDS: Final = (0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 """The upper bounds of the buckets, in seconds."""
+_EDGES: Final[list[float]] = [-inf, *BOUNDS, inf]
 
 
 def now() -> float:
@@ -22,10 +24,16 @@ class Latencies:
     def __init__(self) -> None:
         self._counts = [0] * (len(BOUNDS) + 1)
         self._total_seconds = 0.0
+        self._bucket = 0
+        """That of the last request. Requests end in batches, so the next one mostly needs no search."""
+        self._lower = self._upper = 0.0
 
     def observe(self, seconds: float) -> None:
         """Count a request that has taken `seconds`."""
-        self._counts[bisect_left(BOUNDS, seconds)] += 1
+        if seconds <= self._lower or seconds > self._upper:
+            self._bucket = bucket = bisect_left(BOUNDS, seconds)
+            self._lower, self._upper = _EDGES[bucket], _EDGES[bucket + 1]
+        self._counts[self._bucket] += 1
         self._total_seconds += seconds
 
     def as_dict(self, kind: str) -> dict[str, int]:
