@@ -142,6 +142,33 @@ def test_a_call_that_outlives_its_leader_waits_for_the_floor_of_the_next_term(cl
     run(main())
 
 
+@pytest.mark.slow
+def test_a_call_waits_for_another_floor_if_the_term_ends_just_after_its_own(clock, monkeypatch):
+    async def main():
+        replicas = Replicas(Service())
+        await replicas.start()
+        await asyncio.sleep(10)
+        leader = await replicas.leader()
+        follower = next(one for one in replicas if one is not leader)
+
+        async def raise_floor_and_lose_leader(group, machine, term):
+            await raise_floor(group, machine, term)
+            if leader.is_up:
+                leader.kill()
+                while group.term == term or not group.leader:
+                    await asyncio.sleep(0.01)
+
+        async def raise_floor_late(*arguments):
+            await asyncio.sleep(3)
+            await raise_floor(*arguments)
+
+        monkeypatch.setattr("pyraft.service.node.raise_floor", raise_floor_late)
+        monkeypatch.setattr("pyraft.service.tokens.raise_floor", raise_floor_and_lose_leader)
+        assert await token(follower) > (TODAY + 10) * 10**6
+
+    run(main())
+
+
 def machine_at(level):
     machine = Machine(Service().schema)
     machine.apply([Request(1, 1, LEVELS.request(level)), Request(2, 1, begin("first", TODAY, 1))])

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import random
 import shutil
 import urllib.request
+from types import SimpleNamespace
 from urllib.error import HTTPError
 
 import pytest
 from store_cluster import StoreCluster
 
 from examples.raftexample.ctl import backup_file, main
+from examples.raftexample.lost_revisions import note_origin, was_recovered
 from examples.raftexample.revisions import revision_beyond
 from pyraft.host.recovery import recover
 from pyraft.user_input import InputError
@@ -177,6 +180,14 @@ def test_a_recovered_node_skips_the_lost_revisions_by_itself_and_only_once(tmp_p
         assert ask(cluster, "PUT", "/a", {"If-Match": f'"{lost}"'}) == 412
     with StoreCluster(tmp_path / "store", 1) as cluster:
         assert (lost, write(cluster)) == (first + 1, recovered + 1)
+
+
+@pytest.mark.parametrize(("cluster_id", "founding"), [("first", 1), ("first", 2), ("second", 1)])
+def test_a_recovery_of_the_node_or_of_its_group_alone_is_noticed(tmp_path, cluster_id, founding):
+    before = SimpleNamespace(cluster_id="first", founding_of=lambda name: 1)
+    after = SimpleNamespace(cluster_id=cluster_id, founding_of=lambda name: founding)
+    asyncio.run(note_origin(tmp_path, before, "store"))
+    assert was_recovered(tmp_path, after, "store") == ((cluster_id, founding) != ("first", 1))
 
 
 @pytest.mark.slow
