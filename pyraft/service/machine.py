@@ -2,7 +2,7 @@
 
     entry       a call (`pyraft.service.method`), an upgrade of the version or the level (`pyraft.host.Versions`),
                 a member's program (`pyraft.service.programs`), or BEGIN | cluster, epoch, version
-    snapshot    MAGIC | FORMAT | cluster, epoch, version, and the bytes of each state by name, as MessagePack
+    snapshot    see `pyraft.service.snapshot_file`
 
 BEGIN is logged once for each cluster that the state lives in: after the founding, and after each restore or
 recovery. No call is proposed before it.
@@ -13,25 +13,28 @@ from __future__ import annotations
 import asyncio
 import decimal
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextvars import Context, copy_context
 from dataclasses import dataclass, field, replace
 from functools import partial
 from hashlib import blake2b
-from typing import Any, Final, TypeVar
+from io import BytesIO
+from typing import IO, Any, Final, TypeVar
 
 from msgspec import Raw
 from msgspec.msgpack import decode, encode
 
-from pyraft.host import NewerVersionError, Request
+from pyraft.host import NewerVersionError, Request, SnapshotReader
 from pyraft.host.support import FailedRequestError
+from pyraft.service import snapshot_file
 from pyraft.service.fingerprint import Digester, differences, fingerprint
 from pyraft.service.first_level import CopyDigester
 from pyraft.service.levels import LEVELS
 from pyraft.service.lost_fields import LostFields
-from pyraft.service.method import FORMAT, SKIPPED, Method, failure
+from pyraft.service.method import SKIPPED, Method, failure
 from pyraft.service.programs import PROGRAM, Program, Programs
 from pyraft.service.schema import Schema, digest_version, has_hook, has_own_snapshot
+from pyraft.service.snapshot_file import CapturedFile, Place
 from pyraft.service.snapshots import Encoded, FieldSnapshots, OwnSnapshots, UnfitError
 from pyraft.service.state import State
 from pyraft.service.value_types import NOT_ENCODED, has_varying_defaults
@@ -41,7 +44,6 @@ T = TypeVar("T")
 logger = logging.getLogger(__name__)
 
 BEGIN: Final = b"\0"
-MAGIC: Final = b"pyraft service\n"
 _OWN: Final = "own"
 """The name of the user's state in a snapshot, in place of "", if its own `capture` has made the bytes."""
 _SERVICE: Final = "service"
@@ -75,7 +77,7 @@ class _Contents:
 
 
 class Machine:
-    """A `pyraft.host.StateMachine` with versions, levels and a digest."""
+    """A `pyraft.host.FileStateMachine` with versions, levels and a digest."""
 
     captures_in_thread = True
 
@@ -288,12 +290,12 @@ class Machine:
             return b""
         return data
 
-    def capture(self) -> Callable[[], bytes]:
-        """See `StateMachine`. The function raises OSError to refuse one; `snapshot_problem` says why."""
+    def capture(self) -> CapturedFile:
+        """See `FileStateMachine`. Writing raises OSError to refuse one; `snapshot_problem` says why."""
         kept, users = replace(self._contents), _OWN if has_own_snapshot(self.schema.classes[""]) else ""
         encoders = {name: self._capture(name, state) for name, state in kept.states.items()}
 
-        def encode_all() -> bytes:
+        def encode_all() -> Iterator[bytes]:
             try:
                 encoded = {name or users: self._isolated(encoder) for name, encoder in encoders.items()}
                 self._report(self._judge(encoded[users], kept.level))
@@ -303,9 +305,9 @@ class Machine:
             states = {name: one.data for name, one in encoded.items()}
             if kept.level > 1:
                 states[_SERVICE] = encode((kept.level, kept.index, kept.programs))
-            return MAGIC + bytes((FORMAT,)) + encode((kept.cluster, kept.epoch, kept.version, states))
+            return snapshot_file.pieces_of(kept.cluster, kept.epoch, kept.version, states)
 
-        return encode_all
+        return CapturedFile(encode_all)
 
     def _capture(self, name: str, state: State) -> Callable[[], Encoded]:
         """Capture one state in this thread. Up to release 0.3 that was the thread of the event loop, so the
@@ -343,21 +345,25 @@ class Machine:
             logger.error("%s", problem)
         self.snapshot_problem = problem
 
+    def install_files(self, reader: SnapshotReader) -> None:
+        """See `FileStateMachine`. Raises NewerVersionError, ValueError."""
+        if snapshot_file.NAME not in reader.names:
+            raise ValueError("these files are no snapshot of a pyraft.service")
+        [size] = [file.size for file in reader.manifest.files if file.name.endswith(f"/{snapshot_file.NAME}")]
+        self._install(partial(reader.open, snapshot_file.NAME), size)
+
     def install(self, data: bytes) -> None:
-        """See `StateMachine`. Raises NewerVersionError, ValueError."""
-        self._take(self._isolated(self._read, data))
+        """As `install_files`, from the bytes of the file."""
+        self._install(partial(BytesIO, data), len(data))
+
+    def _install(self, open: Callable[[], IO[bytes]], size: int) -> None:
+        self._take(self._isolated(self._read, open, size))
         self.snapshot_problem = ""
 
-    def _read(self, data: bytes) -> _Contents:
-        if not data.startswith(MAGIC) or len(data) == len(MAGIC):
-            raise ValueError("these bytes are no snapshot of a pyraft.service")
-        if data[len(MAGIC)] != FORMAT:
-            raise NewerVersionError(
-                f"expected a snapshot of format {FORMAT}, got {data[len(MAGIC)]}: use a newer pyraft"
-            )
+    def _read(self, open: Callable[[], IO[bytes]], size: int) -> _Contents:
+        streamed = [name for name, cls in self.schema.classes.items() if name and hasattr(cls, "from_stream")]
+        cluster, epoch, version, saved, places = snapshot_file.read(open, size, streamed)
         try:
-            body = memoryview(data)[len(MAGIC) + 1 :]
-            cluster, epoch, version, saved = decode(body, type=tuple[str, int, int, dict[str, bytes]])
             service = _read_service(saved.pop(_SERVICE)) if _SERVICE in saved else (1, 0, Programs())
         except NewerVersionError:
             raise
@@ -375,8 +381,19 @@ class Machine:
             saved[""] = _as_own_snapshot(cls, saved[""])
         if unknown := sorted(saved.keys() - self._snapshots.keys()):
             raise NewerVersionError(f"the snapshot has the parts {unknown}: use a newer pyraft")
-        states = {name: self._load(name, saved.get(name)) for name in self._snapshots}
+        states = {
+            name: self._load_streamed(name, places[name]) if name in places else self._load(name, saved.get(name))
+            for name in self._snapshots
+        }
         return _Contents(cluster, epoch, version, states, *service)
+
+    def _load_streamed(self, name: str, place: Place) -> State:
+        cls: Any = self.schema.classes[name]
+        try:
+            state: State = cls.from_stream(place.reader())
+        except NOT_ENCODED as error:
+            raise ValueError(f"the snapshot cannot be read: {error}") from None
+        return state
 
     def _load(self, name: str, data: bytes | None) -> State:
         """Return a state from its snapshot, or a new one. That is decoded too, so a default of 0 becomes 0.0."""

@@ -23,16 +23,16 @@ from msgspec.structs import force_setattr
 from pyraft.service.fingerprint import Fingerprint, differences, fingerprint, not_encoded
 from pyraft.service.schema import has_hook
 from pyraft.service.state import State
+from pyraft.service.streamed import ARRAY, MAP, Kind, Pieces, head
 
 _SLICE: Final = 512
-_HEADS: Final[dict[type, tuple[bytes, bytes]]] = {list: (b"\xdc", b"\xdd"), dict: (b"\xde", b"\xdf")}
-"""MessagePack's first byte of an array and a map with a length in two bytes, and in four."""
+_HEADS: Final[dict[type, Kind]] = {list: ARRAY, dict: MAP}
 
 
 class Encoded(NamedTuple):
     """The bytes of a state. `loss`: the first value that they do not give back, for people; empty if there is none."""
 
-    data: bytes
+    data: bytes | Pieces
     loss: str = ""
 
 
@@ -88,8 +88,7 @@ class FieldSnapshots:
         title, rest, whole = self._cls.__name__, copy(state), copy(state)
         for name, load in self._sliced.items():
             if type(value := getattr(state, name)) in _HEADS and len(value) > _SLICE:
-                short, long = _HEADS[type(value)]
-                parts = [short + len(value).to_bytes(2) if len(value) < 2**16 else long + len(value).to_bytes(4)]
+                parts = [head(_HEADS[type(value)], len(value))]
                 for some in _slices(value):
                     parts.append((data := encode(some))[1 if len(some) < 16 else 3 :])
                     pieces.append(_Piece(f"{title}.{name}", fingerprint(some), data, load))
@@ -121,6 +120,8 @@ class OwnSnapshots:
     def capture(self, state: Any) -> Callable[[], Encoded]:
         """Keep the state; return the function that encodes and checks it, which raises UnfitError."""
         encoder, name = state.capture(), self._cls.__name__
+        if isinstance(encoder, Pieces):  # the built-in keys, which need no check
+            return lambda: Encoded(encoder)
         live = self._look_at(state) if self._is_checked else None
 
         def check() -> Encoded:

@@ -9,6 +9,7 @@ import pytest
 from pyraft.host import ChangeRefusedError, GroupOptions
 from pyraft.service import CommandError, NotServedError, Service, State, command, query
 from pyraft.service.machine import Machine
+from pyraft.service.snapshot_file import CapturedFile
 from rafttest.service import run, start_cluster
 
 BAD = 13
@@ -289,7 +290,7 @@ def test_a_node_that_joins_with_a_corrected_program_does_not_run_it(makes_snapsh
     async def test():
         nodes = await start()
         if not makes_snapshots:
-            monkeypatch.setattr(Machine, "capture", lambda _: refuse)
+            monkeypatch.setattr(Machine, "capture", lambda _: CapturedFile(refuse))
         with pytest.raises(CommandError):
             await pay(nodes[1], BAD)
         joining = asyncio.create_task(nodes.add(CORRECT))

@@ -19,6 +19,7 @@ from pyraft.service.parts.attempt import Attempt, HotName
 from pyraft.service.parts.feeds import Feeds
 from pyraft.service.parts.state import PartsState
 from pyraft.service.parts.timing import milliseconds
+from pyraft.service.snapshot_file import CapturedFile
 from rafttest.parts_sim.laws import LAWS, Judge
 from rafttest.parts_sim.run import PartsRun, simulate, simulate_parts, simulate_reports
 
@@ -61,13 +62,13 @@ def watch_skips_a_revision(patch):
 
 
 def new_program_migrates_when_it_loads(patch):
-    install = Machine.install
+    install = Machine.install_files
 
-    def migrating(self, data):
-        install(self, data)
+    def migrating(self, reader):
+        install(self, reader)
         self._upgrade(self.versions.newest)
 
-    patch.setattr(Machine, "install", migrating)
+    patch.setattr(Machine, "install_files", migrating)
 
 
 def holder_is_not_interrupted(patch):
@@ -133,7 +134,7 @@ def watch_goes_on_after_a_restore(patch):
 
 def snapshot_is_captured_when_it_is_encoded(patch):
     capture = Machine.capture
-    patch.setattr(Machine, "capture", lambda self: lambda: capture(self)())  # noqa: PLW0108
+    patch.setattr(Machine, "capture", lambda self: CapturedFile(lambda: capture(self)))
 
 
 def sound_snapshot_raises_an_alarm(patch):

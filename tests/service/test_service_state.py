@@ -26,8 +26,9 @@ from pyraft.service import (
     migration,
     query,
 )
-from pyraft.service.machine import MAGIC, Machine, begin
+from pyraft.service.machine import Machine, begin
 from pyraft.service.schema import Schema
+from pyraft.service.snapshot_file import MAGIC
 
 
 def machine_of(cls):

@@ -185,7 +185,7 @@ def test_a_deposed_leader_lets_its_waiting_clients_go(monkeypatch):
 
 @pytest.mark.slow
 def test_a_watch_on_a_node_goes_on_after_a_snapshot(monkeypatch):
-    installs = count_calls(monkeypatch, Machine, "install")
+    installs = count_calls(monkeypatch, Machine, "install_files")
 
     async def test(nodes):
         leader, (behind, other) = await nodes.leader(), await nodes.followers()

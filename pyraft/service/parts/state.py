@@ -16,11 +16,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from enum import IntEnum
 from hashlib import blake2b
+from io import BytesIO
 from typing import Annotated, Final, Self
 
 import msgspec
 
-from pyraft.blocks import Event, History, Keyspace, Leases, now
+from pyraft.blocks import Event, History, Leases, now
+from pyraft.service.parts import saved
 from pyraft.service.parts.commits import (
     DONE,
     HOT,
@@ -45,9 +47,11 @@ from pyraft.service.parts.commits import (
 )
 from pyraft.service.parts.errors import ConflictError, KeysFullError, LocksFullError, TransactionTooLargeError
 from pyraft.service.parts.key_queries import KeyQueries, Revision
-from pyraft.service.parts.notes import Ending, ErrorText, JobNote, Notes, TimeOfDay, Who
+from pyraft.service.parts.notes import Ending, ErrorText, Notes, TimeOfDay, Who
+from pyraft.service.parts.saved import Lease, Level2, SavedParts
 from pyraft.service.parts.token_floor import FLOOR_LEVEL, Clock, Floor
 from pyraft.service.state import at_level, command, query
+from pyraft.service.streamed import Pieces, Reader
 
 MAX_BYTES: Final = 256 << 20
 """The most that keys and values may take, as `Keyspace.size` counts."""
@@ -70,8 +74,6 @@ _LOCK: Final = 1
 _JOB: Final = 2
 _IDLE: Final = 3
 """What a lease is for. Its key is this, a name, and a token or 0."""
-_Lease = tuple[int, str, int]
-_Batch = tuple[int | None, list[tuple[_Lease, int]]]
 
 _ENTRY_BYTES: Final = 500
 _ENDED_PER_PUT: Final = 2
@@ -133,29 +135,6 @@ class _Names:
             raise LocksFullError(f"the {what} would take more than {MAX_NAME_BYTES >> 20} MiB; use fewer names")
 
 
-class _Level2(msgspec.Struct):
-    batch: _Batch
-    holds: list[tuple[_Lease, int, bool]]
-    holds_batch: _Batch
-    who: dict[int, str] = {}
-    jobs: dict[str, JobNote] = {}
-
-
-class _Snapshot(msgspec.Struct, omit_defaults=True):
-    epoch: int
-    token: int
-    revision: int
-    pairs: list[tuple[bytes, bytes, int]]
-    oldest: int
-    events: list[Event]
-    steps: int
-    leases: list[tuple[tuple[int, str, int], int, bool]]
-    queues: dict[str, list[int]]
-    turns: dict[str, int]
-    level2: _Level2 | None = None
-    floor: Floor | None = None
-
-
 class PartsState(KeyQueries):
     """See the module."""
 
@@ -165,7 +144,7 @@ class PartsState(KeyQueries):
         self.on_change: Callable[[Event | str], None] = lambda _: None
         """Not replicated. Called with each change of a key; and with the name of a lock or a job whose queue has lost a
         token, or whose pause has ended."""
-        self.leases: Leases[_Lease] = Leases()
+        self.leases: Leases[Lease] = Leases()
         """Those of keys."""
         self.holds = self.leases
         """The leases of locks and jobs; at level 1 the same object."""
@@ -221,7 +200,7 @@ class PartsState(KeyQueries):
                 leases.make_up(uncounted)
             self._end(leases.step(elapsed))
 
-    def _end(self, ended: list[_Lease]) -> None:
+    def _end(self, ended: list[Lease]) -> None:
         for kind, name, token in ended:
             if kind == _KEY:
                 self._delete(name)
@@ -481,11 +460,11 @@ class PartsState(KeyQueries):
         rest = (self.epoch, self.token, leases.steps, len(leases), self.next_step(), *names)
         return blake2b(self.keys.digest() + msgspec.msgpack.encode(rest), digest_size=16).digest()
 
-    def capture(self) -> Callable[[], bytes]:
-        """Keep the state as it is; return the function that encodes it."""
+    def capture(self) -> Pieces:
+        """Keep the state as it is; return what encodes it."""
         keys = self.keys
         pairs = keys.pairs.copy()
-        kept = _Snapshot(
+        kept = SavedParts(
             epoch=self.epoch,
             token=self.token,
             revision=keys.revision,
@@ -496,25 +475,24 @@ class PartsState(KeyQueries):
             leases=self.leases.rows(),
             queues={name: queue.copy() for name, queue in self.queues.items()},
             turns=self.turns.copy(),
-            level2=_Level2(self.leases.batch(), self.holds.rows(), self.holds.batch()) if self.level > 1 else None,
+            level2=Level2(self.leases.batch(), self.holds.rows(), self.holds.batch()) if self.level > 1 else None,
             floor=self.floor if self.level >= FLOOR_LEVEL else None,
         )
         if kept.level2 is not None:
             kept.level2.who, kept.level2.jobs = self.notes.who.copy(), self.notes.jobs.copy()
-
-        def encode() -> bytes:
-            kept.pairs = [(key, value, revision) for key, (value, revision, _) in pairs.items()]
-            return msgspec.msgpack.encode(kept)
-
-        return encode
+        return Pieces(lambda: saved.pieces_of(kept, pairs))
 
     @classmethod
     def from_snapshot(cls, data: bytes) -> Self:
         """Return the state that `capture` has encoded. Raises ValueError."""
-        kept = msgspec.msgpack.decode(data, type=_Snapshot)
+        return cls.from_stream(Reader(BytesIO(data), len(data)))
+
+    @classmethod
+    def from_stream(cls, reader: Reader) -> Self:
+        """As `from_snapshot`, without ever holding all of the bytes."""
         state = cls()
-        state.keys = Keyspace(kept.revision, History(kept.oldest, kept.events))
-        state.keys.fill(iter(kept.pairs))
+        kept = saved.read(reader, state.keys.fill)
+        state.keys.revision, state.keys.history = kept.revision, History(kept.oldest, kept.events)
         if (more := kept.level2) is None:
             state.leases = state.holds = Leases(kept.steps, kept.leases)
         else:

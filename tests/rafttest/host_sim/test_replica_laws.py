@@ -56,7 +56,7 @@ def a_returned_volume_awaits_its_successor(patch):
 
 
 def a_joiner_cannot_load_a_snapshot(patch):
-    patch.setattr(Machine, "install", lambda self, data: 1 // 0)
+    patch.setattr(Machine, "install_files", lambda self, reader: 1 // 0)
 
 
 def the_check_asks_only_whether_nodes_answer(patch):

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from pyraft.host.machine import Capture, Request, StateMachine
+from pyraft.host.machine import Capture, FileStateMachine, Request, StateMachine
 from pyraft.host.machine_checks import check_done
 from pyraft.host.membership import Members
 from pyraft.host.snapshots.store import SnapshotReader, SnapshotStore, SnapshotWriter
@@ -45,6 +45,11 @@ class Captured:
         """Let go of it."""
         if self.machine is not None:
             self.machine.close()
+
+
+def with_files(machine: StateMachine | FileStateMachine) -> FileStateMachine:
+    """Return `machine` as one whose snapshots are files."""
+    return machine if isinstance(machine, FileStateMachine) else OnePiece(machine)
 
 
 class OnePiece:

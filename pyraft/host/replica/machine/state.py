@@ -19,7 +19,7 @@ from pyraft.host.base.verdicts import decode_verdict
 from pyraft.host.errors import ChangeRefusedError, FailedRequestError
 from pyraft.host.machine import DurableStateMachine, FileStateMachine, HasDigest, Request, StateMachine
 from pyraft.host.membership import Context, Goal, Members
-from pyraft.host.replica.machine.capture import Captured, OnePiece
+from pyraft.host.replica.machine.capture import Captured, with_files
 from pyraft.host.snapshots.saved import SavedState, encode_host, encode_saved, read_saved
 from pyraft.host.snapshots.store import SnapshotReader
 from pyraft.host.versions import check_state
@@ -129,7 +129,7 @@ class ReplicaState:
         """It may have space to give back, at the next `save`."""
         self._problem = ""
         """The reason why the state must not be committed: it may lack what was applied, or have a part of it."""
-        self._machine = machine if isinstance(machine, FileStateMachine) else OnePiece(machine)
+        self._machine = with_files(machine)
         self.index = 0
         self.members = Members()
         self.processes = Sessions()

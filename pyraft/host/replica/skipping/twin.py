@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Container, Sequence
 from functools import partial
 from itertools import groupby
 from typing import Final
 
 from pyraft import CompactedError
 from pyraft.host.base.verdicts import key_of
-from pyraft.host.machine import CanSkip, Request
+from pyraft.host.machine import CanSkip, Capture, Request
+from pyraft.host.replica.machine.capture import with_files
 from pyraft.host.replica.machine.digests import EVERY
 from pyraft.host.replica.machine.state import ReplicaState, Unfinished
 from pyraft.host.replica.replica import Replica
-from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotStore
+from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotReader, SnapshotStore
 from raftpb import Entry, EntryType, Snapshot
 
 _PAGE_BYTES: Final = 256 << 10
@@ -27,11 +28,12 @@ def keys_of(requests: Sequence[Request]) -> list[int]:
 
 
 class _Twin:
-    """A `StateMachine` that leaves out what was skipped."""
+    """A `FileStateMachine` that leaves out what was skipped."""
 
     def __init__(self, machine: CanSkip, skipped: Container[int]) -> None:
         self.machine = machine
         self._skipped = skipped
+        self._with_files = with_files(machine)
 
     def apply(self, requests: Sequence[Request]) -> list[bytes]:
         return [
@@ -39,11 +41,11 @@ class _Twin:
             for key, request in zip(keys_of(requests), requests, strict=True)
         ]
 
-    def capture(self) -> Callable[[], bytes]:
-        return self.machine.capture()
+    def capture(self) -> Capture:
+        return self._with_files.capture()
 
-    def install(self, data: bytes) -> None:
-        self.machine.install(data)
+    def install_files(self, reader: SnapshotReader) -> None:
+        self._with_files.install_files(reader)
 
 
 async def make_twin(
