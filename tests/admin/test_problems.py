@@ -244,3 +244,45 @@ def test_the_check_sees_a_change_of_members_that_only_some_answers_have():
             assert ("group main: a membership change is under way" in problems) == (list(mix) != before)
 
     play(scenario)
+
+
+def test_a_drain_does_not_count_on_learners():
+    async def scenario(hosts: Hosts) -> None:
+        await hosts.start_all("main")
+        await hosts.lead(1)
+        for id in (4, 5):
+            await hosts.on(1, hosts.group(1).change(learners={id: address(id)}, wait=False))
+            await hosts.start(id, "main")
+            assert await hosts.serves(id)
+        hosts.kill(3)
+        await asyncio.sleep(3)
+        with pytest.raises(NotServedError, match="needs it, since node 3 is not fit"):
+            await hosts.on(2, Operations(hosts.hosts[2], "").drain(None, Query(seconds=2)))
+
+    play(scenario)
+
+
+@pytest.mark.parametrize(("caller", "called"), [(2, 3), (3, 2)])
+def test_the_check_fails_if_two_followers_connect_in_one_direction_only(caller, called, monkeypatch):
+    """All are ready, but the two could not elect a successor of the leader."""
+
+    async def scenario(hosts: Hosts) -> None:
+        connect = hosts.network.connect
+
+        async def firewall(sock, place) -> None:
+            if sock.process.machine == caller and f"{place[0]}:{place[1]}" == address(called):
+                raise ConnectionRefusedError
+            await connect(sock, place)
+
+        await hosts.start_all("main")
+        await hosts.lead(1)
+        monkeypatch.setattr(hosts.network, "connect", firewall)
+        hosts.kill(caller)
+        await hosts.start(caller, "main")
+        await asyncio.sleep(3)
+        assert await not_ready(hosts) == []
+        assert f"node {caller} cannot reach node {called}" in "".join(await check(hosts))
+        hosts.kill(1)
+        assert not await hosts.serves(called, seconds=5)
+
+    play(scenario)

@@ -7,6 +7,7 @@ import pytest
 from shops import Shop
 from test_template import APP, QUICK, address, check_waits, check_whole, founded, ready, roll, virtual
 
+from pyraft.service import NotServedError
 from rafttest.service.replicas import Replicas
 
 pytestmark = pytest.mark.slow
@@ -55,6 +56,25 @@ async def test_learners_that_reach_only_each_other_keep_emptied_voters_from_foun
     await cluster.start()
     await asyncio.sleep(8)
     assert [one.cluster_id for one in listed] == [""] * 3
+
+
+@virtual
+async def test_learners_that_reach_only_each_other_call_a_list_of_new_addresses():
+    """No member was at such an address, so only the list leads the learners there."""
+    cluster = await founded(1)
+    learners = [cluster.scale_up(), cluster.scale_up()]
+    await cluster.start()
+    await check_whole(cluster)
+    cluster[1].kill()
+    empty = cluster.scale_up()
+    for one in (*learners, empty):
+        one.settings = replace(one.settings, founders=[address(empty)])
+        await one.restart()
+    for _ in range(5):  # The rarer calls that look for moved members may hit one start by chance.
+        await empty.restart()
+        await asyncio.sleep(2)
+        assert empty.cluster_id == ""
+    await check_waits(empty, *(f"node {one.id} runs there" for one in learners), advises_recovery=True)
 
 
 # -- volumes that move
@@ -150,6 +170,24 @@ async def test_new_replicas_with_a_longer_list_vote_before_the_old_ones_have_it(
         cluster.scale_up()
     await cluster.start()
     await check_whole(cluster)
+
+
+@virtual
+async def test_a_cluster_of_one_takes_no_write_before_it_has_asked_the_listed_replicas():
+    cluster = Replicas(APP, 3, QUICK)
+    first, second = cluster[1], cluster[2]
+    for one in (first, second):
+        one.settings = replace(one.settings, founders=[address(one)])
+        await one.restart()
+        await ready(cluster, [one])
+    cluster.set_list(3)
+    cluster.partition([1, 2])  # The third replica is silent, so asking takes long.
+    await cluster[3].restart()
+    await first.restart()
+    with pytest.raises(NotServedError):
+        await first.call(Shop.add, "tea")
+    await cluster.until(lambda: "another cluster answers" in first.node.why_not_ready)
+    assert first.state(Shop).stock == {}
 
 
 @virtual
