@@ -195,9 +195,13 @@ class RocksLog(CheckedStore):
         log = self._contents.logs.get(group)
         return 0 if log is None else log.last
 
-    def _begin(self, sync: bool) -> Transaction:
+    def check_files(self) -> None:
+        """Raise DataDirectoryError if a file in use was deleted, renamed, replaced or truncated."""
         self._directory.check()
         self._files.check()
+
+    def _begin(self, sync: bool) -> Transaction:
+        self.check_files()
         self._rows = _Rows(self)
         return Transaction(self._contents, self._rows)
 

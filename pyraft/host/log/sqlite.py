@@ -161,8 +161,12 @@ class SqliteLog(SqliteRows, CheckedStore):
 
     # -- transactions
 
-    def _begin(self, sync: bool) -> Transaction:
+    def check_files(self) -> None:
+        """Raise DataDirectoryError if a file in use was deleted, renamed, replaced or truncated."""
         self._directory.check()
+
+    def _begin(self, sync: bool) -> Transaction:
+        self.check_files()
         if sync != self._is_synced:
             self._connection.execute(f"PRAGMA synchronous={'FULL' if sync else 'NORMAL'}")
             self._is_synced = sync

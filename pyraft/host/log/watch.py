@@ -15,12 +15,21 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, Protocol, runtime_checkable
 
 _FINE_SECONDS: Final = 0.05
 _COARSE_SECONDS: Final = 2.5
 """Two changes of a directory may get the same time: within a tick of the kernel, or within 2 s where times are whole
 seconds. So an unchanged time proves nothing until all names were checked this long after it was first seen."""
+
+
+@runtime_checkable
+class HasFiles(Protocol):
+    """A log store that watches its files."""
+
+    def check_files(self) -> None:
+        """Raise DataDirectoryError if a file in use was deleted, renamed, replaced or truncated."""
+        ...
 
 
 @dataclass(slots=True)

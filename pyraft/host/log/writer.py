@@ -26,11 +26,13 @@ from pyraft.host.errors import LogError
 from pyraft.host.log.interface import LogStore, Record
 from pyraft.host.log.thread import LogThread
 from pyraft.host.log.transaction import needs_sync
+from pyraft.host.log.watch import HasFiles
 from raftpb.errors import with_cause
 
 T = TypeVar("T")
 Work = asyncio.Future[None]
 
+_WATCH_SECONDS: Final = 1.0
 _MAINTENANCE_PAUSE_SECONDS: Final = 0.01
 """Between two calls of `maintain` on an idle log, so that a store which always has more to do takes no whole core."""
 
@@ -115,8 +117,20 @@ class LogWriter:
     async def load(self, group: int) -> WritableStorage:
         """Return the log of `group` with all that was ever given to `write`. Raises LogError."""
         await self.write()  # what nobody waits for any more is written all the same, and before this
+        return await self._run_or_fail(partial(self.store.load, group))
+
+    async def watch_files(self, store: HasFiles) -> None:
+        """Raise LogError once the store has lost a file. Each commit checks that, but an idle node makes none, and
+        would count as healthy without its data.
+        """
+        while True:
+            await asyncio.sleep(_WATCH_SECONDS)
+            if not self._is_busy:
+                await self._run_or_fail(store.check_files)
+
+    async def _run_or_fail(self, work: Callable[[], T]) -> T:
         try:
-            return await self._in_thread(partial(self.store.load, group))
+            return await self._in_thread(work)
         except Exception as error:
             failure = self._fail(error)
             self._failed(failure)

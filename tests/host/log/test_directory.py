@@ -313,6 +313,23 @@ def test_nothing_is_committed_to_a_log_that_a_start_would_not_find(
             write(store, 13)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("loss", ["directory deleted", "newest file replaced"])
+def test_an_idle_host_notices_the_loss_of_its_files(tmp_path: Path, log: str, loss: str) -> None:
+    async def scenario() -> None:
+        founders = {1: "127.0.0.1:0"}
+        idle = HostOptions(cluster="idle", node=1, founders=founders, data_dir=tmp_path / "node", log=log)
+        async with await Host.open(idle) as host:
+            await asyncio.sleep(0.3)  # Its first writes end.
+            commits = host.figures()["log_commits"]
+            LOSSES[loss](tmp_path / "node", log)
+            await until(host.failure.done)
+            assert "while it was in use" in str(host.failure.result())
+            assert host.figures()["log_commits"] == commits
+
+    run(scenario())
+
+
 def test_a_copy_that_took_the_place_of_a_running_log_stays_whole(tmp_path: Path, log: str) -> None:
     node = tmp_path / "node"
     with closing(filled(log, node)):

@@ -171,7 +171,7 @@ class SegmentLog(CheckedStore):
     # -- transactions
 
     def _begin(self, sync: bool) -> Transaction:
-        self._check_files()
+        self.check_files()
         self._batch = SegmentBatch(self._locations)
         return Transaction(self._contents, self._batch)
 
@@ -193,7 +193,8 @@ class SegmentLog(CheckedStore):
             self._directory.set_mark(self._chain.durable)
         self._batch = SegmentBatch(self._locations)
 
-    def _check_files(self) -> None:
+    def check_files(self) -> None:
+        """Raise DataDirectoryError if a file in use was deleted, renamed, replaced or truncated."""
         self._directory.check()
         self._chain.watch.check()
 
@@ -210,7 +211,7 @@ class SegmentLog(CheckedStore):
 
     def _begin_segment(self) -> None:
         """Go on in another file, which begins with all that is not entries or snapshots."""
-        self._check_files()  # the path may lead to other segments by now
+        self.check_files()  # the path may lead to other segments by now
         contents = self._contents
         head: list[Item] = [
             (frames.IDENTITY, 0, records.encode_identity(contents.identity)),
@@ -274,7 +275,7 @@ class SegmentLog(CheckedStore):
 
     def _take(self, segment: Segment) -> Segment:
         """Take a segment of which nothing is needed out of the log, once no power failure can change that."""
-        self._check_files()
+        self.check_files()
         self._chain.sync()
         self._chain.watch.forget(segment.path.name)
         with self._lock:
