@@ -20,6 +20,9 @@ _ANSWER_SECONDS: Final = 1.0
 _MOST_READS: Final = 16
 """With more groups nothing is read, since each check would wake them all; the list of problems alone decides."""
 
+_MOST_COUNTED: Final = 100
+"""Groups with a problem that are counted besides the first: a host that starts thousands has no time to look at all."""
+
 
 class Health:
     """The two answers of one node, as handlers for aiohttp. A state that may be older than `max_age` seconds is not
@@ -62,12 +65,25 @@ class Health:
                 # A probe needs no credentials, so it is not told the error.
                 return "this node has failed" if problem.code == "failed" else problem.text
         groups = [group for group in self._host.groups.values() if not group.is_removed]
-        if len(groups) <= _MOST_READS:
-            reasons = await asyncio.gather(*(_why_not_serving(group, self._max_age) for group in groups))
-        else:
-            reasons = [_first_problem(group) async for group in in_turns(groups)]
+        if len(groups) > _MOST_READS:
+            return await _problem_of_many(groups)
+        reasons = await asyncio.gather(*(_why_not_serving(group, self._max_age) for group in groups))
         problems = [f"group {group.name}: {reason}" for group, reason in zip(groups, reasons, strict=True) if reason]
-        return f"{problems[0]} (and {len(problems) - 1} more groups)" if len(problems) > 1 else "".join(problems)
+        return _summary(problems)
+
+
+async def _problem_of_many(groups: list[Group]) -> str:
+    problems: list[str] = []
+    async for group in in_turns(groups):
+        if reason := _first_problem(group):
+            problems.append(f"group {group.name}: {reason}")
+        if len(problems) > _MOST_COUNTED:
+            return f"{problems[0]} (and at least {_MOST_COUNTED} more groups)"
+    return _summary(problems)
+
+
+def _summary(problems: list[str]) -> str:
+    return f"{problems[0]} (and {len(problems) - 1} more groups)" if len(problems) > 1 else "".join(problems)
 
 
 def _first_problem(group: Group) -> str:

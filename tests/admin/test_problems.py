@@ -286,3 +286,14 @@ def test_the_check_fails_if_two_followers_connect_in_one_direction_only(caller, 
         assert not await hosts.serves(called, seconds=5)
 
     play(scenario)
+
+
+@pytest.mark.parametrize(("count", "others"), [(20, "and 19 more groups"), (150, "and at least 100 more groups")])
+def test_readiness_counts_only_the_first_of_many_groups_without_a_leader(count, others):
+    async def scenario(hosts: Hosts) -> None:
+        host = await hosts.start(1)
+        for number in range(count):
+            await hosts.on(1, host.open_group(f"group-{number}", Notebook()))
+        assert await why_not_ready(hosts, 1) == f"group group-0: no leader is known ({others})"
+
+    play(scenario)
