@@ -70,6 +70,7 @@ from raftpb import Message, Snapshot
 
 logger = logging.getLogger(__name__)
 
+_DEFAULT_OPTIONS = GroupOptions()
 _JOBS_NAMED = 5
 _PORT_SECONDS = 1.0
 """At the end, the port stays open for at most so long while the groups close."""
@@ -342,7 +343,7 @@ class Host:
         check_machine(machine, listener)
         check_type("name", name, str, "the name of a group")
         check_ids("founders", founders)
-        check_type("options", options := options or GroupOptions(), GroupOptions)
+        check_type("options", options := options or _DEFAULT_OPTIONS, GroupOptions)
         options.check_fit(self.options.limits)
         if len(name.encode()) > MAX_NAME_BYTES:
             raise ValueError(f"expected a group's name of at most {MAX_NAME_BYTES} bytes, got {name[:60]!a}...")

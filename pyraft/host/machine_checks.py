@@ -7,9 +7,11 @@ Only what the host will call is looked at: any object with these methods is take
 from __future__ import annotations
 
 import inspect
+from types import FunctionType, MethodType
 from typing import Final
 
-from pyraft.host.machine import DurableStateMachine, FileStateMachine, HasDigest, Listener, StateMachine
+from pyraft.host.machine import FileStateMachine, Listener, StateMachine
+from pyraft.host.machine_kinds import has_digest, is_durable, uses_files
 from pyraft.host.versions import Versions
 from pyraft.util.signatures import signature_of
 
@@ -28,20 +30,23 @@ _EMPTY_METHODS: Final = (
     *(FileStateMachine.apply, FileStateMachine.capture, FileStateMachine.install_files),
 )
 """What a class inherits if it derives from a protocol and does not define the method."""
+_NOT_PLAIN: Final = inspect.CO_COROUTINE | inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 _EVENTS: Final = tuple(name for name in vars(Listener) if not name.startswith("_"))
 
 
 def check_machine(machine: object, listener: object = None) -> None:
     """Raise TypeError if a group cannot work with `machine`, or if a method of `listener` would never run."""
-    names = ["apply", "capture", "install_files" if isinstance(machine, FileStateMachine) else "install"]
-    if isinstance(machine, DurableStateMachine):
+    names = ["apply", "capture", "install_files" if uses_files(machine) else "install"]
+    if is_durable(machine):
         names += ["saved", "save", "sync"]
-    if isinstance(machine, HasDigest):
+    if has_digest(machine):
         names.append("digest")
     for name in names:
         _check_method(machine, name)
     if isinstance(getattr(machine, "versions", None), Versions) and not hasattr(machine, "version"):
         raise TypeError(f"the state machine {type(machine).__name__} has `versions`, but no attribute `version`")
+    if listener is None:
+        return
     if isinstance(listener, type) and issubclass(listener, Listener):
         raise TypeError(f"the listener is the class {listener.__name__}; expected an instance of it")
     for name in _EVENTS:
@@ -64,12 +69,23 @@ def check_done(result: object, name: str) -> None:
         raise TypeError(f"{name} has returned a coroutine, but the host does not await it; write `def`")
 
 
+def _is_ordinary_method(method: object, arguments: int) -> bool:
+    """Return True for a plain `def` with just so many parameters. Building its signature takes much longer."""
+    if not (isinstance(method, MethodType) and isinstance(method.__func__, FunctionType)):
+        return False
+    code = method.__func__.__code__
+    is_plain = not code.co_flags & _NOT_PLAIN and not vars(method.__func__)
+    return is_plain and code.co_argcount == 1 + arguments and not code.co_kwonlyargcount
+
+
 def _check_method(machine: object, name: str) -> None:
     kind = machine.__name__ if isinstance(machine, type) else type(machine).__name__
     wanted = f"{name}({', '.join(_ARGUMENTS[name])})"
     method = getattr(machine, name, None)
     if not callable(method) or getattr(method, "__func__", None) in _EMPTY_METHODS:
         raise TypeError(f"the state machine {kind} has no method {wanted}")
+    if _is_ordinary_method(method, len(_ARGUMENTS[name])):
+        return
     check_plain(method, f"{kind}.{name}")
     try:
         signature = signature_of(method, follow_wrapped=False)

@@ -22,6 +22,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from functools import lru_cache
 from typing import Final
 
 from pyraft.host.errors import ChangeRefusedError, MembersChangedError
@@ -118,7 +119,8 @@ class Members:
     @property
     def ids(self) -> frozenset[int]:
         """All members."""
-        return self.voters | self.learners
+        state = self.conf_state
+        return frozenset((*state.voters, *state.voters_outgoing, *state.learners, *state.learners_next))
 
     @property
     def is_joint(self) -> bool:
@@ -256,9 +258,10 @@ class Context:
 
     def encode(self) -> bytes:
         """Return it as JSON."""
-        return json.dumps([self.after]).encode()
+        return b"[%d]" % self.after
 
     @staticmethod
+    @lru_cache(maxsize=16)  # All groups begin with the same few.
     def decode(data: bytes) -> Context:
         """Read what `encode` wrote. Raises ChangeRefusedError."""
         try:

@@ -13,6 +13,7 @@ from __future__ import annotations
 import json
 import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import lru_cache
 from types import MappingProxyType
 from typing import Final
 
@@ -88,7 +89,7 @@ def differing_from(member: int, members: Iterable[int], announced: Callable[[int
 
 def encode(levels: Levels, groups: Sequence[int]) -> Iterator[bytes]:
     """Yield the notes which say that `levels`, and nothing else, holds for each of `groups`."""
-    text = json.dumps(dict(levels), sort_keys=True, separators=(",", ":")).encode()
+    text = _encode_levels(tuple(levels.items()))
     for start in range(0, len(groups), _GROUPS_A_NOTE):
         yield _LENGTH.pack(len(text)) + text + b"".join(map(_GROUP.pack, groups[start : start + _GROUPS_A_NOTE]))
 
@@ -97,11 +98,22 @@ def decode(data: bytes) -> tuple[Levels, list[int]]:
     """Read a note. Values that are no levels are left out, for later versions. Raises ValueError."""
     try:
         end = _LENGTH.size + _LENGTH.unpack_from(data)[0]
-        levels = {name: level for name, level in json.loads(data[_LENGTH.size : end]).items() if type(level) is int}
+        levels = _decode_levels(bytes(data[_LENGTH.size : end]))
         groups = [group for (group,) in _GROUP.iter_unpack(data[end:])]
     except (struct.error, AttributeError, RecursionError) as error:
         raise ValueError("expected an announcement") from error
-    return MappingProxyType({name: level for name, level in levels.items() if level > 0}), groups
+    return levels, groups
+
+
+@lru_cache(maxsize=16)  # Thousands of groups announce the same.
+def _encode_levels(levels: tuple[tuple[str, int], ...]) -> bytes:
+    return json.dumps(dict(levels), sort_keys=True, separators=(",", ":")).encode()
+
+
+@lru_cache(maxsize=16)
+def _decode_levels(text: bytes) -> Levels:
+    items = json.loads(text).items()
+    return MappingProxyType({name: level for name, level in items if type(level) is int and level > 0})
 
 
 class Announcements:

@@ -8,7 +8,7 @@ from math import inf
 from time import monotonic
 from typing import Final
 
-BOUNDS: Final[list[float]] = [0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0]
+BOUNDS: Final = [0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0]
 """The upper bounds of the buckets, in seconds. A list, because mypyc 2.4.1 cannot unpack a Final tuple of floats."""
 _EDGES: Final[list[float]] = [-inf, *BOUNDS, inf]
 

@@ -19,6 +19,7 @@ from enum import IntEnum
 from typing import Final
 
 from librt.strings import BytesWriter, read_i32_be, read_i64_be, write_i32_be, write_i64_be
+from mypy_extensions import mypyc_attr
 
 from pyraft.host.base.client_number import ClientNumber
 
@@ -67,6 +68,7 @@ _new: Final = tuple.__new__
 """Makes a named tuple in a third of the time."""
 
 
+@mypyc_attr(acyclic=True)
 class Item:
     """One request of a batch. `term`: the term that its entry must have, 0 for any. `follows`: it is not applied before
     the one with the next lower number was decided.

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from concurrent.futures import CancelledError, Executor, ThreadPoolExecutor
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, Protocol, TypeVar, cast
 
 T = TypeVar("T")
@@ -30,9 +30,18 @@ class Workers:
     """Threads that make, install or move snapshots."""
 
     def __init__(self, threads: int = 2) -> None:
-        self._executor = ThreadPoolExecutor(max_workers=threads, thread_name_prefix="snapshots")
-        self._long = ThreadPoolExecutor(max_workers=threads, thread_name_prefix="making snapshots")
+        self._threads = threads
         self._jobs: dict[asyncio.Future[Any], None] = {}
+
+    # Each group has workers, and most never use them. Two idle executors would be a fifth of a group's objects.
+
+    @cached_property
+    def _executor(self) -> ThreadPoolExecutor:
+        return ThreadPoolExecutor(max_workers=self._threads, thread_name_prefix="snapshots")
+
+    @cached_property
+    def _long(self) -> ThreadPoolExecutor:
+        return ThreadPoolExecutor(max_workers=self._threads, thread_name_prefix="making snapshots")
 
     async def run(self, work: Callable[[], T], *, is_long: bool = False) -> T:
         """Do `work` in a thread, and return or raise what it does. `is_long`: it may take hours, and has threads that

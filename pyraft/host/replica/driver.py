@@ -45,7 +45,8 @@ from pyraft.host.base.announcements import DIGEST_VERSION, ENTRY_REQUESTS, FAILE
 from pyraft.host.base.figures import Figures
 from pyraft.host.base.lifecycle import Lifecycle, Phase
 from pyraft.host.base.turns import Turns
-from pyraft.host.machine import CanSkip, Listener
+from pyraft.host.machine import Listener
+from pyraft.host.machine_kinds import can_skip
 from pyraft.host.membership import Members, founding_contexts
 from pyraft.host.options import GroupOptions
 from pyraft.host.replica.applier import Applier
@@ -130,7 +131,7 @@ class Driver(Duties):
         )
         self.requests = Requests(replica, nonce, figures)
         skipper = None
-        if isinstance(self.state.machine, CanSkip):
+        if can_skip(self.state.machine):
             skipper = Skipper(replica, self._driven, snapshots, loaded.marks, self._announce_failure)
         self.applier = Applier(
             replica, self._driven, turns, log, snapshots, self.requests, self._note_members, skipper, self._announce_own

@@ -22,7 +22,7 @@ from pyraft.host.base.scope import Scope
 from pyraft.host.errors import GroupError, RemovedError
 from pyraft.host.log.interface import Write
 from pyraft.host.log.writer import LogWriter
-from pyraft.host.machine import DurableStateMachine
+from pyraft.host.machine_kinds import is_durable
 from pyraft.host.net.asking import NodeRemovedError, NoSnapshotError
 from pyraft.host.replica.machine.state import Machine, ReplicaState
 from pyraft.host.replica.snapshots.loading import Loaded, load
@@ -87,7 +87,7 @@ class Opening:
         self._scope = scope
         self._send = send
         snapshots.note_name(group, name)
-        if isinstance(machine, DurableStateMachine):
+        if is_durable(machine):
             snapshots.copied.add(group)
 
     async def load(

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, cast
 
 from pyraft.host.machine import Capture, FileStateMachine, Request, StateMachine
 from pyraft.host.machine_checks import check_done
+from pyraft.host.machine_kinds import uses_files
 from pyraft.host.membership import Members
 from pyraft.host.snapshots.store import SnapshotReader, SnapshotStore, SnapshotWriter
 from raftpb import Snapshot, SnapshotMetadata
@@ -49,7 +50,7 @@ class Captured:
 
 def with_files(machine: StateMachine | FileStateMachine) -> FileStateMachine:
     """Return `machine` as one whose snapshots are files."""
-    return machine if isinstance(machine, FileStateMachine) else OnePiece(machine)
+    return machine if uses_files(machine) else OnePiece(cast(StateMachine, machine))
 
 
 class OnePiece:

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from typing import cast
 
 from pyraft.host.machine import Capture, DurableStateMachine, HasDigest, Request
+from pyraft.host.machine_kinds import has_digest, is_durable
 from pyraft.host.replica.machine.state import Machine
 from pyraft.host.snapshots.saved import owner_of, with_owner
 from pyraft.host.snapshots.store import SnapshotReader
@@ -18,9 +19,9 @@ from pyraft.host.snapshots.store import SnapshotReader
 
 def owned(machine: Machine, directory: int, group: int) -> Machine:
     """Return `machine` as the host uses it for `group` in the data directory of that number."""
-    if not isinstance(machine, DurableStateMachine):
+    if not is_durable(machine):
         return machine
-    kind = _WithDigest if isinstance(machine, HasDigest) else OwnedState
+    kind = _WithDigest if has_digest(machine) else OwnedState
     return kind(machine, f"{directory:x}/{group:x}")
 
 

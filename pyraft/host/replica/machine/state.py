@@ -17,7 +17,8 @@ from pyraft.host.base.requests import Batch, Item, Kind, Registration, decode_en
 from pyraft.host.base.sessions import MAX_REPLIES, MAX_REPLY_BYTES, Outcome, Refusal, Session, Sessions
 from pyraft.host.base.verdicts import decode_verdict
 from pyraft.host.errors import ChangeRefusedError, FailedRequestError
-from pyraft.host.machine import DurableStateMachine, FileStateMachine, HasDigest, Request, StateMachine
+from pyraft.host.machine import FileStateMachine, Request, StateMachine
+from pyraft.host.machine_kinds import has_digest, is_durable
 from pyraft.host.membership import Context, Goal, Members
 from pyraft.host.replica.machine.capture import Captured, with_files
 from pyraft.host.snapshots.saved import SavedState, encode_host, encode_saved, read_saved
@@ -27,6 +28,7 @@ from raftpb import ConfState, Entry, EntryType, decode_change
 
 Machine = StateMachine | FileStateMachine
 _COMMAND: Final = Kind.COMMAND
+_allocate: Final[Any] = object.__new__
 _KEEP: Final = struct.Struct(">I")
 _NUMBER: Final = struct.Struct(">Q")
 DIGEST_BYTES: Final = 16
@@ -107,6 +109,15 @@ class Unfinished:
         self.error: Exception | None = None
 
 
+def _new_request(entry: Entry, data: bytes) -> Request:
+    """As `Request(...)`, whose `__init__` would enter the interpreter for each request on each member."""
+    request: Request = _allocate(Request)
+    request.index = entry.index
+    request.term = entry.term
+    request.data = data
+    return request
+
+
 def _as_bytes(reply: Any) -> bytes:
     try:
         return bytes(memoryview(reply))
@@ -119,7 +130,7 @@ class ReplicaState:
 
     def __init__(self, machine: Machine) -> None:
         self.machine = machine
-        self.durable = machine if isinstance(machine, DurableStateMachine) else None
+        self.durable = machine if is_durable(machine) else None
         """The state machine, if it keeps its state itself."""
         self.captures_in_thread = self.durable is not None or getattr(machine, "captures_in_thread", False) is True
         self.saved_index = 0
@@ -248,7 +259,7 @@ class ReplicaState:
         is_plain = item.kind is _COMMAND and not item.term
         outcome = None if is_plain else self._outcome(entry, item)
         if outcome is None:
-            commands.add(Request(entry.index, entry.term, item.data), session, item, client)
+            commands.add(_new_request(entry, item.data), session, item, client)
             outcome = b""  # until the state machine has replied
         session.outcomes[item.number] = outcome
         if item.client is not None and client is not None:
@@ -404,7 +415,7 @@ class ReplicaState:
             self.processes.summary(),
             self.clients.summary(),
             self.replies_crc.to_bytes(4),
-            bytes(machine.digest()) if isinstance(self.machine, HasDigest) else b"",
+            bytes(machine.digest()) if has_digest(self.machine) else b"",
         )
         whole = blake2b(digest_size=DIGEST_BYTES)
         for part in parts:
