@@ -1,9 +1,10 @@
 """Many groups: what it takes three hosts with default options to serve thousands of groups.
 
-    python -m benchmarks.versus.many_groups [--groups 10000] [--interpreted]
+    python -m benchmarks.versus.many_groups [--groups 10000] [--interpreted] [--before CHECKOUT]
 
 Each step lasts until a write to every group is applied: the first start, a kill of one host, its return, and a kill and
-restart of all. It runs with a tenth of the groups first, to compare with. The exit code is 1 if a target is missed.
+restart of all. It runs with a tenth of the groups first, to compare with. Meanwhile each host is asked for /-/health
+at its admin port. The exit code is 1 if a target is missed.
 """
 
 from __future__ import annotations
@@ -14,11 +15,13 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from benchmarks.builds import ROOT, NotBuiltError
+from benchmarks.versus.asking import ask
 from benchmarks.versus.cluster import Cluster, ClusterError, Command, Place
 from benchmarks.versus.ours import Build, build_of, frames_sent
 
@@ -26,6 +29,9 @@ _MOST_SECONDS: Final = 120.0
 _MOST_TIMES: Final = 15.0
 _MOST_KIB: Final = 40.0
 _MOST_SHARE: Final = 0.65
+_MOST_ANSWER_SECONDS: Final = 1.0
+_MOST_OF_BEFORE: Final = 0.4
+"""Of the time that release 0.4 takes."""
 _PROGRESS_SECONDS: Final = 10.0
 _IDLE_SECONDS: Final = 5.0
 
@@ -46,6 +52,8 @@ class Result:
     share: float
     resident_bytes: int
     """The most that a host had at the end of a step."""
+    answer_seconds: float
+    """The longest that an admin port took to answer."""
 
 
 class Run:
@@ -57,6 +65,7 @@ class Run:
         self._patience = patience
         self._question = 0
         self._resident_bytes = 0
+        self._answer_seconds = 0.0
 
     def measure(self) -> Result:
         """Go through the steps. Raises ClusterError."""
@@ -76,7 +85,7 @@ class Run:
         logs = (place.directory / "log" for place in cluster.places.values())
         warnings = sum(log.read_text(encoding="utf-8").count(" WARNING ") for log in logs)
         self._say(f"at rest {cores:.3f} processors and {frames:.0f} frames a second a host; {warnings} warnings in all")
-        return Result(steps, share, self._resident_bytes)
+        return Result(steps, share, self._resident_bytes, self._answer_seconds)
 
     def _idle_cost(self) -> tuple[float, float]:
         """Return the most processors and the most frames a second that a host takes while nobody asks it."""
@@ -117,6 +126,7 @@ class Run:
         said = time.monotonic()
         while not all(map(holds, self._cluster.running())):
             self._cluster.check()
+            self._ask_admin_ports()
             now = time.monotonic()
             if now - began > self._patience:
                 raise ClusterError(f"{name}: not done after {self._patience:.0f} s\n{self._cluster.tail(1)}")
@@ -125,6 +135,13 @@ class Run:
                 leads, awake = ([self._figure(id, figure) for id in hosts] for figure in ("leads", "awake"))
                 self._say(f"  {name}, {now - began:.0f} s: they lead {leads}, and {awake} do not rest")
             time.sleep(0.2)
+
+    def _ask_admin_ports(self) -> None:
+        for id in self._cluster.running():
+            began = time.monotonic()
+            with suppress(OSError):  # A host that starts does not listen yet.
+                ask(self._cluster.places[id].client, "/-/health", seconds=self._patience)
+            self._answer_seconds = max(self._answer_seconds, time.monotonic() - began)
 
     def _figure(self, id: int, name: str) -> int:
         """Return a figure of a host; -1 while it opens its groups."""
@@ -149,7 +166,8 @@ def measure(build: Build, groups: int, patience: float) -> Result:
 
     def command(place: Place) -> Command:
         peers = [f"{host}:{port}" for host, port in place.peers.values()]
-        return build.command("many_node.py", str(place.id), str(groups), *peers)
+        admin = f"{place.client[0]}:{place.client[1]}"
+        return build.command("many_node.py", str(place.id), str(groups), admin, *peers)
 
     with (
         tempfile.TemporaryDirectory(prefix="many_groups-") as folder,
@@ -158,13 +176,17 @@ def measure(build: Build, groups: int, patience: float) -> Result:
         return Run(cluster, groups, patience).measure()
 
 
-def judge(few: Result, many: Result, more_groups: int) -> bool:
+def judge(few: Result, many: Result, more_groups: int, before: Result | None = None) -> bool:
     """Print each target with what was measured; return True if all are met."""
     rows = []
     for name in ("start", "restart"):
         times = many.steps[name].cpu_seconds / few.steps[name].cpu_seconds
         rows.append((f"seconds until all serve, {name}", many.steps[name].seconds, _MOST_SECONDS))
         rows.append((f"times the processor time of a tenth of the groups, {name}", times, _MOST_TIMES))
+        if before is not None:
+            part = many.steps[name].seconds / before.steps[name].seconds
+            rows.append((f"of the time of the other checkout, {name}", part, _MOST_OF_BEFORE))
+    rows.append(("seconds for an answer of an admin port", many.answer_seconds, _MOST_ANSWER_SECONDS))
     rows.append(
         ("KiB for each further group", (many.resident_bytes - few.resident_bytes) / more_groups / 1024, _MOST_KIB)
     )
@@ -180,6 +202,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--groups", type=int, default=10_000, metavar="N", help="default: %(default)s")
     parser.add_argument("--interpreted", action="store_true", help="do not compile, and do not build uvloop")
     parser.add_argument("--patience", type=float, default=600.0, metavar="SECONDS", help="for a step (%(default)s)")
+    parser.add_argument("--before", type=Path, metavar="CHECKOUT", help="also measure that checkout of release 0.4")
     options = parser.parse_args(arguments)
     if options.groups < 100:
         parser.error("expected at least 100 groups")
@@ -187,10 +210,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         build.make()
         few, many = (measure(build, groups, options.patience) for groups in (options.groups // 10, options.groups))
+        before = None
+        if options.before is not None:
+            other = build_of(options.before.resolve(), interpreted=options.interpreted)
+            before = measure(other, options.groups, options.patience)
     except (NotBuiltError, ClusterError, OSError) as error:
         print(error, file=sys.stderr)
         return 2
-    return 0 if judge(few, many, options.groups - options.groups // 10) else 1
+    return 0 if judge(few, many, options.groups - options.groups // 10, before) else 1
 
 
 if __name__ == "__main__":

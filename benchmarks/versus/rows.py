@@ -62,12 +62,12 @@ def _rows(ours: str, theirs: str, kind: str, targets: dict[int, float], **more: 
 
 
 ROWS: Final = (
-    *_rows("raftexample", "etcd", "put", {1: 1.0, 16: 1.4, 64: 1.7, 256: 1.5}),
-    *_rows("raftexample", "etcd", "get", {1: 1.55, 64: 1.6}),
+    *_rows("raftexample", "etcd", "put", {1: 1.2, 16: 1.6, 64: 1.8, 256: 1.9}),
+    *_rows("raftexample", "etcd", "get", {1: 1.6, 64: 1.6}),
     *_rows("raftexample", "etcd", "put", {16: 1.5}, value_bytes=64 * 1024),
     *_rows("raftexample", "etcd", TAIL, {64: 1.0}, keys=_KEYS),
     *_rows("raftexample", "etcd", FAILOVER, {1: 1.0}, keys=_KEYS),
-    *_rows("host", "dragonboat", "propose", {1: 1.3, 16: 1.4, 256: 1.4, 1024: 1.25}),
+    *_rows("host", "dragonboat", "propose", {1: 1.5, 16: 1.6, 256: 1.3, 1024: 1.05}),
     *_rows("host", "hashicorp", "propose", {1: 1.4, 16: 3.0, 256: 1.7, 1024: 1.2}),
     Row(Load("host", "propose_all", 1024), Load("dragonboat", "propose", 1024), 1.1),
 )

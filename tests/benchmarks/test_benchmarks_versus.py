@@ -60,7 +60,7 @@ def test_a_row_divides_the_medians_and_shows_each_round():
     ours = [Sample(1000, 5), Sample(1100, 7), Sample(3000, 9)]
     theirs = [Sample(1000, 1), Sample(500, 2), Sample(2000, 3)]
     result = Result(row_of("dragonboat: propose 16"), ours, theirs)
-    assert result.cells()[1:] == ["/s", "1,100", "1,000", "1.10", "1.00 2.20 1.50", "≥ 1.40", "MISSED", "7", "2"]
+    assert result.cells()[1:] == ["/s", "1,100", "1,000", "1.10", "1.00 2.20 1.50", "≥ 1.60", "MISSED", "7", "2"]
     assert result.times_as_good == 1.1
 
 

@@ -1,6 +1,6 @@
 """A host with many groups, which writes once to some of them when it is asked to.
 
-    many_node.py ID GROUPS PEER PEER PEER
+    many_node.py ID GROUPS ADMIN PEER PEER PEER
 
 The file `ask` holds "NUMBER FIRST STEP": write to the groups FIRST, FIRST + STEP, and so on. `served` in figures.json
 is the NUMBER of the last question whose writes are all applied. Imports nothing of `benchmarks`.
@@ -17,6 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from pyraft.admin import serve_admin
 from pyraft.host import Group, Host, HostOptions, NotServedError, Request, new_event_loop
 
 _PERIOD_SECONDS: Final = 0.5
@@ -61,9 +62,10 @@ async def answer(groups: Sequence[Group], figures: dict[str, int]) -> None:
 
 async def run(arguments: Sequence[str]) -> None:
     """Be a node, for ever."""
-    id, count, *peers = arguments
+    id, count, admin, *peers = arguments
     options = HostOptions(cluster="many", node=int(id), data_dir=Path("data"), founders=dict(enumerate(peers, start=1)))
     async with await Host.open(options) as host, asyncio.TaskGroup() as tasks:
+        await serve_admin(host, admin)
         groups = await asyncio.gather(*(host.open_group(f"group-{number}", Nothing()) for number in range(int(count))))
         figures = {"served": 0}
         tasks.create_task(answer(groups, figures))
