@@ -23,7 +23,8 @@ plugins:
             filters: ["!^_"]
 markdown_extensions:
   - tables
-  - fenced_code
+  - pymdownx.highlight
+  - pymdownx.superfences
 validation:
   links:
     not_found: warn

@@ -30,15 +30,17 @@ BLOCK = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
 AFTER_HOST = ("members.md", "threads.md")
 """Pages whose code goes on from that of host.md."""
 HOST_PAGES = ("host.md", *AFTER_HOST)
+TESTED_BY = re.compile(r"^<!-- tested by: (\S+) -->$", re.MULTILINE)
+"""Marks a page whose code another test runs."""
 CODE = [
     (path.name, number, text)
     for path in sorted(DOCS.glob("*.md"))
-    if path.name not in (*HOST_PAGES, "service-parts.md", "tables.md")
+    if path.name not in (*HOST_PAGES, "service-parts.md", "tables.md") and not TESTED_BY.search(path.read_text())
     for number, text in enumerate(BLOCK.findall(path.read_text()))
 ]
 FOLLOWED = ("first-service", "own-loop", "backup", "fastapi")
 GUIDES = [*sorted((DOCS / "guide").glob("*.md")), *(DOCS / name for name in HOST_PAGES)]
-PROGRAMS = [path for path in GUIDES if path.stem not in FOLLOWED]
+PROGRAMS = [path for path in GUIDES if path.stem not in FOLLOWED and not TESTED_BY.search(path.read_text())]
 """Pages whose blocks are one program. Tests of their own follow those that are left out."""
 
 

@@ -1,0 +1,52 @@
+"""Follow the pages that are marked `<!-- tested by: test_manual_steps.py -->`, each in an empty directory.
+
+A fenced block with `title="NAME"` is saved as that file, and one with `title="NAME (continued)"` is appended to it.
+In a `console` block each line after `$ ` is run, and must print the lines below it; `...` stands for any text.
+It must succeed, unless it ends with the comment `# fails`.
+"""
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+DOCS = Path(__file__).parents[2] / "docs"
+MARK = "<!-- tested by: test_manual_steps.py -->"
+PAGES = [page for page in sorted(DOCS.rglob("*.md")) if MARK in page.read_text()]
+FENCE = re.compile(r'^```(\w*)(?: title="(\S+)( \(continued\))?")?\n(.*?)^```', re.MULTILINE | re.DOTALL)
+
+
+def check_command(command, expected, directory):
+    environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}
+    done = subprocess.run(
+        ["bash", "-c", command],
+        cwd=directory,
+        env=environment,
+        capture_output=True,
+        text=True,
+        timeout=120,
+        check=False,
+    )
+    report = f"$ {command}\n{done.stdout}{done.stderr}"
+    assert bool(done.returncode) == command.endswith("# fails"), report
+    pattern = ".*".join(re.escape(part.strip()) for part in expected.split("..."))
+    assert re.fullmatch(pattern, done.stdout.strip(), re.DOTALL), report
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
+def test_each_step_prints_what_the_page_shows(page, tmp_path):
+    commands = 0
+    for language, name, is_continued, text in FENCE.findall(page.read_text()):
+        if name:
+            before = (tmp_path / name).read_text() + "\n\n" if is_continued else ""
+            (tmp_path / name).write_text(before + text)
+        elif language == "console":
+            for step in re.split(r"^\$ ", text, flags=re.MULTILINE)[1:]:
+                command, _, expected = step.partition("\n")
+                check_command(command, expected, tmp_path)
+                commands += 1
+    assert commands
