@@ -1,22 +1,17 @@
-"""pyraft.admin: operate a running host. Needs the extra `admin`.
+"""Monitor and administer a running host. This package needs the `admin` extra.
 
-    server = await serve_admin(host, "127.0.0.1:9121")
+`serve_admin` opens a node's admin port, and `AdminClient` or the `pyraft` commands connect to it. An application with
+its own aiohttp server can also use `Health`, `Metrics`, `Overview`, `Dashboard`, `Access`, `Tokens` and `HttpPort`.
 
-    async with AdminClient("127.0.0.1:9121") as admin:      # or: pyraft status --admin 127.0.0.1:9121
-        await admin.change(add={4: "10.0.0.4:9021"}, remove=[3])
+The package uses only the host's public API. Its names are imported on first use, so that `pyraft --help` works without
+the extra.
 
-It uses only the public names of the host.
-
-    server, guard, operations, directory    the port: who may ask, what is done, where the other nodes' ports are
-    problems                                what is wrong with one node; readiness, the check and a drain filter it
-    state, status                           what one node says of itself; what follows from all of them
-    data, data_operations, paging           the keys, locks and jobs that a service passes in; data_report prints them
-    client, channel                         AdminClient, and its requests
-    commands, running, report               the command line: its arguments, what each command does, what it prints
-    health, metrics, overview, dashboard    also for applications with an HTTP server of their own,
-    access, tokens, http_port               as these are
-
-The names below are loaded on first use, so that `pyraft --help` works without the extra.
+Example:
+    ```python
+    async with await serve_admin(host, "127.0.0.1:9121") as server:
+        async with AdminClient(server.address) as admin:
+            status = await admin.status()
+    ```
 """
 
 from __future__ import annotations

@@ -39,10 +39,21 @@ _GLANCE_SECONDS: Final = 0.1
 
 
 class AdminClient:
-    """A client of admin ports. Use it with `async with`, or `close` it.
+    """A client that monitors and administers a cluster through the admin port of any node.
 
-    Calls raise RefusedError, UnavailableError or UnknownOutcomeError. Their `group` is a name, or may be left out if
-    there is only one. For many groups pass the items of `status().groups`, which saves asking for each.
+    Use it with `async with`, or call `close`. A call raises `RefusedError` if the request is not allowed, and
+    `UnavailableError` if no node or no quorum answers. Nothing has changed in either case. After `UnknownOutcomeError`
+    the change may have happened, and you can repeat the call.
+
+    The `group` argument of a call is the name of a group, and is optional if there is only one. To act on many groups,
+    pass the items of `status().groups` instead, which avoids a status request for each call.
+
+    Example:
+        ```python
+        async with AdminClient("10.0.0.1:9121", tls=Secret.from_file("secret")) as admin:
+            status = await admin.status()
+            print(status.problems)
+        ```
     """
 
     def __init__(
@@ -57,12 +68,23 @@ class AdminClient:
         seconds: float = 60.0,
         tls: TlsFiles | None = None,
     ) -> None:
-        """`addresses`: of one or more admin ports, as host:port or URL. `authority`: has signed their certificates,
-        which are for their hosts or are nodes' (`TlsFiles.node_name`). `certificate` and `key`: an administrator's.
-        `tls`: in place of these and `node_name`; a `Secret` stands for its administrator. With any of them, host:port
-        means https. `seconds`: how long a node waits for an operation.
+        """Create a client. It uses HTTPS if you pass `authority`, `certificate` or `tls`.
 
-        Raises ValueError; OSError if a file cannot be used.
+        Args:
+            addresses: One or more admin ports, each as `HOST:PORT` or a URL.
+            token: The token to send with each request.
+            authority: The file of the CA that signed the servers' certificates. Each certificate must be issued for the
+                server's host name or for a node.
+            certificate: The file with an administrator's certificate.
+            key: The file with that certificate's private key.
+            node_name: The pattern of the DNS names in node certificates, where `{id}` stands for the node id.
+            seconds: The timeout that a node applies to each operation.
+            tls: An alternative to `authority`, `certificate`, `key` and `node_name`. With a `Secret`, the client
+                authenticates as the cluster's administrator.
+
+        Raises:
+            ValueError: An argument is invalid, or conflicts with another.
+            OSError: A certificate or key file cannot be used.
         """
         if not 0 < seconds <= 365 * 86400:
             raise ValueError(f"seconds is {seconds}; expected more than 0, up to a year")
@@ -104,7 +126,26 @@ class AdminClient:
     # -- looking
 
     async def status(self, *groups: str) -> ClusterStatus:
-        """Return nodes, groups (all, or those that are named) and problems. One node that answers is enough."""
+        """Return the nodes, groups and problems of the cluster. This works as long as one node answers.
+
+        Args:
+            *groups: The names of the groups to include. By default, all groups are included.
+
+        Returns:
+            The status. Its `problems` list is empty if the cluster is healthy.
+
+        Raises:
+            RefusedError: The credentials are rejected, a named group is not found, or the addresses belong to different
+                clusters.
+            UnavailableError: No node answers.
+
+        Example:
+            ```python
+            status = await admin.status()
+            for node in status.nodes:
+                print(node.id, node.state)
+            ```
+        """
         given = await asyncio.gather(*(self._state(url, groups, _GIVEN_SECONDS) for url in self._urls))
         states = _one_cluster(dict(zip(self._urls, given, strict=True)))
         asked = [state.id for state in states.values()]
@@ -160,8 +201,29 @@ class AdminClient:
     async def keys(
         self, prefix: str = "", *, values: bool = False, after: str = "", limit: int = DEFAULT_ROWS, stale: bool = False
     ) -> Listing[KeyRow]:
-        """Return a page of the keys of a service. `values` needs the role admin. `after`: the `next` of the page
-        before. Without a quorum, and with `stale`, it is one node's view: see `Listing.is_linearizable`.
+        """Return one page of a service's keys.
+
+        Without a quorum, or with `stale`, the page shows one node's data, which may be out of date.
+        `Listing.is_linearizable` is then false.
+
+        Args:
+            prefix: List only the names that start with this text.
+            values: Whether to include the values, which requires the `admin` role.
+            after: The `next` cursor of the previous page.
+            limit: The maximum number of rows.
+            stale: Whether to answer without waiting for a quorum.
+
+        Returns:
+            The rows, and the cursor for the next page.
+
+        Raises:
+            RefusedError: The caller lacks permission, or the node does not run a service.
+            UnavailableError: No node answers.
+
+        Example:
+            ```python
+            page = await admin.keys(limit=10)
+            ```
         """
         query = {"prefix": prefix, "after": after, "limit": limit, "stale": stale, "values": values}
         return await self._list("keys", Listing[KeyRow], query)
@@ -169,14 +231,58 @@ class AdminClient:
     async def locks(
         self, prefix: str = "", *, after: str = "", limit: int = DEFAULT_ROWS, stale: bool = False
     ) -> Listing[LockRow]:
-        """As `keys`, for the locks that are held."""
+        """Return one page of the locks that are currently held in a service.
+
+        Without a quorum, or with `stale`, the page shows one node's data, which may be out of date.
+        `Listing.is_linearizable` is then false.
+
+        Args:
+            prefix: List only the names that start with this text.
+            after: The `next` cursor of the previous page.
+            limit: The maximum number of rows.
+            stale: Whether to answer without waiting for a quorum.
+
+        Returns:
+            The rows, and the cursor for the next page.
+
+        Raises:
+            RefusedError: The caller lacks permission, or the node does not run a service.
+            UnavailableError: No node answers.
+
+        Example:
+            ```python
+            page = await admin.locks(limit=10)
+            ```
+        """
         query = {"prefix": prefix, "after": after, "limit": limit, "stale": stale}
         return await self._list("locks", Listing[LockRow], query)
 
     async def jobs(
         self, prefix: str = "", *, after: str = "", limit: int = DEFAULT_ROWS, stale: bool = False
     ) -> Listing[JobRow]:
-        """As `keys`, for the jobs that have had a turn. Only the role admin gets the texts of errors."""
+        """Return one page of a service's jobs that have run. Only the `admin` role sees their error messages.
+
+        Without a quorum, or with `stale`, the page shows one node's data, which may be out of date.
+        `Listing.is_linearizable` is then false.
+
+        Args:
+            prefix: List only the names that start with this text.
+            after: The `next` cursor of the previous page.
+            limit: The maximum number of rows.
+            stale: Whether to answer without waiting for a quorum.
+
+        Returns:
+            The rows, and the cursor for the next page.
+
+        Raises:
+            RefusedError: The caller lacks permission, or the node does not run a service.
+            UnavailableError: No node answers.
+
+        Example:
+            ```python
+            page = await admin.jobs(limit=10)
+            ```
+        """
         query = {"prefix": prefix, "after": after, "limit": limit, "stale": stale}
         return await self._list("jobs", Listing[JobRow], query)
 
@@ -221,10 +327,35 @@ class AdminClient:
         force: bool = False,
         wait: bool = True,
     ) -> Changed:
-        """Change the members, as `Group.change` does. A change that is done already succeeds, and does nothing.
+        """Add, remove, promote or demote members of a group.
 
-        `version`: refuse if the members have changed since. Without it the present version is read and sent along, so
-        that a request which is delayed cannot undo a later change.
+        New voters first catch up as learners, and then the voters change in one joint configuration change. Repeating a
+        completed change succeeds and does nothing.
+
+        Args:
+            add: The nodes that become voters, as a mapping from id to address.
+            learners: The nodes that become learners, as a mapping from id to address.
+            remove: The ids of the members to remove permanently.
+            priorities: New leader priorities, by node id. An up-to-date voter with the highest priority leads.
+            group: The group, which is optional if there is only one.
+            version: Refuse the change unless the membership still has this version. By default, the client reads and
+                sends the current version, so that a delayed request cannot undo a later change.
+            force: Make the change even if the remaining voters are unreachable, or a failed request is waiting for a
+                learner in `remove`.
+            wait: If false, return as soon as the change is in the log.
+
+        Returns:
+            The members after the change, and whether anything changed.
+
+        Raises:
+            RefusedError: The change is not allowed, or `version` is out of date.
+            UnavailableError: No node or no quorum answers.
+            UnknownOutcomeError: The change may have happened. It is safe to repeat the call.
+
+        Example:
+            ```python
+            await admin.change(add={4: "10.0.0.4:9021"}, remove=[3], group="orders")
+            ```
         """
         found = await self._find(group)
         query = {"group": found.name, "seconds": self._seconds}
@@ -256,7 +387,20 @@ class AdminClient:
             raise
 
     async def transfer(self, to: int = 0, *, group: str | GroupSummary | None = None) -> int:
-        """Let the voter `to` lead; 0: another one than now. Return the new leader."""
+        """Transfer the leadership of a group.
+
+        Args:
+            to: The id of the voter that should lead, or 0 for any voter other than the current leader.
+            group: The group, which is optional if there is only one.
+
+        Returns:
+            The id of the new leader.
+
+        Example:
+            ```python
+            leader = await admin.transfer(2, group="orders")
+            ```
+        """
         found = await self._find(group)
         query = {"group": found.name, "seconds": self._seconds, "to": to}
         followers = [one.node for one in found.replicas if one.node != found.leader]
@@ -264,14 +408,28 @@ class AdminClient:
         return int(answer["leader"])
 
     async def drain(self, node: int | NodeSummary = 0) -> list[str]:
-        """Have `node` hand over all its leaderships, as `Host.drain` does; 0: the node at the only address that was
-        given. Return the groups that it keeps, because they have no other voter.
+        """Move the leadership of all groups away from a node, so that you can stop it.
+
+        Args:
+            node: The node or its id. If the client was given a single address, 0 means the node at that address.
+
+        Returns:
+            The names of the groups that the node still leads because they have no other voter.
+
+        Example:
+            ```python
+            await admin.drain(3)
+            ```
         """
         url = await self._port_of(node)
         return list((await self._ask(url, "POST /-/drain", dict[str, Any], {"seconds": self._seconds}))["kept"])
 
     async def end_drain(self, node: int | NodeSummary = 0) -> None:
-        """Let `node` lead again."""
+        """Allow a drained node to become a leader again.
+
+        Args:
+            node: The node or its id. If the client was given a single address, 0 means the node at that address.
+        """
         await self._ask(await self._port_of(node), "DELETE /-/drain", dict[str, Any], {})
 
     async def _port_of(self, node: int | NodeSummary) -> str:
@@ -291,7 +449,20 @@ class AdminClient:
         raise RefusedError(f"node {id} is no member of any group", "no_node")
 
     async def snapshot(self, *, group: str | GroupSummary | None = None, node: int = 0) -> tuple[int, int]:
-        """Write a snapshot on `node`; 0: on the first that has the group. Return that node and the snapshot's index."""
+        """Make one node write a snapshot of a group.
+
+        Args:
+            group: The group, which is optional if there is only one.
+            node: The id of the node, or 0 for the first reachable node that has the group.
+
+        Returns:
+            The id of the node, and the log index of its snapshot.
+
+        Example:
+            ```python
+            node, index = await admin.snapshot(group="orders")
+            ```
+        """
         found = await self._find(group)
         able = [one for one in found.replicas if one.admin and node in (0, one.node)]
         if not able:
@@ -302,8 +473,28 @@ class AdminClient:
         return able[0].node, int((await self._ask(able[0].admin, "POST /-/snapshot", dict[str, Any], query))["index"])
 
     async def backup(self, path: StrPath, *, group: str | GroupSummary | None = None, stale: bool = False) -> Backup:
-        """Write a backup to a file here, with all writes that were acknowledged before the call. The file gets its name
-        when it is complete and checked. `stale`: take what one node has, also without a quorum. Also raises OSError.
+        """Write a backup of one group to a local file.
+
+        The backup contains every write that was acknowledged before the call. The file gets its final name only once it
+        is complete and verified.
+
+        Args:
+            path: The file to write.
+            group: The group, which is optional if there is only one.
+            stale: Back up whatever one node has. This needs no quorum, but may miss acknowledged writes.
+
+        Returns:
+            A description of the backup.
+
+        Raises:
+            RefusedError: The caller lacks permission, or the path or the group is invalid.
+            UnavailableError: No node or no quorum answers.
+            OSError: The file cannot be written.
+
+        Example:
+            ```python
+            await admin.backup("orders.backup", group="orders")
+            ```
         """
         path = as_path(path)
         if path.exists() and not path.is_file():
@@ -331,8 +522,29 @@ class AdminClient:
     async def backup_all(
         self, directory: StrPath, *, stale: bool = False, progress: Callable[[int, int], None] | None = None
     ) -> list[Backup]:
-        """As `backup`, for each group with members that an answering node has; `pyraft.host.backup.restore_all` takes
-        the directory. `progress` is told how many groups are done. A failure leaves an earlier backup there as it was.
+        """Back up all groups into a local directory, from which `pyraft.host.backup.restore_all` can restore them.
+
+        The backup covers every group that has members and is open on a reachable node. Each file is verified, and
+        contains every write that was acknowledged before the call. If the call fails, an earlier backup in the
+        directory is left as it was.
+
+        Args:
+            directory: The directory, which gets one file for each group.
+            stale: Back up whatever one node has. This needs no quorum, but may miss acknowledged writes.
+            progress: A function that is called after each group, with the number of finished groups and the total.
+
+        Returns:
+            A description of each group's backup.
+
+        Raises:
+            RefusedError: The caller lacks permission.
+            UnavailableError: No node or no quorum answers.
+            OSError: A file cannot be written.
+
+        Example:
+            ```python
+            backups = await admin.backup_all("monday")
+            ```
         """
         groups = [group for group in (await self.status()).groups if group.voters]
         if not groups:
@@ -346,16 +558,56 @@ class AdminClient:
         return backups
 
     async def upgrade(self, to: int | None = None, *, group: str | GroupSummary | None = None) -> int:
-        """Put version `to` of the state machine into force, by default the newest that a member knows; return the
-        version in force. It is refused until all members support it. Afterwards none can run an older program.
+        """Activate a new version of a group's state machine.
 
-        Without `to`, the level of a service also rises to the highest that all members have announced. If some lack
-        the newest and nothing is raised, that is a refusal too.
+        Afterwards, no member can run an application that lacks this version. Without `to`, the call also raises a
+        service's protocol version (`level`) to the highest that all members support.
+
+        Args:
+            to: The version to activate. The default is the newest that any member supports.
+            group: The group, which is optional if there is only one.
+
+        Returns:
+            The active version of the state machine.
+
+        Raises:
+            RefusedError: A member does not support the version. Without `to`, the call is also refused if it raised
+                nothing and some members lack the newest protocol version.
+            UnavailableError: No node or no quorum answers.
+            UnknownOutcomeError: The change may have happened. It is safe to repeat the call.
+
+        Example:
+            ```python
+            version = await admin.upgrade()
+            ```
         """
         return (await self.upgrade_with_report(to, group=group)).version
 
     async def upgrade_with_report(self, to: int | None = None, *, group: str | GroupSummary | None = None) -> Upgraded:
-        """As `upgrade`, but return the level too, what was raised, and which members lack a higher level."""
+        """Activate a new version of a group's state machine, and report what changed.
+
+        Afterwards, no member can run an application that lacks this version. Without `to`, the call also raises a
+        service's protocol version (`level`) to the highest that all members support.
+
+        Args:
+            to: The version to activate. The default is the newest that any member supports.
+            group: The group, which is optional if there is only one.
+
+        Returns:
+            The active versions, which of them were raised, and the members that lack a higher protocol version.
+
+        Raises:
+            RefusedError: A member does not support the version. Without `to`, the call is also refused if it raised
+                nothing and some members lack the newest protocol version.
+            UnavailableError: No node or no quorum answers.
+            UnknownOutcomeError: The change may have happened. It is safe to repeat the call.
+
+        Example:
+            ```python
+            report = await admin.upgrade_with_report()
+            print(report.version, report.level, report.raised)
+            ```
+        """
         found = await self._find(group)
         query = {"group": found.name, "seconds": self._seconds, "to": to or 0}
         without_levels = [id for id, level in found.level.members.items() if not level] if found.level else []

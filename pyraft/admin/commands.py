@@ -16,7 +16,7 @@ from pyraft.host import normalize_address
 from pyraft.user_input import argument, quoted, typed_list, typed_members, typed_path, typed_text
 
 _EPILOG: Final = (
-    "A NODE is an id, or the address HOST:PORT that `status` shows for it. "
+    "A NODE is a node's id, or the address HOST:PORT that `status` shows for it. "
     "Exit codes: 0 done; 1 refused; 2 wrong usage; 3 no node or no quorum answers, and nothing was changed; "
     "4 the outcome is unknown: run the same command again."
 )
@@ -29,73 +29,154 @@ def add_commands(commands: Any) -> None:
     def command(name: str, text: str, *, has_groups: bool = True) -> Callable[..., argparse.Action]:
         one = commands.add_parser(name, help=text, description=f"{text[0].upper()}{text[1:]}.", epilog=_EPILOG)
         one.set_defaults(run=_run, parser=one, groups=None, all=False)
-        one.add_argument("--json", action="store_true", help="print one JSON object, also for an error")
+        one.add_argument("--json", action="store_true", help="print the result or the error as one JSON object")
         _add_connection(one.add_argument_group("connection").add_argument)
         if has_groups:
             which = one.add_mutually_exclusive_group()
-            which.add_argument("--group", dest="groups", action="append", metavar="NAME", help="may be repeated")
-            which.add_argument("--all", action="store_true", help="every group")
+            which.add_argument(
+                "--group", dest="groups", action="append", metavar="NAME", help="act on this group; may be repeated"
+            )
+            which.add_argument("--all", action="store_true", help="act on every group")
         add: Callable[..., argparse.Action] = one.add_argument
         return add
 
-    add = command("status", "show the nodes, groups and problems of a running cluster, also without a quorum")
+    add = command("status", "show the nodes, groups and problems of a running cluster, even without a quorum")
     add("--check", action="store_true", help="exit with 1 if there is a problem")
     add = command("keys", "list the keys of a service", has_groups=False)
-    add("--values", action="store_true", help="with their values; it needs the role admin")
+    add("--values", action="store_true", help="also print the values; requires the admin role")
     _add_listing(add)
     _add_listing(command("locks", "list the locks of a service, with holders and waiters", has_groups=False))
-    _add_listing(command("jobs", "list the jobs of a service, with the last turn and error", has_groups=False))
+    _add_listing(command("jobs", "list the jobs of a service, with their last run and error", has_groups=False))
     add = command("add", "add members to a running group, or change their roles and priorities")
-    add("nodes", nargs="+", type=argument(_nodes), metavar="ID=HOST:PORT", help="for a member, ID or HOST:PORT")
-    add("--learner", action="store_true", help="as learners, which get the log but have no vote")
-    add("--priority", type=int, metavar="N", help="of the voters that keep up, one with the highest leads (at first 0)")
+    add(
+        "nodes",
+        nargs="+",
+        type=argument(_nodes),
+        metavar="ID=HOST:PORT",
+        help="the nodes to add; to change an existing member, give only its ID or HOST:PORT",
+    )
+    add("--learner", action="store_true", help="make them learners, which receive the log but do not vote")
+    add(
+        "--priority",
+        type=int,
+        metavar="N",
+        help="set their priority (initially 0); the up-to-date voter with the highest priority becomes leader",
+    )
     add("--replace", type=id, action="append", default=[], metavar="NODE", help="remove this member in the same change")
     _add_change(add)
-    add = command("remove", "remove members from a running group for ever")
-    add("ids", nargs="+", type=argument(_ids), metavar="NODE")
+    add = command("remove", "permanently remove members from a running group")
+    add("ids", nargs="+", type=argument(_ids), metavar="NODE", help="the members to remove")
     _add_change(add)
-    add = command("transfer", "let another voter lead")
-    add("to", nargs="?", type=id, default=0, metavar="NODE", help="default: the one with the longest log")
-    add = command("drain", "hand over all leaderships of a node, before it is stopped", has_groups=False)
-    add("node", nargs="?", type=id, default=0, metavar="NODE", help="default: the node at --admin")
-    add("--end", action="store_true", help="let it lead again, as a restart does")
+    add = command("transfer", "transfer leadership to another voter")
+    add(
+        "to",
+        nargs="?",
+        type=id,
+        default=0,
+        metavar="NODE",
+        help="the new leader (default: the voter with the longest log)",
+    )
+    add = command("drain", "move leadership of all groups away from a node before you stop it", has_groups=False)
+    add("node", nargs="?", type=id, default=0, metavar="NODE", help="the node to act on (default: the node at --admin)")
+    add("--end", action="store_true", help="allow the node to lead again; restarting it has the same effect")
     add = command("snapshot", "write a snapshot on a running node, and compact its log")
-    add("--node", type=id, default=0, metavar="NODE", help="default: the node at --admin")
-    add = command("backup", "write a backup of a running group to a file here")
-    add("file", type=path, help="with --all or several groups: a directory, which gets a file for each")
-    add("--stale", action="store_true", help="take what one node has: needs no quorum, may lack acknowledged writes")
-    add = command("upgrade", "put a new version, and a service's new level, into force once all members have it")
+    add("--node", type=id, default=0, metavar="NODE", help="the node to act on (default: the node at --admin)")
+    add = command("backup", "write a backup of a running group to a local file")
+    add("file", type=path, help="the file to write; with --all or several groups, a directory for one file per group")
+    add(
+        "--stale",
+        action="store_true",
+        help="back up one node's local state; this needs no quorum, but may miss acknowledged writes",
+    )
+    add = command(
+        "upgrade", "activate a new application version and protocol version (level) once all members support them"
+    )
     version = argument(_number, "a version", 1)
-    add("to", nargs="?", type=version, metavar="VERSION", help="only this; default: the newest version and level")
+    add(
+        "to",
+        nargs="?",
+        type=version,
+        metavar="VERSION",
+        help="activate only this application version (default: the newest application and protocol versions)",
+    )
 
 
 def _add_connection(add: Callable[..., argparse.Action]) -> None:
     path = argument(typed_path)
-    add("--admin", action="append", metavar="HOST:PORT", help="the admin port of any node, or several ($PYRAFT_ADMIN)")
+    add(
+        "--admin",
+        action="append",
+        metavar="HOST:PORT",
+        help="the admin port of any node; may be repeated ($PYRAFT_ADMIN)",
+    )
     add_secret_file(add)
-    add("--token-file", type=path, metavar="FILE", help="has the token ($PYRAFT_ADMIN_TOKEN_FILE, $PYRAFT_ADMIN_TOKEN)")
-    add("--ca-file", type=path, metavar="FILE", help="the authority of the nodes' certificates ($PYRAFT_ADMIN_CA)")
+    add(
+        "--token-file",
+        type=path,
+        metavar="FILE",
+        help="a file that contains the admin token ($PYRAFT_ADMIN_TOKEN_FILE, $PYRAFT_ADMIN_TOKEN)",
+    )
+    add("--ca-file", type=path, metavar="FILE", help="the CA that signed the nodes' certificates ($PYRAFT_ADMIN_CA)")
     add("--cert-file", type=path, metavar="FILE", help="an administrator's certificate ($PYRAFT_ADMIN_CERT)")
-    add("--key-file", type=path, metavar="FILE", help="its key ($PYRAFT_ADMIN_KEY)")
-    add("--node-name", default="node-{id}", metavar="NAME", help="the name in nodes' certificates (default: node-{id})")
-    add("--timeout", type=argument(_seconds), default=60.0, metavar="SECONDS", help="for each group (default: 60)")
+    add("--key-file", type=path, metavar="FILE", help="the private key of that certificate ($PYRAFT_ADMIN_KEY)")
+    add(
+        "--node-name",
+        default="node-{id}",
+        metavar="NAME",
+        help="the DNS name expected in the nodes' certificates (default: node-{id})",
+    )
+    add(
+        "--timeout",
+        type=argument(_seconds),
+        default=60.0,
+        metavar="SECONDS",
+        help="how long to wait for each group (default: 60)",
+    )
 
 
 def _add_listing(add: Callable[..., argparse.Action]) -> None:
-    add("prefix", nargs="?", type=argument(_prefix), default="", metavar="PREFIX", help="only names that begin so")
-    add("--limit", type=argument(_limit), default=DEFAULT_ROWS, metavar="N", help=f"(default: {DEFAULT_ROWS})")
-    add("--after", type=typed_text, default="", metavar="CURSOR", help="the next page, as the last one has named it")
-    add("--stale", action="store_true", help="take what the node at --admin has, and ask no quorum")
+    add(
+        "prefix",
+        nargs="?",
+        type=argument(_prefix),
+        default="",
+        metavar="PREFIX",
+        help="list only the names that start with this prefix",
+    )
+    add(
+        "--limit",
+        type=argument(_limit),
+        default=DEFAULT_ROWS,
+        metavar="N",
+        help=f"print at most this many rows (default: {DEFAULT_ROWS})",
+    )
+    add(
+        "--after",
+        type=typed_text,
+        default="",
+        metavar="CURSOR",
+        help="continue from the cursor that the previous page printed",
+    )
+    add(
+        "--stale",
+        action="store_true",
+        help="read the local state of the node at --admin; this needs no quorum, but may be out of date",
+    )
 
 
 def _add_change(add: Callable[..., argparse.Action]) -> None:
     version = argument(_number, "a version of the members", 0)
-    add("--if-version", type=version, metavar="N", help="refuse unless the members have this version (see status)")
+    add(
+        "--if-version",
+        type=version,
+        metavar="N",
+        help="make the change only if the membership still has this version, which `status` shows",
+    )
     add("--no-wait", action="store_true", help="return as soon as the change is in the log")
     add(
         "--force",
         action="store_true",
-        help="also if the voters that are left cannot be reached, or a failed call waits for this learner",
+        help="make the change even if the remaining voters are unreachable, or a failed call waits for this learner",
     )
 
 

@@ -16,8 +16,15 @@ _FOLDER: Final = Path(__file__).parent / "page"
 
 
 class Dashboard:
-    """The page, put together once. It needs `/-/overview` (`Overview`), `PATCH /-/members` and `POST /-/transfer`;
-    if it `has_data`, also `/-/keys`, `/-/locks` and `/-/jobs`.
+    """The dashboard's web page, as a handler for your own aiohttp server. The page is assembled once.
+
+    Your server must also provide the routes that the page calls: `/-/overview` (served by `Overview`), `PATCH
+    /-/members` and `POST /-/transfer`. With `has_data=True`, the page also calls `/-/keys`, `/-/locks` and `/-/jobs`.
+
+    Example:
+        ```python
+        app.router.add_get("/", Dashboard().serve)
+        ```
     """
 
     def __init__(self, *, has_data: bool = False) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 class AdminError(Exception):
-    """The base class. `code`: the cause, for programs."""
+    """The base class of the errors that `AdminClient` raises. Its `code` attribute identifies the cause."""
 
     def __init__(self, reason: str, code: str = "") -> None:
         super().__init__(reason)
@@ -20,4 +20,4 @@ class UnavailableError(AdminError):
 
 
 class UnknownOutcomeError(AdminError):
-    """It may have happened, or may yet. Repeat the call: what is done already is not done again."""
+    """The change may have happened, or may still happen. Repeat the call: a completed change is not made twice."""

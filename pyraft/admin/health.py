@@ -25,8 +25,18 @@ _MOST_COUNTED: Final = 100
 
 
 class Health:
-    """The two answers of one node, as handlers for aiohttp. A state that may be older than `max_age` seconds is not
-    ready. `group`: the only one that counts. `problem`: as for `serve_admin`.
+    """The liveness and readiness probes of a node, as handlers for your own aiohttp server.
+
+    The node is not ready if its state may be more than `max_age` seconds out of date. If you pass `group`, only that
+    group is checked. `problem` is a function that returns why your application cannot serve, or an empty string if it
+    can.
+
+    Example:
+        ```python
+        health = Health(host)
+        app.router.add_get("/-/health", health.alive)
+        app.router.add_get("/-/ready", health.ready)
+        ```
     """
 
     def __init__(

@@ -188,9 +188,15 @@ def _values(read: Values | float) -> Values:
 
 
 class Metrics(Collector):
-    """The metrics of a host, of its process, and of `collectors`. Use it on the host's event loop.
+    """The Prometheus metrics of a host and its process, together with those of any `collectors` that you pass.
 
-    `group`: the only group to report; its series then have no label `group`, and there are no sums.
+    Use it on the host's event loop. If you pass `group`, only that group is reported. Its series then have no `group`
+    label, and the totals over all groups are omitted.
+
+    Example:
+        ```python
+        app.router.add_get("/metrics", Metrics(host).serve)
+        ```
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""Operations: what the admin port does for each request. docs/admin.md lists them."""
+"""Operations: what the admin port does for each request. docs/reference/operations.md lists them."""
 
 from __future__ import annotations
 

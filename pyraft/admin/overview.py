@@ -33,9 +33,10 @@ _GROUPS_LISTED: Final = 200
 
 
 class Overview:
-    """The view of one node, and of the others by way of it, each at its `HostOptions.client_address`.
+    """Serves the data that the dashboard shows about this node and the other members.
 
-    `trusted`: judges their certificates. `more`: returns further fields about this node.
+    It queries each other member at that member's `HostOptions.client_address`, and verifies its certificate with the
+    SSL context `trusted`. `more` is a function that returns additional fields to report about this node.
     """
 
     _node_name = ""

@@ -49,7 +49,20 @@ def judge_node(application: str, failure: str) -> list[Problem]:
 
 
 def group_problems(group: Group) -> list[Problem]:
-    """Return the problems of this node in `group`. It sends nothing."""
+    """Return this node's problems in a group, without contacting other nodes.
+
+    Args:
+        group: The group to examine.
+
+    Returns:
+        The problems, or an empty list if there are none.
+
+    Example:
+        ```python
+        for problem in group_problems(group):
+            print(problem.code, problem.text)
+        ```
+    """
     status = group.status()
     problems = judge_member(
         group.name,

@@ -21,15 +21,15 @@ def add_commands(commands: Any) -> None:
         return add
 
     command("secret", lambda _: Secret.generate(), "print a new secret for a cluster")
-    text = "print a credential for workers, which can call and can neither join nor administer"
+    text = "print a credential that lets a client call the service, but not join or administer the cluster"
     add_secret_file(command("credential", lambda options: _needed(options).credential(), text))
-    text = "print the certificate by which Prometheus or curl trusts the nodes that have a secret"
+    text = "print the CA certificate derived from the secret, which Prometheus or curl needs to verify the nodes"
     add_secret_file(command("authority", lambda options: _needed(options).authority_pem(), text))
 
 
 def add_secret_file(add: Callable[..., object]) -> None:
     """Add the option --secret-file."""
-    text = "has the cluster's secret ($PYRAFT_SECRET_FILE, $PYRAFT_SECRET)"
+    text = "a file that contains the cluster's secret ($PYRAFT_SECRET_FILE, $PYRAFT_SECRET)"
     add("--secret-file", type=argument(typed_path), metavar="FILE", help=text)
 
 

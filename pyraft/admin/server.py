@@ -56,21 +56,47 @@ async def serve_admin(
     data: ServiceData | None = None,
     listed: Collection[str] = (),
 ) -> AdminServer:
-    """Open a port for operators of `host` at `address` (host:port; port 0: any free port): the commands of `pyraft`,
-    metrics, health and the dashboard, for all groups, also those that are opened later. Close it before the host.
+    """Open the admin port of a host, which serves the `pyraft` commands, metrics, health probes and the dashboard.
 
-    Beyond loopback it needs credentials; once there are any, they are demanded on loopback too. `token`: an
-    administrator's. `token_file`: a file with only that token. `tokens`: a file with a line `NAME ROLE TOKEN` for each;
-    the role `read` may look, `admin` may change and take backups. `tls`: serve https, and take certificates of its
-    authority that have one of the DNS names in `administrators`, and no node's name. Files that change are read again;
-    a token that is no longer in its file does not count, also if the file is gone. `collectors`: more metrics.
-    `refuse_changes`: for an application that manages the members itself, the text with which changes are refused.
-    `problem`: returns what keeps the application from serving, or ""; the node is then not ready, and `status` says so.
-    `data`: by this a node of `pyraft.service` shows its keys, locks and jobs. `listed`: the addresses that should
-    have one voter each, as in PYRAFT_FOUNDERS; `status` says where the members differ from them.
+    The port covers all groups of the host, including those opened later. To listen on an address other than loopback,
+    it needs a token or TLS. Once you configure either, requests over loopback need credentials too.
 
-    Raises ValueError for an address or credentials that cannot be used; OSError if the port cannot be bound, or a file
-    cannot be read.
+    Token and certificate files are read again when they change. A token stops working when you remove it from its file,
+    or delete the file.
+
+    Args:
+        host: The host to administer.
+        address: The `HOST:PORT` to listen on. Port 0 selects a free port.
+        token: An administrator's token, of at least 16 characters.
+        token_file: A file that contains only an administrator's token.
+        tokens: A file with one `NAME ROLE TOKEN` line for each token. The role `read` can inspect the cluster. The role
+            `admin` can also make changes and take backups.
+        tls: The certificates with which to serve HTTPS, usually `host.options.tls`.
+        administrators: The DNS names that identify an administrator's certificate. The certificate must be signed by
+            the CA in `tls`, and must not also have a node's name.
+        collectors: Additional Prometheus collectors whose metrics the port serves.
+        refuse_changes: If set, membership changes are refused with this message. Use it if your application manages the
+            members itself.
+        problem: A function that returns why your application cannot serve, or an empty string if it can. While it
+            returns a reason, the node is not ready and `pyraft status` shows the reason.
+        data: The source of the keys, locks and jobs to list. `pyraft.service` passes this argument.
+        listed: The addresses that should have one voter each, as in `PYRAFT_FOUNDERS`. `pyraft status` reports where
+            the members differ from this list.
+
+    Returns:
+        The running server. Close it before you close the host.
+
+    Raises:
+        TypeError: `host` is not a `Host`.
+        ValueError: The address or the credentials are invalid, or required credentials are missing.
+        OSError: The port cannot be bound, or a file cannot be read.
+
+    Example:
+        ```python
+        async with await serve_admin(host, "127.0.0.1:9121") as server:
+            print(f"The dashboard is at {server.url}")
+            await shutdown.wait()
+        ```
     """
     if not isinstance(host, Host):
         raise TypeError(f"expected a Host, got {type(host).__name__}; with a BlockingHost: call(serve_admin(its.host))")
@@ -106,7 +132,11 @@ async def _resolve(name: str, port: int, guard: PortGuard) -> tuple[socket.Addre
 
 
 class AdminServer:
-    """An open admin port; `serve_admin` returns it. `address`: host:port, with the port that was bound."""
+    """An open admin port, as returned by `serve_admin`. Use it with `async with`, or call `close`.
+
+    Attributes:
+        address: The `HOST:PORT` that the server listens on, with the actual port if you asked for port 0.
+    """
 
     def __init__(
         self,
@@ -166,11 +196,14 @@ class AdminServer:
 
     @property
     def url(self) -> str:
-        """The address, after `http://` or `https://`."""
+        """The address of the port as an `http://` or `https://` URL."""
         return f"{'https' if self._guard.context else 'http'}://{self.address}"
 
     async def close(self) -> None:
-        """Close the port. Requests under way have a moment to finish; a change that is in the log goes on."""
+        """Close the port, after giving requests in progress a moment to finish.
+
+        A membership change that is already in the Raft log continues.
+        """
         if self._closing is None:
             self._closing = asyncio.create_task(self._close())
         await outlive(self._closing)

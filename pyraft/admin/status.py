@@ -90,7 +90,12 @@ class GroupSummary(msgspec.Struct, frozen=True):
 
 
 class ClusterStatus(msgspec.Struct, frozen=True):
-    """Nodes and groups. `asked`: the nodes at the addresses that were given. `problems`: for people; empty if none."""
+    """The nodes, groups and problems of a cluster, as returned by `AdminClient.status`.
+
+    Attributes:
+        asked: The ids of the nodes that answered at the addresses given to the client.
+        problems: A human-readable message for each problem. The list is empty if the cluster is healthy.
+    """
 
     cluster: str
     asked: list[int]

@@ -1,4 +1,4 @@
-"""The procedures of docs/operating.md and docs/guide/backup.md, each from a drawn state and with a drawn interruption.
+"""The procedures of docs/operating.md, each from a drawn state and with a drawn interruption.
 
 The law: a restore has all that was acknowledged before its backup began, and every other procedure all acknowledged
 writes that a survivor had; no group has two histories; a refusal changes no stored record.
@@ -79,7 +79,7 @@ async def change(cluster, name, code, values, lost=()):
 
 async def make_backup(cluster, name, file):
     """Back up on the members in a drawn order, until one succeeds; return what was acknowledged before it began."""
-    (line,) = re.findall(r"await save\(.*\)", section("guide/backup.md"))
+    (line,) = re.findall(r"await save\(.*\)", section(PAGE, "Make a backup"))
     random = cluster.random
     for attempt, id in enumerate(random.sample(sorted(cluster.nodes), len(cluster.nodes)) * 4):
         if attempt == len(cluster.nodes):  # a change may have left the group without a quorum
@@ -107,7 +107,8 @@ async def restore(cluster):
     random, name, file = cluster.random, cluster.random.choice(sorted(cluster.layout)), cluster.root / "backup.tar"
     file.write_bytes(b"the backup of yesterday")
     required = await make_backup(cluster, name, file)
-    verify, restore = (line for line in commands(section("guide/backup.md")) if line.startswith("pyraft "))
+    text = section(PAGE, "Make a backup") + section(PAGE, "Start a new cluster from a backup")
+    verify, restore = (line for line in commands(text) if line.startswith("pyraft "))
     succeed(fill(verify, {"sums.tar": file}))
     new = Deployment(cluster.root / "new", random, cluster.network, random.choice(LOGS), cluster.machine, "new", 1)
     new.root.mkdir()
@@ -350,7 +351,7 @@ async def restart(cluster, between=lambda node: None):
 
 
 async def migrate_log(cluster):
-    (line,) = commands(section(PAGE, "Change the kind of log"))
+    (line,) = commands(section(PAGE, "Change the log backend"))
 
     def migrate(node):
         target = cluster.random.choice([log for log in LOGS if log != node.log])

@@ -1,4 +1,4 @@
-"""The guide to backups, followed word by word in an empty directory."""
+"""The backup example of docs/operating.md, followed word by word in an empty directory."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 from pyraft.processes import free_ports
 
 ROOT = Path(__file__).parents[2]
-GUIDE = ROOT / "docs" / "guide" / "backup.md"
+GUIDE = ROOT / "docs" / "operating.md"
 CONSOLE = re.compile(r"^```console\n(.*?)^```", re.MULTILINE | re.DOTALL)
 
 COUNTS = re.compile(r"index \d+, \d+ bytes")

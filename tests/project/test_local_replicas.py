@@ -1,0 +1,65 @@
+"""Follow "Try it on one machine" of docs/deploying.md in one shell, with free ports in place of the page's."""
+
+import os
+import re
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from test_manual_steps import DOCS, FENCE
+
+from pyraft.processes import free_ports
+
+END = "-- end of step --"
+
+
+def with_free_ports(text):
+    """Replace both ways in which the page writes a port: 9021, and 902$1."""
+    ports = free_ports(9)
+    for stem, three in {"902": ports[:3], "802": ports[3:6], "912": ports[6:]}.items():
+        words = sorted(map(str, three))  # replica 1 must have the address that sorts first
+        text = text.replace(f":{stem}$1", f":$(echo {','.join(words)} | cut -d, -f$1)")
+        for number, port in enumerate(words, 1):
+            text = re.sub(rf":{stem}{number}\b", f":{port}", text)
+    return text
+
+
+def run_in_one_shell(commands, directory):
+    """Return the output of each command. All must succeed."""
+    script = "".join(f"{command}\necho {END}\n" for command in commands)
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("PYRAFT_")}
+    environment["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+    with subprocess.Popen(
+        ["bash", "-exc", script],
+        cwd=directory,
+        env=environment,
+        stdout=subprocess.PIPE,
+        text=True,
+        start_new_session=True,
+    ) as shell:
+        try:
+            output, _ = shell.communicate(timeout=180)
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(shell.pid, signal.SIGKILL)
+    assert shell.returncode == 0, output
+    return output.split(END)[:-1]
+
+
+@pytest.mark.long
+def test_three_replicas_are_backed_up_and_restored_as_the_page_shows(tmp_path):
+    section = (DOCS / "deploying.md").read_text().partition("## Try it on one machine")[2].partition("\n## ")[0]
+    steps = []
+    for _, name, _, text in FENCE.findall(with_free_ports(section)):
+        if name:
+            (tmp_path / name).write_text(text)
+        else:
+            steps += [step.split("\n", 1) for step in re.split(r"^\$ ", text, flags=re.MULTILINE)[1:]]
+    assert steps
+    outputs = run_in_one_shell([command for command, _ in steps], tmp_path)
+    for (command, expected), output in zip(steps, outputs, strict=True):
+        pattern = ".*".join(re.escape(part.strip()) for part in expected.split("..."))
+        assert re.fullmatch(pattern, output.strip(), re.DOTALL), f"$ {command}\n{output}"
