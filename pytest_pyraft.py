@@ -41,7 +41,22 @@ def pytest_configure(config: Any) -> None:
 def raft_cluster() -> Callable[..., Awaitable[Cluster]]:
     """Start nodes of a pyraft.service.Service under virtual time.
 
-    In an `async def` test or fixture: nodes = await raft_cluster(app, size=3)
+    Use this fixture in an `async def` test or fixture. The clock, network and disks are simulated, so waiting takes no
+    real time. To set the random seed or the limit on virtual time, mark the test with
+    `@pytest.mark.raft_cluster(seed=0, seconds=3600)`.
+
+    Returns:
+        The async function `rafttest.service.start_cluster`, which takes your service and returns a running `Cluster`.
+
+    Example:
+        ```python
+        async def test_failover(raft_cluster):
+            nodes = await raft_cluster(app, size=3)
+            await nodes[1].call(Shop.add, "tea", 3)
+            leader = await nodes.leader()
+            leader.kill()
+            assert await nodes.client().call(Shop.count, "tea") == 3
+        ```
     """
     try:
         from rafttest.service import start_cluster

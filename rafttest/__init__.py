@@ -1,19 +1,17 @@
-"""Test kit: run Raft nodes under a script, or compare the outputs of scripts with recorded ones.
+"""Test Raft clusters with scripted scenarios.
 
-A script controls a whole cluster command by command, without a clock, a network or a disk, and shows everything that
-the nodes do. In your own tests:
+A script controls a whole cluster one command at a time, without a real clock, network or disk, and shows everything
+that the nodes do. `InteractionEnv` runs such commands from Python. A trace is a file of commands with their expected
+output. Check it with `run_trace`, or with `python -m rafttest replay traces/`.
 
+Example:
+    ```python
     env = InteractionEnv()
     env.handle("add-nodes 3 voters=(1,2,3) index=2")
     env.handle("campaign 1")
     env.handle("stabilize")
     assert env.nodes[0].raw.basic_status().soft_state.leader == 1
-    assert run_trace("traces/my_scenario.txt").matches()
-
-From the command line: `python -m rafttest replay traces/`.
-
-Read the modules in this order: `trace` (the format, and how outputs are compared), `interaction` (clusters),
-`arithmetic` (quorums and configurations), `replay`. Then `sim`, which runs clusters with faults by seed.
+    ```
 """
 
 from rafttest.arithmetic.confchange_env import ConfigurationEnv

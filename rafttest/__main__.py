@@ -18,7 +18,9 @@ _COMMANDS: Final = ("replay", "compare", "sim", "sim-host", "lease-search", "mix
 
 def _parser(first: str) -> argparse.ArgumentParser:
     """Return a parser for the command `first`, so that it loads nothing that only others need; or one for all."""
-    parser = argparse.ArgumentParser(prog="rafttest", description="Test kit of pyraft.")
+    parser = argparse.ArgumentParser(
+        prog="rafttest", description="Test Raft clusters with traces, recordings and simulators."
+    )
     commands = parser.add_subparsers(required=True, metavar="COMMAND")
     for name in [first] if first in _COMMANDS else _COMMANDS:
         try:

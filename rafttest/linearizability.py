@@ -108,8 +108,25 @@ class Finding(Generic[C, R]):
 
 
 def check(model: Model[C, R, S], history: Iterable[Operation[C, R]], budget: int = BUDGET) -> Finding[C, R]:
-    """Check each key of `history` separately. Return the first finding that is illegal, or else the first undecided
-    one.
+    """Check whether a history of client operations is linearizable. Each key is checked separately.
+
+    Args:
+        model: Describes how one key behaves when operations do not overlap.
+        history: The operations, with their results and their start and end times.
+        budget: The maximum number of model steps for one key. If it is used up, the key is undecided.
+
+    Returns:
+        The finding for the first illegal key, or else for the first undecided key. Otherwise the
+        verdict is `Verdict.LEGAL`.
+
+    Example:
+        ```python
+        history = [
+            Operation(Put("a", 1), result=None, begin=0, end=3),
+            Operation(Get("a"), result=1, begin=2, end=4),
+        ]
+        assert check(KeyValue(), history).verdict is Verdict.LEGAL
+        ```
     """
     parts: dict[Hashable, list[Operation[C, R]]] = {}
     for operation in history:

@@ -45,18 +45,24 @@ class Outcome:
 
 @dataclass(frozen=True, slots=True)
 class TraceResult:
-    """What became of a trace: how many commands it has, and those that differ."""
+    """The result of `run_trace`. Convert it to a string to get a diff of each unexpected output.
+
+    Attributes:
+        path: The trace file.
+        commands: The number of commands in the trace.
+        differences: The commands whose output was not the expected one.
+    """
 
     path: str
     commands: int
     differences: tuple[Outcome, ...]
 
     def matches(self) -> bool:
-        """True if no command differs."""
+        """Return True if every command produced its expected output."""
         return not self.differences
 
     def __bool__(self) -> bool:
-        """As `matches`, so that `assert run_trace(path)` can fail."""
+        """Return True if all outputs match, so that you can write `assert run_trace(path)`."""
         return self.matches()
 
     def __str__(self) -> str:
@@ -75,9 +81,25 @@ _ENVIRONMENTS: Final[tuple[tuple[Mapping[str, Shape], type[Environment]], ...]] 
 
 
 def run_trace(path: str | os.PathLike[str], environment: Environment | None = None) -> TraceResult:
-    """Run a trace file in the environment it asks for, or in the one given.
+    """Run a trace file and compare each command's output with the output that the file expects.
 
-    Raises OSError if it cannot be read, MalformedTraceError if it is not a trace or has a command that cannot be run.
+    Args:
+        path: The trace file.
+        environment: The environment that runs the commands, such as an `InteractionEnv` that you have configured. By
+            default, a new one is created that suits the file's first command.
+
+    Returns:
+        The result of the comparison. A difference raises no exception, so check `matches()`.
+
+    Raises:
+        OSError: The file cannot be read.
+        MalformedTraceError: The file is not a trace, or contains a command that cannot be run.
+
+    Example:
+        ```python
+        result = run_trace("election.txt")
+        assert result.matches(), str(result)
+        ```
     """
     trace = read_trace(path)
     outcomes = replay(trace, environment)

@@ -26,10 +26,23 @@ _PIECE: Final = bytes(2**16)
 async def check_streams(
     make: MakeStreams, *, listen: str = "127.0.0.1:0", authenticated: bool = False, only: str | None = None
 ) -> None:
-    """Raise AssertionError, which names the check, unless the streams are as a host needs them.
+    """Test whether your implementation of `pyraft.host.Streams` behaves as a host requires.
 
-    `make(id)` returns the streams of node `id`, from 1 to 3. Each listens at `listen`, whose port must be 0.
-    `authenticated`: the streams prove the name `node-<id>`. `only`: the name of one of `CHECKS`.
+    Args:
+        make: A function that takes a node id from 1 to 3 and returns that node's `Streams`.
+        listen: The address on which each node listens. Its port must be 0.
+        authenticated: Pass True if your streams authenticate each node under the name `node-<id>`.
+        only: The name of a single check in `CHECKS` to run. By default, all checks run.
+
+    Raises:
+        AssertionError: A check failed. The message names the check.
+        ValueError: `only` is not the name of a check.
+
+    Example:
+        ```python
+        def test_my_streams():
+            asyncio.run(check_streams(make_streams))
+        ```
     """
     names = [name for name in CHECKS if only in (None, name) and (authenticated or name != "wrong_name")]
     if only is not None and only not in CHECKS:
@@ -123,7 +136,7 @@ async def _pairs(make: MakeStreams, listen: str, count: int) -> AsyncIterator[li
 
 
 async def _order(make: MakeStreams, listen: str) -> None:
-    """Bytes arrive whole and in order, also those written just before `close`; then the other side is told."""
+    """All bytes arrive in order, even those written just before `close`. The peer then learns of the close."""
     random = Random(1)
     async with _pairs(make, listen, 2) as pairs:
         for sender, receiver in pairs:
@@ -144,7 +157,7 @@ async def _abort(make: MakeStreams, listen: str) -> None:
 
 
 async def _stalled_reader(make: MakeStreams, listen: str) -> None:
-    """A reader that pauses stops its writer, and no other stream; when it resumes, everything arrives."""
+    """A paused reader blocks its own writer but no other stream. When it resumes, all data arrives."""
     async with _pairs(make, listen, 4) as pairs:
         for (sender, receiver), (other_sender, other_receiver) in zip(pairs[:2], pairs[2:], strict=True):
             receiver.transport.pause_reading()
@@ -169,7 +182,7 @@ async def _fill(end: _End) -> int:
 
 
 async def _refused(make: MakeStreams, listen: str) -> None:
-    """An address in use raises OSError; one where nobody listens, ConnectionRefusedError with an errno."""
+    """Binding a used port raises `OSError`. Connecting to a closed one raises `ConnectionRefusedError` with errno."""
     server = await make(2).listen(listen, _End)
     try:
         await (await make(3).listen(server.address, _End)).close()
@@ -272,7 +285,7 @@ async def _join(stack: AsyncExitStack, streams: Streams, listen: str, id: int, f
 
 
 async def _hosts(make: MakeStreams, listen: str) -> None:
-    """Hosts send snapshots and appends while their streams are cut at any byte, elect, and stay equal."""
+    """Hosts elect leaders, replicate entries and snapshots, and stay consistent while streams break at random."""
     random, options = Random(2), GroupOptions(catch_up_entries=0, request_seconds=_PATIENCE_SECONDS)
     cuts = [_Cut(make(id), id) for id in (1, 2, 3)]
     journals = [_Journal() for _ in cuts]
@@ -301,7 +314,7 @@ async def _hosts(make: MakeStreams, listen: str) -> None:
 
 
 async def _wrong_name(make: MakeStreams, listen: str) -> None:
-    """A node that has proved another node's name is refused."""
+    """A node that authenticates under another node's name is refused."""
     async with AsyncExitStack() as stack:
         first = await _found(stack, make(1), listen)
         group = await first.open_group("journal", _Journal())

@@ -171,6 +171,10 @@ def _show_index(index: int) -> str:
 
 
 COMMANDS: Final[Mapping[str, Spec[QuorumEnv]]] = {
-    "committed": declare(_committed, "cfg=(ID,...) [cfgj=(ID,...)] idx=(INDEX,...)", "Show the committed index."),
+    "committed": declare(
+        _committed,
+        "cfg=(ID,...) [cfgj=(ID,...)] idx=(INDEX,...)",
+        "Show the commit index, given the last index that each voter has acknowledged.",
+    ),
     "vote": declare(_vote, "cfg=(ID,...) [cfgj=(ID,...)] votes=(y|n,...)", "Show the result of an election."),
 }

@@ -183,15 +183,27 @@ Spread = Callable[[Iterator[R]], Iterator[tuple[R, Result]]]
 
 def add_arguments(parser: argparse.ArgumentParser, simulator: str) -> None:
     """Add what all simulators have in common to a command line."""
-    parser.add_argument("--seed", type=int, help="the first seed; alone: only this one, with its last events")
-    parser.add_argument("--runs", type=positive, help="how many seeds (default: 100)")
-    parser.add_argument("--minutes", type=float, help="go on for so long; enough seeds must see every coverage point")
-    parser.add_argument("--jobs", type=positive, default=1, help="processes (default: 1)")
     parser.add_argument(
-        "--dask", type=typed_text, metavar="ADDRESS", help="run the seeds on the Dask cluster whose scheduler is there"
+        "--seed",
+        type=int,
+        help="the first seed; without --runs or --minutes, run only this seed and show its last events if it fails",
+    )
+    parser.add_argument("--runs", type=positive, help="number of seeds to run (default: 100)")
+    parser.add_argument(
+        "--minutes", type=float, help="run for this many minutes; a long search fails if it misses a coverage point"
+    )
+    parser.add_argument("--jobs", type=positive, default=1, help="number of worker processes (default: 1)")
+    parser.add_argument(
+        "--dask",
+        type=typed_text,
+        metavar="ADDRESS",
+        help="run the seeds on the Dask cluster with this scheduler address",
     )
     parser.add_argument(
-        "--results", type=argument(typed_path), metavar="FILE", help="write a line of JSON for each; go on after those"
+        "--results",
+        type=argument(typed_path),
+        metavar="FILE",
+        help="append a line of JSON for each seed to this file, and skip the seeds that it already lists",
     )
     parser.add_argument("--trace", action="store_true", help=f"print every event of every seed of {simulator}")
 

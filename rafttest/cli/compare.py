@@ -1,4 +1,4 @@
-"""`python -m rafttest compare PATH...`: run traces through the Go reference; see `reference.compare`."""
+"""`python -m rafttest compare PATH...`: run traces through etcd/raft, the Go library, and show the differences."""
 
 from __future__ import annotations
 
@@ -13,17 +13,19 @@ from rafttest.reference.compare_state_traces import compare_state_traces
 
 def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add the subcommand to a command line."""
-    parser = parent.add_parser("compare", help="run trace files through the Go reference", description=__doc__)
+    parser = parent.add_parser("compare", help="run trace files through etcd/raft, the Go library", description=__doc__)
     parser.add_argument(
         "paths", nargs="*", type=argument(typed_path), metavar="PATH", help="a trace file, or a folder of them"
     )
     parser.add_argument(
-        "--generated", type=int, metavar="N", help="instead of files: compare N random scripts with this library"
+        "--generated", type=int, metavar="N", help="compare the two libraries on N random scripts instead of files"
     )
-    parser.add_argument("--seed", type=int, default=1, help="of the first generated script (default 1)")
-    parser.add_argument("--rewrite", action="store_true", help="write the reference's outputs into the files instead")
+    parser.add_argument("--seed", type=int, default=1, help="seed of the first generated script (default 1)")
     parser.add_argument(
-        "--state-traces", action="store_true", help="compare the steps that nodes give a state tracer, not the outputs"
+        "--rewrite", action="store_true", help="write the outputs of etcd/raft into the files instead of comparing"
+    )
+    parser.add_argument(
+        "--state-traces", action="store_true", help="compare the protocol steps of the nodes instead of the outputs"
     )
     parser.set_defaults(run=run)
 

@@ -1,8 +1,8 @@
 """`python -m rafttest lease-search`: look for a broken lease in every order of a few events.
 
-Each search has one start, one setting of knobs and a limit of rare events. It goes as deep as the number of states
-allows. A line shows the depth, the number of states, and the shortest schedule that breaks the law, if there is one.
-Exit code: 0 if no search found a broken lease, 1 if one did, 2 for a wrong command line.
+Each search has one initial state, one set of options and a limit on rare events. It goes as deep as --states allows.
+The output shows the depth, the number of states, and the shortest sequence of events that breaks a lease, if there is
+one. The exit code is 0 if no search found a broken lease, 1 if one did, and 2 for invalid arguments.
 """
 
 from __future__ import annotations
@@ -52,34 +52,56 @@ def add_parser(commands: argparse._SubParsersAction[argparse.ArgumentParser]) ->
     parser = commands.add_parser("lease-search", help="search for broken leases", description=__doc__)
     parser.set_defaults(run=run)
     add = parser.add_argument
-    add("--states", type=int, default=20_000, help="of each search, at most (default: 20000, a minute in all)")
-    add("--depth", type=int, default=_DEEPEST, help="events of each search, at most")
-    add("--election-tick", type=int, choices=(3, 4), action="append", help="only this one (default: 3 and 4)")
-    add("--start", type=argument(typed_choice, STARTS), choices=tuple(STARTS), action="append", help="only this start")
+    add(
+        "--states",
+        type=int,
+        default=20_000,
+        help="maximum number of states in each search (default: 20000, about a minute for all searches)",
+    )
+    add("--depth", type=int, default=_DEEPEST, help="maximum number of events in a sequence")
+    add(
+        "--election-tick",
+        type=int,
+        choices=(3, 4),
+        action="append",
+        help="use only this election timeout, in ticks (default: 3 and 4)",
+    )
+    add(
+        "--start",
+        type=argument(typed_choice, STARTS),
+        choices=tuple(STARTS),
+        action="append",
+        help="search only from this initial state",
+    )
     add(
         "--variant",
         type=argument(typed_choice, VARIANTS),
         choices=tuple(VARIANTS),
         action="append",
-        help="only these knobs",
+        help="use only this set of Config options",
     )
     add(
         "--budget",
         type=argument(typed_choice, BUDGETS),
         choices=tuple(BUDGETS),
         action="append",
-        help="only this budget",
+        help="allow only this set of rare events",
     )
-    add("--messages", type=int, default=6, help="under way at a time; what is sent beyond that is lost (default: 6)")
+    add(
+        "--messages",
+        type=int,
+        default=6,
+        help="maximum number of messages in flight; further messages are lost (default: 6)",
+    )
     add(
         "--off",
         type=str.lower,
         action="append",
         default=[],
-        metavar="KNOB",
-        help="switch this knob of Config off, to see it found",
+        metavar="OPTION",
+        help="turn off this Config option, to see whether a lease breaks without it",
     )
-    add("--jobs", type=int, default=os.cpu_count() or 1, help="processes")
+    add("--jobs", type=int, default=os.cpu_count() or 1, help="number of worker processes")
 
 
 def tasks(options: argparse.Namespace) -> Iterator[Task]:

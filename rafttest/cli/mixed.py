@@ -1,9 +1,9 @@
-"""`python -m rafttest mixed`: run groups of pyraft and of Go's library, by seed.
+"""`python -m rafttest mixed`: test clusters that mix pyraft and etcd/raft nodes.
 
-Each seed is a group with nodes of both libraries and with faults. Every law is checked at each event. At the end there
-must be a leader, a write must commit, reads must be answered, and all states must be equal. Exit code: 0 if no law was
-broken, or if Go is missing; 1 if a law was broken, or if 50 groups or more of a release have missed an event that
-should happen; 2 if the Go program fails or cannot be built.
+Each seed runs one cluster with random faults, and checks every invariant at each event. At the end there must be a
+leader, a write must commit, reads must be answered, and all states must be equal. The exit code is 0 if no invariant
+was violated, or if Go is not installed. It is 1 after a violation, or if 50 or more runs with one release never reached
+an expected situation. It is 2 if the Go program fails or cannot be built.
 """
 
 from __future__ import annotations
@@ -30,19 +30,19 @@ _PORTION: Final = 10
 
 def add_parser(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add `mixed` to the command line."""
-    parser = commands.add_parser("mixed", help="groups of this library and Go's", description=__doc__)
+    parser = commands.add_parser("mixed", help="test clusters that mix pyraft and etcd/raft nodes", description=__doc__)
     parser.set_defaults(run=run_command)
     add = parser.add_argument
     add("--seed", type=int, default=1, help="the first seed (default: 1)")
-    add("--runs", type=_positive, default=50, help="how many seeds of each release (default: 50)")
+    add("--runs", type=_positive, default=50, help="number of seeds for each etcd/raft release (default: 50)")
     add(
         "--library",
         type=argument(typed_choice, RELEASES),
         choices=tuple(RELEASES),
         action="append",
-        help="only this release (default: all)",
+        help="test only this etcd/raft release (default: all)",
     )
-    add("--jobs", type=_positive, default=os.cpu_count() or 1, help="processes")
+    add("--jobs", type=_positive, default=os.cpu_count() or 1, help="number of worker processes")
 
 
 def _positive(text: str) -> int:
@@ -107,5 +107,5 @@ def play(program: str, release: str, seeds: Sequence[int]) -> list[MixedResult]:
 def _tell(release: str, result: MixedResult) -> None:
     for line in result.recent:
         print(f"    {line}")
-    print(f"{release}: seed {result.seed} breaks a law: {result.broken}")
+    print(f"{release}: seed {result.seed} violates an invariant: {result.broken}")
     print(f"    again: python -m rafttest mixed --library {release} --seed {result.seed} --runs 1")

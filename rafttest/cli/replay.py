@@ -41,7 +41,9 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
         metavar="PATH",
         help="a trace file or a recording, or a folder of them",
     )
-    parser.add_argument("--until", type=int, metavar="N", help="recordings: stop at input N, and show the node")
+    parser.add_argument(
+        "--until", type=int, metavar="N", help="stop a recording after input N and show the node's state"
+    )
     parser.add_argument(
         "--rewrite",
         action="store_true",

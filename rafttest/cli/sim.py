@@ -39,8 +39,8 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
         metavar="NAMES",
         help="kinds of faults to leave out: crash,clog,...; other kinds crash nodes, too",
     )
-    parser.add_argument("--spares", type=int, help="at most so many nodes that may join later")
-    parser.add_argument("--until", type=positive, metavar="TICK", help="end faults at this tick at the latest")
+    parser.add_argument("--spares", type=int, help="maximum number of spare nodes that may join later")
+    parser.add_argument("--until", type=positive, metavar="TICK", help="stop injecting faults no later than this tick")
     parser.set_defaults(run=run_command)
 
 

@@ -45,25 +45,25 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
         metavar="NAMES",
         help="kinds of faults to leave out: crash,cut,...",
     )
-    parser.add_argument("--until", type=positive, metavar="TICK", help="end faults at this tick at the latest")
+    parser.add_argument("--until", type=positive, metavar="TICK", help="stop injecting faults no later than this tick")
     what = parser.add_mutually_exclusive_group()
+    what.add_argument("--parts", action="store_true", help="simulate a service with keys, locks, jobs and transactions")
     what.add_argument(
-        "--parts", action="store_true", help="the keys, locks and jobs of pyraft.service, with their laws"
-    )
-    what.add_argument(
-        "--replicas", action="store_true", help="replicas with one template, and what their operator does to them"
+        "--replicas",
+        action="store_true",
+        help="simulate identically configured replicas and an operator who maintains them",
     )
     what.add_argument(
         "--slow",
         action="store_true",
-        help="more slow disks, links and state machines; with --minutes, every tenth seed has them",
+        help="add slow disks, links and state machines; with --minutes, every tenth seed has them",
     )
     what.add_argument(
         "--machine",
         type=_machine,
         default="",
         metavar="MODULE:NAME",
-        help="your own Application: a state machine and its clients",
+        help="test your own state machine, given as a subclass of rafttest.host_sim.Application",
     )
     parser.set_defaults(run=run_command, error=parser.error)
 

@@ -1,11 +1,11 @@
-"""`python -m rafttest storage module:open`: check a log store, or what the core reads of a storage, law by law.
+"""`python -m rafttest storage module:open`: check the invariants of your own log store or Storage.
 
-`open` is a function of a module. It gets a directory (a Path), which may not exist yet, and opens the store in it, as
-the same node each time. With --core it gets nothing and returns an empty storage: a `rafttest.storage.WrittenStorage`.
+`open` is a module-level function. It receives a directory (a Path), which may not exist yet, and opens the store in it,
+as the same node each time. With --core it takes no arguments and returns an empty `rafttest.storage.WrittenStorage`.
 
 First Hypothesis writes to stores and compares them with a model. Then the store is opened on the files that a power
-failure may leave. Exit code: 0 if no law was broken, 1 if one was broken, 2 for a wrong command line, or if the files
-after a power failure could not be tried.
+failure may leave. The exit code is 0 if all invariants hold and 1 if one is violated. It is 2 for invalid arguments, or
+if power failures could not be simulated.
 """
 
 from __future__ import annotations
@@ -21,12 +21,30 @@ def add_parser(commands: argparse._SubParsersAction[argparse.ArgumentParser]) ->
     parser = commands.add_parser("storage", help="check a storage of your own", description=__doc__)
     parser.set_defaults(run=run)
     add = parser.add_argument
-    add("target", metavar="module:open", help="a function of a module, or file.py:function")
-    add("--core", action="store_true", help="a storage that the core reads, and not a log store")
-    add("--states", type=int, default=_DEFAULT_STATES, help=f"crash states; 0: none (default: {_DEFAULT_STATES})")
-    add("--examples", type=int, default=_DEFAULT_EXAMPLES, help=f"tries of Hypothesis (default: {_DEFAULT_EXAMPLES})")
-    add("--journal", action="store_true", help="crash states of ext4 and XFS alone, where names arrive in their order")
-    add("--seed", type=int, default=0, help="of the histories that crash states are taken from (default: 0)")
+    add(
+        "target",
+        metavar="module:open",
+        help="the function that opens the store, as module:function or file.py:function",
+    )
+    add("--core", action="store_true", help="check a Storage for the core instead of a log store for a host")
+    add(
+        "--states",
+        type=int,
+        default=_DEFAULT_STATES,
+        help=f"number of simulated power failures, or 0 for none (default: {_DEFAULT_STATES})",
+    )
+    add(
+        "--examples",
+        type=int,
+        default=_DEFAULT_EXAMPLES,
+        help=f"number of examples that Hypothesis generates (default: {_DEFAULT_EXAMPLES})",
+    )
+    add(
+        "--journal",
+        action="store_true",
+        help="assume that directory changes reach the disk in order, as on ext4 and XFS",
+    )
+    add("--seed", type=int, default=0, help="seed of the random writes that the power failures interrupt (default: 0)")
 
 
 def run(options: argparse.Namespace) -> int:

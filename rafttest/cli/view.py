@@ -42,8 +42,8 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
     parser.add_argument(
         "file", nargs="?", type=argument(typed_path), metavar="FILE", help="a trace of a cluster, or a recording"
     )
-    parser.add_argument("--seed", type=int, help="a seed of the simulator instead")
-    parser.add_argument("--host-seed", type=int, help="a seed of simulated hosts (`sim-host`) instead")
+    parser.add_argument("--seed", type=int, help="show this seed of `sim` instead of a file")
+    parser.add_argument("--host-seed", type=int, help="show this seed of `sim-host` instead of a file")
     parser.add_argument(
         "-o",
         "--output",
@@ -51,18 +51,24 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
         metavar="OUT.html",
         help="where to write (default: in the current folder, named after the input)",
     )
-    parser.add_argument("--event", type=int, metavar="N", help="the event that the printed address and picture show")
+    parser.add_argument(
+        "--event", type=int, metavar="N", help="the event to select in the printed URL and the screenshot"
+    )
     parser.add_argument(
         "--screenshot",
         type=argument(typed_path),
         metavar="OUT.png",
-        help="also take a picture, with a Chromium that is on PATH",
+        help="also save a screenshot; needs Chromium on PATH",
     )
     parser.add_argument(
-        "--size", type=str.lower, default=_SIZE, metavar="WxH", help=f"of the picture, in pixels (default: {_SIZE})"
+        "--size",
+        type=str.lower,
+        default=_SIZE,
+        metavar="WxH",
+        help=f"size of the screenshot in pixels (default: {_SIZE})",
     )
-    parser.add_argument("--all", action="store_true", help="the picture shows the whole timeline around the event")
-    parser.add_argument("--dark", action="store_true", help="the picture in dark colours")
+    parser.add_argument("--all", action="store_true", help="show the whole timeline in the screenshot")
+    parser.add_argument("--dark", action="store_true", help="use dark colours in the screenshot")
     parser.set_defaults(run=run)
 
 

@@ -88,12 +88,27 @@ def check_replay(
     describe: Callable[[bytes], str] = reprlib.repr,
     snapshots: bool = False,
 ) -> None:
-    """Raise DeterminismError, with the first request whose reply or digest differs between the two processes.
+    """Check that a state machine is deterministic, by applying the same requests in two other processes.
 
-    `make_machine` is pickled; `cls` is the user's class in it, whose module the processes import. `describe` puts a
-    request into words. `snapshots`: one of the two also goes on from a snapshot after each request. Raises
-    NotImportableError if the class is not at the top of a file, or if every request fails in both processes. States are
-    compared only if the machine has `digest`; otherwise include requests whose replies show the state.
+    The processes have different hash seeds, clocks, time zones and random numbers. Their replies are always compared.
+    Their states are compared only if the machine has a `digest` method. If it has none, include requests whose replies
+    reveal the state.
+
+    Args:
+        make_machine: A picklable callable that returns a new state machine.
+        cls: Your class that `make_machine` uses. The processes import its module.
+        requests: The requests to apply.
+        describe: A function that turns a request's data into text for the error message.
+        snapshots: If True, one process also restores its state from a snapshot after each request.
+
+    Raises:
+        DeterminismError: A reply or digest differs. The message names the first such request.
+        NotImportableError: The class is not at the top level of a file, or every request fails in both processes.
+
+    Example:
+        ```python
+        check_replay(Account, Account, requests, snapshots=True)
+        ```
     """
     if WORKER in os.environ:  # the user's module runs its test when it is imported
         return

@@ -37,9 +37,11 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(
         prog="python -m rafttest.generate", description="Write random interaction scripts."
     )
-    parser.add_argument("--seed", type=int, default=1, help="of the first script (default 1)")
+    parser.add_argument("--seed", type=int, default=1, help="seed of the first script (default 1)")
     parser.add_argument("--runs", type=int, default=1, help="how many scripts (default 1)")
-    parser.add_argument("--commands", type=int, default=200, help="commands in each, about (default 200)")
+    parser.add_argument(
+        "--commands", type=int, default=200, help="approximate number of commands in each script (default 200)"
+    )
     parser.add_argument("--out", type=argument(typed_path), required=True, help="folder to write to")
     options = parser.parse_args(arguments)
     folder: Path = options.out

@@ -1,11 +1,8 @@
-"""Hosts by seed: runs the real code of `pyraft.host` on a virtual event loop, network and disk.
+"""Run the real code of `pyraft.host` with a simulated event loop, network and disk, and inject random faults.
 
-One seed decides everything in a run, and gives the same history in every process. To run your own state machine, derive
-from `Application` and call `run`, or name your class in `python -m rafttest sim-host --machine`.
-
-Read the modules in this order: `run` (one seed from beginning to end), `options` (what a seed decides), `system` (time,
-network, disk and processes), `calls` (the table of public calls), `cluster` (nodes), `load` (clients and faults),
-`checker` (the laws).
+All random choices come from one seed, so a seed produces the same events in every process. To test your own state
+machine, subclass `Application`. Pass an instance to `run`, or name the class in `python -m rafttest sim-host
+--machine`.
 """
 
 from rafttest.host_sim.application import Application, Call, Ledger

@@ -22,7 +22,15 @@ _KEYS: Final = (b"list 0", b"list 1", b"sum 0", b"sum 1")
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """One request or query as its client saw it. `reply`: None if there was no answer; then `end` is infinite."""
+    """A request or query as a simulated client saw it.
+
+    Attributes:
+        data: The request or query that the client sent.
+        reply: The reply, or None if no reply arrived.
+        begin: The time at which the call started.
+        end: The time at which the reply arrived, or infinity if none did.
+        is_query: True for a read-only query.
+    """
 
     data: bytes
     reply: bytes | None
@@ -32,18 +40,37 @@ class Call:
 
 
 class Application(ABC):
-    """The parts of an application that a run needs."""
+    """Tells the simulator how to create your state machine and which requests to send to it.
+
+    Define your subclass at the top level of a module, so that other processes can import it to check determinism.
+
+    Example:
+        ```python
+        class Bank(Application):
+            def make_machine(self):
+                return Account()
+
+            def make_request(self, random, number):
+                amount = random.randint(-100, 100)
+                return str(amount).encode()
+        ```
+    """
 
     @abstractmethod
     def make_machine(self) -> StateMachine:
-        """Return a new state machine. Each process of each node calls this."""
+        """Return a new, empty state machine. The simulator calls this whenever a node starts or restarts."""
 
     @abstractmethod
     def make_request(self, random: Random, number: int) -> bytes:
-        """Return a new request; `number` is different each time."""
+        """Return a request for a simulated client to propose.
+
+        Args:
+            random: The generator to use for all random choices, so that the run can be reproduced.
+            number: A number that is different for each request.
+        """
 
     def make_query(self, random: Random) -> bytes:
-        """Return a query for `answer`."""
+        """Return a read-only query for a simulated client to send. The simulator passes it to `answer`."""
         return b""
 
     def answer(self, machine: Any, query: bytes) -> bytes:
@@ -51,11 +78,17 @@ class Application(ABC):
         return b""
 
     def judge(self, calls: Sequence[Call]) -> str:
-        """Return an error text if the results that clients saw in a whole run are wrong, and an empty text if they are
-        right.
+        """Check the results that the clients saw, at the end of a run.
 
-        Other checks are made for every application: members agree, each request is applied once, in an order that is
-        possible for its clients, and no acknowledged request is lost.
+        You only need to check the rules of your own application. The simulator already checks that members agree, that
+        each request is applied once and in an order consistent with the clients' calls, and that no acknowledged
+        request is lost.
+
+        Args:
+            calls: All requests and queries of the run.
+
+        Returns:
+            An error message, or an empty string if the results are correct.
         """
         return ""
 

@@ -42,7 +42,16 @@ class RunObserver(HostObserver, Protocol):
 
 @dataclass(frozen=True, slots=True)
 class HostResult:
-    """Result of a seed. `counts`: how often each coverage point was reached, by name."""
+    """The result of one simulated run.
+
+    Attributes:
+        options: The settings and faults of the run.
+        events: The number of events.
+        trace_hash: A hash of the events, for checking that two runs were identical.
+        counts: How often each coverage point (a situation that tests should reach) occurred, by name.
+        violation: The first violation of an invariant, or None if the run passed.
+        last_events: The most recent events, as text.
+    """
 
     options: Options
     events: int
@@ -52,7 +61,7 @@ class HostResult:
     last_events: tuple[str, ...]
 
     def __bool__(self) -> bool:
-        """True if no law was broken, so that `assert run(seed)` can fail."""
+        """Return True if no invariant was violated, so that you can write `assert run(seed)`."""
         return self.violation is None
 
 
@@ -64,10 +73,25 @@ def run(
     keeps_all: bool = False,
     observer: RunObserver | None = None,
 ) -> HostResult:
-    """Run a seed: faults first, then the liveness phase. The run stops at the first violation.
+    """Simulate a cluster under random faults, then end the faults and check that the cluster recovers.
 
-    `application`: your own state machine; `options`: used instead of those of the seed; `keeps_all`: `last_events` has
-    the whole trace; `observer` gets the events.
+    The run stops at the first violation of an invariant.
+
+    Args:
+        seed: The seed for all random choices.
+        application: Your state machine and its requests. The default is the built-in `Ledger`.
+        options: Settings and faults to use instead of those generated from the seed.
+        keeps_all: If True, the result's `last_events` contains every event of the run.
+        observer: An object that is notified of each event.
+
+    Returns:
+        The result of the run. A violation raises no exception, so check the result's `violation`.
+
+    Example:
+        ```python
+        result = run(42, application=Bank())
+        assert result.violation is None
+        ```
     """
     with _quiet():
         return _run(draw(seed) if options is None else options, application or Ledger(), keeps_all, observer)

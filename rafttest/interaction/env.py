@@ -7,7 +7,7 @@
     assert env.nodes[0].raw.basic_status().soft_state.leader == 1
 
 The commands are functions in `setup`, `drive`, `messages`, `ready` and `show`; `COMMANDS` declares them, and
-docs/traces.md is generated from it.
+docs/reference/trace-commands.md is generated from it.
 Every node behaves as the reference's, whatever this library's own defaults are; election timeouts are the shortest.
 
 Source: etcd rafttest/interaction_env.go, interaction_env_handler.go.
@@ -50,10 +50,21 @@ from rafttest.trace.environment import Environment
 
 
 class InteractionEnv(Environment):
-    """A cluster and its commands.
+    """An in-memory cluster that you control by passing trace commands to `handle`.
 
-    `configure` may change the configuration of each new node, for instance to this library's own defaults, but neither
-    its id, its storage nor its logger. `trace_logger` hears each step of the protocol that any node takes.
+    Args:
+        configure: A function that receives the `Config` of each new node and returns the one to use, for example with
+            pyraft's defaults instead of etcd's. It must not change the id, the storage or the logger.
+        trace_logger: Receives an event for each protocol step of every node.
+
+    Example:
+        ```python
+        env = InteractionEnv()
+        env.handle("add-nodes 3 voters=(1,2,3) index=2")
+        env.handle("campaign 1")
+        env.handle("stabilize")
+        assert env.nodes[0].raw.basic_status().soft_state.leader == 1
+        ```
     """
 
     def __init__(
@@ -73,7 +84,7 @@ class InteractionEnv(Environment):
         return self.cluster.messages
 
     def shapes(self) -> Mapping[str, Shape]:
-        """See the modules."""
+        """Return the available commands by name, with the arguments that each accepts."""
         return COMMANDS
 
     def run(self, command: Command) -> None:
@@ -87,51 +98,59 @@ COMMANDS: Final[Mapping[str, Spec[InteractionCluster]]] = {
         "COUNT [voters=(ID,...)] [learners=(ID,...)] [index=INDEX] [inflight=N] [max-committed-size-per-ready=N] "
         "[prevote=BOOL] [checkquorum=BOOL] [async-storage-writes=BOOL] [read-only=safe|lease-based] "
         "[step-down-on-removal=BOOL] [disable-conf-change-validation=BOOL]",
-        "Add nodes with the next ids.",
+        "Add `COUNT` nodes, which get the next unused ids.",
     ),
-    "campaign": declare(campaign, "ID", "Start an election."),
-    "propose": declare(propose, "ID DATA", "Propose one word as an entry."),
+    "campaign": declare(campaign, "ID", "Make the node start an election."),
+    "propose": declare(propose, "ID DATA", "Propose an entry that contains `DATA`, which must be a single word."),
     # The reference ignores further words and answers an unknown option with an output, so the handler judges them.
     "propose-conf-change": replace(
         declare(
             propose_conf_change,
             "ID [v1=BOOL] [transition=auto|implicit|explicit]",
-            "Propose the steps on the next line; without steps, leave a joint configuration.",
+            "Propose the membership change on the next line. Without one, propose leaving the joint configuration.",
             takes_input=True,
         ),
         max_words=None,
         options=None,
     ),
-    "read-index": declare(read_index, "ID CONTEXT", "Ask for a linearizable read."),
+    "read-index": declare(read_index, "ID CONTEXT", "Request a linearizable read, identified by `CONTEXT`."),
     "transfer-leadership": declare(transfer_leadership, "from=ID to=ID", "Start a transfer of leadership."),
     "forget-leader": declare(forget_leader, "ID", "Make a follower forget its leader."),
     # The reference answers a wrong number of words with an output.
     "report-unreachable": replace(
         declare(report_unreachable, "ID PEER", "Tell a node that a peer is unreachable."), min_words=0, max_words=None
     ),
-    "tick-election": declare(tick_election, "ID", "Tick for one election timeout (3 ticks)."),
-    "tick-heartbeat": declare(tick_heartbeat, "ID", "Tick for one heartbeat interval (1 tick)."),
+    "tick-election": declare(tick_election, "ID", "Advance the node's clock by one election timeout (3 ticks)."),
+    "tick-heartbeat": declare(tick_heartbeat, "ID", "Advance the node's clock by one heartbeat interval (1 tick)."),
     "set-randomized-election-timeout": declare(
         set_randomized_election_timeout, "ID timeout=TICKS", "Set the election timeout until the node changes its role."
     ),
     "stabilize": declare(
         stabilize,
         "[ID...] [log-level=LEVEL]",
-        "Run these nodes, or all, and deliver their messages until no work is left.",
+        "Run the listed nodes (by default, all nodes) and deliver their messages until no work is left.",
     ),
     "process-ready": declare(process_ready, "[ID...]", "Handle one Ready of each listed node."),
-    "process-append-thread": declare(process_append_thread, "[ID...]", "Do one asynchronous write on each."),
-    "process-apply-thread": declare(process_apply_thread, "[ID...]", "Apply one asynchronous batch on each."),
+    "process-append-thread": declare(
+        process_append_thread, "[ID...]", "Perform one queued storage write on each listed node."
+    ),
+    "process-apply-thread": declare(
+        process_apply_thread, "[ID...]", "Apply one queued batch of committed entries on each listed node."
+    ),
     "deliver-msgs": declare(
-        deliver_msgs, "[ID...] [type=TYPE] [drop=(ID,...)]", "Deliver or drop the messages for these recipients."
+        deliver_msgs,
+        "[ID...] [type=TYPE] [drop=(ID,...)]",
+        "Deliver the pending messages for the listed nodes, and discard those for the nodes in `drop`.",
     ),
     "send-snapshot": declare(send_snapshot, "ID PEER", "Queue the node's snapshot for a peer, bypassing the core."),
     "compact": declare(compact, "ID INDEX", "Discard the log up to and including the index."),
     "raft-log": declare(raft_log, "ID", "Show the stored entries."),
     "raft-state": declare(raft_state, "", "Show each node's role, term and leader."),
-    "status": declare(status, "ID", "Show a leader's progress for each member."),
+    "status": declare(status, "ID", "Show how far the leader has replicated its log to each member."),
     "log-level": declare(
         set_log_level, "DEBUG|INFO|WARN|ERROR|FATAL|NONE", "Set the log level; NONE hides all output."
     ),
-    "_breakpoint": declare(breakpoint_here, "", "Do nothing; a place for a debugger's breakpoint."),
+    "_breakpoint": declare(
+        breakpoint_here, "", "Do nothing. You can set a debugger breakpoint in this command's handler."
+    ),
 }

@@ -13,46 +13,56 @@ from rafttest.host_sim.system.process import PROCESS, Process
 from rafttest.service.judged import Trace
 
 FAILING_LAWS: Final[Mapping[str, str]] = {
-    "P25": "no command that was acknowledged, or that a query has shown, is skipped",
-    "P26": "a command that was reported as skipped has no effect, not even in part or for one reader",
-    "P27": "members stay equal when a command fails on one, some or all of them",
-    "P28": "a command that fails on all members is skipped within a second; corrected programs always go on",
+    "P25": "A command is never skipped once it has been acknowledged or a query has shown its effect.",
+    "P26": "A command that was reported as skipped has no effect. No reader sees even a part of its changes.",
+    "P27": "Members keep the same state whether a command fails on one, some or all of them.",
+    "P28": "A command that fails on all members is skipped within a second. Once the application is fixed, the "
+    "cluster always continues.",
 }
 """Those of the second cluster, whose commands fail (`failing`)."""
 
 REPORT_LAWS: Final[Mapping[str, str]] = {
-    "P30": "a report that conflicts only with transactions, and takes under half of its timeout, commits",
-    "P31": "a report holds up a writer for little more than one run, also if keys expire in its range",
-    "P32": "when the reports have ended, writers commit as often as before",
-    "P33": "a page shows the transaction's own writes, is full if keys follow, and has the right `more` and `last`",
+    "P30": "A report commits if it conflicts only with other transactions and needs less than half of its timeout.",
+    "P31": "A report blocks a writer for little longer than one attempt of the report takes, even if keys in its "
+    "range expire.",
+    "P32": "When the reports have ended, writers commit as often as before.",
+    "P33": "A page of keys that a transaction reads includes the transaction's own writes. The page is full if more "
+    "keys follow, and its `more` and `last` fields are correct.",
 }
 """Those of the third cluster, in which reports run beside writers (`reports`)."""
 
 LAWS: Final[Mapping[str, str]] = {
-    "P1": "a lock has one holder at a time, by the holders' own clocks",
-    "P2": "each holder of a lock has a higher token than the one before, also after a restore",
-    "P3": "no key expires before its time, and no job runs more often than its period allows",
-    "P4": "a turn of a job is claimed once, and turns come in order",
-    "P5": "a watch has every change below its prefix, once and in order",
-    "P6": "members of mixed versions stay equal, and a new command waits until all have it",
-    "P7": "a holder that has lost its lock, and a job whose node does not lead, are interrupted",
-    "P8": "after the faults, locks are granted, jobs run and keys expire",
-    "P9": "no call raises an error that it does not document, and no node fails",
-    "P10": "a key expires soon after its time, however much is written",
-    "P11": "a turn of a job begins soon after it is due",
-    "P12": "the lock of a dead holder is released soon after its ttl",
-    "P13": "after a restore no revision is used again, and every older watch raises HistoryLostError",
-    "P14": "a snapshot holds exactly the state of its index, and no node reports a problem with one",
-    "P15": "no update is lost: a key that a transaction reads and writes has not changed before its commit",
-    "P16": "there is no write skew: a key that a transaction only reads has not changed before its commit",
-    "P17": "there are no phantoms: a range or page that a transaction reads has the same keys at its commit",
-    "P18": "no read is torn: all that an attempt has read was there at one moment, also if it does not commit",
-    "P19": "a call of transact commits at most once",
-    "P20": "a commit applies all its writes and no others, and a record does not expire before its time",
-    "P21": "a transaction that was reported as without effect is never applied",
-    "P22": "an acknowledged commit is in the log, and each later transaction sees it",
-    "P23": "a fenced commit is applied only while its token holds the lock",
-    "P24": "without faults, a slow transaction commits within 12 attempts, although others keep writing its key",
+    "P1": "A lock has at most one holder at a time, where each holder judges expiry by its own clock.",
+    "P2": "Each holder of a lock gets a higher fencing token than the previous holder, even after a restore.",
+    "P3": "No key expires before its time, and no job runs more often than its period allows.",
+    "P4": "Each run of a job is claimed at most once, and the runs start in order.",
+    "P5": "A watch delivers every change under its prefix exactly once and in order.",
+    "P6": "Members with different application versions keep the same state. A new command can be used only once all "
+    "members support it.",
+    "P7": "A lock holder is interrupted when it loses the lock. A job is interrupted when its node is no longer the "
+    "leader.",
+    "P8": "After the faults, locks are granted, jobs run and keys expire.",
+    "P9": "No call raises an error that it does not document, and no node fails.",
+    "P10": "A key is deleted soon after its expiry time, even under a heavy write load.",
+    "P11": "Each run of a job starts soon after it is due.",
+    "P12": "If a lock holder dies, the lock is released soon after its `ttl` has passed.",
+    "P13": "After a restore, no revision number is reused, and every watch from before the restore raises "
+    "`HistoryLostError`.",
+    "P14": "A snapshot contains exactly the state at its log index, and no node reports a problem with a snapshot.",
+    "P15": "No update is lost. If a transaction reads and writes a key, nobody else changes it between the read and "
+    "the commit.",
+    "P16": "There is no write skew. A key that a transaction only reads is still unchanged when the transaction "
+    "commits.",
+    "P17": "There are no phantom reads. A range or page that a transaction has read still has the same keys at the "
+    "commit.",
+    "P18": "All values that one attempt of a transaction reads existed at the same moment, even if the attempt does "
+    "not commit.",
+    "P19": "A call to `transact` commits at most once.",
+    "P20": "A commit applies all its writes and no others, and a record does not expire before its time.",
+    "P21": "A transaction that was reported to have had no effect is never applied.",
+    "P22": "An acknowledged commit is in the log, and each later transaction sees it.",
+    "P23": "A transaction that is fenced by a lock commits only while the lock is still held with the same token.",
+    "P24": "Without faults, a slow transaction commits within 12 attempts, even if other clients keep writing its key.",
     **FAILING_LAWS,
     **REPORT_LAWS,
 }

@@ -1,12 +1,8 @@
-"""A recorder: a node in production records all its inputs, and you can run it again on another machine.
+"""Record the inputs of a production node, and replay them on another machine.
 
-    node = RecordingNode(config, Path("recording"))     in place of RawNode(config)
-    python -m rafttest replay recording/                runs it again; `--until N` stops at an input and shows the node
-
-The behaviour of the core depends only on its inputs, so a recording contains the inputs and a starting state. Read the
-modules in this order: `format` (the file, what survives a crash, what it costs); `calls` (the table of all recorded
-calls); `node`, `journal` and `ring` (recording); `player` (replaying); `collaborators` and `answers` (what a core asks,
-recorded and replayed); `output`, `state`, `codecs` and `values` (the bytes); `first_format` (older files).
+The Raft core is deterministic, so its initial state and its inputs are enough to reproduce its behaviour. To record
+them, use `RecordingNode(config, "recording")` instead of `RawNode(config)`. To replay them, use `Player` or `python -m
+rafttest replay recording/`. With `--until N`, that command stops after input N and shows the node.
 """
 
 import pyraft

@@ -195,9 +195,26 @@ def is_recording(path: Path) -> bool:
 
 
 def read_segment(path: StrPath) -> Segment:
-    """All of a segment's records that are whole.
+    """Read one file of a recording.
 
-    Raises DamagedRecordingError if the file is no recording, of another version, or damaged before its end; OSError.
+    Args:
+        path: The `.rec` file.
+
+    Returns:
+        A segment with all complete records. A partly written record at the end is left out.
+
+    Raises:
+        DamagedRecordingError: The file is not a recording, has an unsupported format version, or is damaged before its
+            end.
+        OSError: The file cannot be read.
+
+    Example:
+        ```python
+        segment = read_segment("recording/node-1-00000001.rec")
+        player = Player(segment)
+        difference = player.play()
+        assert difference is None, difference
+        ```
     """
     path = as_path(path)
     if path.stat().st_size > MAX_FILE_BYTES:

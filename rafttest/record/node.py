@@ -43,7 +43,19 @@ Ts = TypeVarTuple("Ts")
 
 
 class RecordingNode:
-    """A RawNode that is recorded. It has the methods of `pyraft.RawNode` and three more."""
+    """A replacement for `pyraft.RawNode` that records its calls and their results in files.
+
+    Its methods take the same arguments and raise the same errors as those of `RawNode`. It adds `note`, `flush` and
+    `close`.
+
+    Example:
+        ```python
+        config = Config(id=1, storage=MemoryStorage())
+        node = RecordingNode(config, "recording", clock=time.time)
+        node.tick()
+        node.close()
+        ```
+    """
 
     def __init__(
         self,
@@ -55,12 +67,19 @@ class RecordingNode:
         total_bytes: int = TOTAL_BYTES,
         clock: Callable[[], float] | None = None,
     ) -> None:
-        """Build the node, from `state` if there is one, and begin to record it in `directory`.
+        """Create the node and start recording.
 
-        `segment_bytes`: how long a segment gets before the next begins. `total_bytes`: how long all of this node's
-        segments in the folder may get before the oldest is deleted. `clock`: seconds since 1970, such as `time.time`,
-        for a person to find a time in the recording; without it the same history always gives the same files.
-        Raises what RawNode raises, and ValueError for a segment below 1 KiB.
+        Args:
+            config: The node's configuration.
+            directory: The directory for the recording's files, which are called segments.
+            state: A state from `export_state` to start from.
+            segment_bytes: The size at which a new segment is started.
+            total_bytes: The total size of this node's segments above which the oldest one is deleted.
+            clock: A function that returns the Unix time, such as `time.time`, for timestamps in the recording. Without
+                it, the same inputs always produce the same files.
+
+        Raises:
+            ValueError: `segment_bytes` is less than 1 KiB. Errors from the `RawNode` constructor also propagate.
         """
         if segment_bytes < _MIN_SEGMENT_BYTES:
             raise ValueError(f"a segment of {segment_bytes} bytes; expected at least {_MIN_SEGMENT_BYTES}")
@@ -79,7 +98,7 @@ class RecordingNode:
 
     @classmethod
     def from_state(cls, config: Config, state: CoreState, directory: StrPath) -> RecordingNode:
-        """As `RawNode.from_state`."""
+        """Create a node from the result of `export_state`, and record it in `directory`."""
         return cls(config, directory, state=state)
 
     @property
@@ -99,11 +118,11 @@ class RecordingNode:
         self._journal.note(text)
 
     def flush(self) -> None:
-        """Write all records in memory to the operating system, as `ready` does."""
+        """Write all buffered records to the operating system. `ready` does this automatically."""
         self._journal.flush()
 
     def close(self) -> None:
-        """End the recording. The node may continue."""
+        """End the recording. You can keep using the node afterwards."""
         self._journal.close()
 
     # -- the calls of a node
@@ -120,92 +139,90 @@ class RecordingNode:
         return answer
 
     def has_ready(self) -> bool:
-        """As `RawNode.has_ready`; not recorded, since it changes nothing."""
+        """Return True if `ready` has work to return. This call changes nothing and is not recorded."""
         return self._raw.has_ready()
 
     def ready(self) -> Ready:
-        """As `RawNode.ready`. When it returns, everything that led to this Ready has been written to the operating
-        system.
-        """
+        """Return the next batch of work, after flushing the recording to the operating system."""
         made = self._record(calls.READY, self._raw.ready)
         self._journal.flush()
         return made
 
     def advance(self) -> None:
-        """As `RawNode.advance`."""
+        """Tell the node that you have handled the last `Ready`."""
         self._record(calls.ADVANCE, self._raw.advance)
 
     def tick(self, count: int = 1) -> None:
-        """As `RawNode.tick`."""
+        """Advance the node's logical clock by `count` ticks."""
         self._record(calls.TICK, self._raw.tick, count)
         self._journal.ticked()
 
     def step(self, m: Message) -> None:
-        """As `RawNode.step`."""
+        """Pass the node a message from a peer."""
         self._record(calls.STEP, self._raw.step, m)
 
     def step_storage(self, m: Message) -> None:
-        """As `RawNode.step_storage`."""
+        """Pass the node a response from its asynchronous append or apply thread."""
         self._record(calls.STEP_STORAGE, self._raw.step_storage, m)
 
     def propose(self, data: bytes | bytearray | memoryview) -> None:
-        """As `RawNode.propose`."""
+        """Propose appending `data` to the replicated log."""
         self._record(calls.PROPOSE, self._raw.propose, _fixed(data))
 
     def propose_conf_change(self, change: AnyConfChange | None) -> None:
-        """As `RawNode.propose_conf_change`."""
+        """Propose a membership change."""
         self._record(calls.PROPOSE_CONF_CHANGE, self._raw.propose_conf_change, change)
 
     def apply_conf_change(self, change: AnyConfChange | None) -> ConfState:
-        """As `RawNode.apply_conf_change`."""
+        """Apply a committed membership change and return the new configuration."""
         return self._record(calls.APPLY_CONF_CHANGE, self._raw.apply_conf_change, change)
 
     def read_index(self, context: bytes) -> None:
-        """As `RawNode.read_index`."""
+        """Request a linearizable read. The answer arrives in a later `Ready`, identified by `context`."""
         self._record(calls.READ_INDEX, self._raw.read_index, context)
 
     def campaign(self) -> CampaignRefusal | None:
-        """As `RawNode.campaign`."""
+        """Start an election. Return the reason if the node refuses, and otherwise None."""
         return self._record(calls.CAMPAIGN, self._raw.campaign)
 
     def transfer_leader(self, target: int) -> TransferRefusal | None:
-        """As `RawNode.transfer_leader`."""
+        """Start transferring leadership to `target`. Return the reason if the node refuses, and otherwise None."""
         return self._record(calls.TRANSFER_LEADER, self._raw.transfer_leader, target)
 
     def forget_leader(self) -> None:
-        """As `RawNode.forget_leader`."""
+        """Make a follower forget its current leader."""
         self._record(calls.FORGET_LEADER, self._raw.forget_leader)
 
     def end_lease(self) -> None:
-        """As `RawNode.end_lease`."""
+        """End the leader's current read lease."""
         self._record(calls.END_LEASE, self._raw.end_lease)
 
     def report_unreachable(self, id: int) -> None:
-        """As `RawNode.report_unreachable`."""
+        """Tell the node that a message could not be sent to peer `id`."""
         self._record(calls.REPORT_UNREACHABLE, self._raw.report_unreachable, id)
 
     def report_snapshot(self, id: int, status: SnapshotStatus) -> None:
-        """As `RawNode.report_snapshot`."""
+        """Tell the node whether sending a snapshot to peer `id` succeeded."""
         self._record(calls.REPORT_SNAPSHOT, self._raw.report_snapshot, id, status)
 
     def bootstrap(self, peers: Sequence[Peer]) -> None:
-        """As `RawNode.bootstrap`."""
+        """Initialize an empty node with the initial members of a new cluster."""
         self._record(calls.BOOTSTRAP, self._raw.bootstrap, tuple(peers))
 
     def status(self) -> Status:
-        """As `RawNode.status`; recorded if the core had to ask its Storage for it, of which it remembers the answer."""
+        """Return the node's full status. The call is recorded only if the core reads and caches a stored value."""
         status = self._raw.status()
         self._journal.looked()
         return status
 
     def basic_status(self) -> BasicStatus:
-        """As `RawNode.basic_status`; recorded as `status` is."""
+        """Return the status without follower progress. The call is recorded only if it reads the storage."""
         status = self._raw.basic_status()
         self._journal.looked()
         return status
 
     def export_state(self) -> CoreState:
-        """As `RawNode.export_state`; not recorded, since it changes nothing."""
+        """Return the complete state of the core. This call changes nothing and is not recorded."""
         return self._raw.export_state()
 
 

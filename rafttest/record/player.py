@@ -64,7 +64,13 @@ class Input:
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """The first output that was not the recorded one: its input, the recorded lines and those of now, for people."""
+    """The first output of a replay that differs from the recording.
+
+    Attributes:
+        input: The call that produced the output.
+        expected: The recorded output, as readable lines.
+        actual: The output of the replay, as readable lines.
+    """
 
     input: Input
     expected: list[str]
@@ -72,10 +78,28 @@ class Difference:
 
 
 class Player:
-    """One segment. `play` runs it; `node` is the node as it is then."""
+    """Replays one segment (one file) of a recording.
+
+    Call `play` to run the recorded inputs. You can then inspect the replayed `RawNode` in the `node` attribute.
+
+    Example:
+        ```python
+        segment = read_segment("recording/node-1-00000001.rec")
+        player = Player(segment)
+        difference = player.play()
+        assert difference is None, difference
+        ```
+    """
 
     def __init__(self, segment: Segment) -> None:
-        """Build the node. Raises DamagedRecordingError."""
+        """Create a node in the state with which the segment begins.
+
+        Args:
+            segment: A segment returned by `read_segment`.
+
+        Raises:
+            DamagedRecordingError: The segment's header or initial state is invalid.
+        """
         self.segment = segment
         self.notes: list[tuple[int, str]] = []
         """Lines that the application wrote, each behind the number of the input before it."""
@@ -135,9 +159,26 @@ class Player:
     # -- running
 
     def play(self, until: int | None = None) -> Difference | None:
-        """Run the inputs that are left, up to number `until` of this life; the first difference, or None.
+        """Replay the remaining inputs, and compare the node's outputs with the recorded ones.
 
-        After a difference nothing more can be said. Raises DamagedRecordingError.
+        After a difference, the node no longer represents the recorded node, so do not continue the replay.
+
+        Args:
+            until: Stop after the input with this number. Inputs are numbered from 1 in each process run. By default,
+                the replay continues to the end of the segment.
+
+        Returns:
+            The first difference, or None if all outputs match.
+
+        Raises:
+            DamagedRecordingError: A record is invalid.
+
+        Example:
+            ```python
+            difference = player.play(until=100)
+            assert difference is None, difference
+            print(player.node.status())
+            ```
         """
         while self._position < len(self.segment.records) and (until is None or self.inputs < until):
             record = self.segment.records[self._position]

@@ -6,20 +6,25 @@ from enum import Enum
 from typing import Final
 
 LAWS: Final = {
-    "T1": "no second cluster is bootstrapped while a listed volume has data, or while the operator follows the manual",
-    "T2": "no answer lacks a write that was acknowledged before; a restored cluster has those from before its backup",
-    "T3": "a new cluster serves nothing before a majority of a list that it has run with votes",
-    "T4": "a listed replica is ready only once it votes and its own change has ended, so taking away a volume while "
-    "all other replicas are ready never loses the quorum",
-    "T5": "each procedure of the manual ends, and the service returns: all replicas are ready in their roles, and the "
-    "check is green, 15 s after the operator's last step (50 s if a replaced volume is mounted)",
-    "T6": "no node fails, and all have the same state",
-    "T7": "two clusters never both pass the check while the list of one names a replica of the other",
-    "T8": "no fencing token is given twice",
-    "T9": "while the check is green, every member runs and is ready, the listed replicas that run are voters, and "
-    "every voter is listed",
-    "T10": "while the check is green, any learner, or any one of three or more voters, may be stopped",
-    "T11": "while the operator follows the manual, no replica is replaced that has the newest volume at its address",
+    "T1": "A second cluster is never bootstrapped while a listed replica has data, or while the operator follows the "
+    "manual.",
+    "T2": "Every answer reflects all writes that were acknowledged earlier. A restored cluster has all writes that "
+    "were acknowledged before the backup.",
+    "T3": "A new cluster serves no requests until a majority of the listed replicas are voters. If the list has "
+    "changed, its shortest version counts.",
+    "T4": "A listed replica becomes ready only after the membership change that makes it a voter has finished. "
+    "Removing one volume while all other replicas are ready therefore never loses the quorum.",
+    "T5": "Every procedure in the manual completes. Within 15 s of the operator's last step, all replicas are ready "
+    "in their roles and `status --check` passes. The limit is 50 s if a volume that had been replaced is mounted "
+    "again.",
+    "T6": "No node fails, and all have the same state.",
+    "T7": "Two clusters never both pass `status --check` while one of them lists a replica of the other.",
+    "T8": "No fencing token is issued twice.",
+    "T9": "While `status --check` passes, every member is running and ready, every listed replica that is running is "
+    "a voter, and every voter is listed.",
+    "T10": "While `status --check` passes, it is safe to stop any learner, or any one voter if there are at least "
+    "three.",
+    "T11": "While the operator follows the manual, the member with the newest volume at an address is never replaced.",
 }
 
 

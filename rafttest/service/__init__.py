@@ -1,12 +1,17 @@
-"""Test a `pyraft.service.Service`: real nodes on a virtual clock, network and disk, in one thread.
+"""Test a `pyraft.service.Service` by running real nodes in one thread, with a simulated clock, network and disk.
 
-    async def test_failover(raft_cluster):         # the pytest fixture; elsewhere: run(main()), start_cluster(app)
-        nodes = await raft_cluster(app)
+Waiting takes no real time, and a test behaves the same way in every run. In pytest, use the `raft_cluster` fixture.
+Elsewhere, call `start_cluster` in a coroutine that you pass to `run`.
+
+Example:
+    ```python
+    async def test_failover(raft_cluster):
+        nodes = await raft_cluster(app, size=3)
         await nodes[1].call(Shop.add, "tea", 3)
-        (await nodes.leader()).kill()
+        leader = await nodes.leader()
+        leader.kill()
         assert await nodes.client().call(Shop.count, "tea") == 3
-
-Waiting takes no real time, and the same test takes the same course each time.
+    ```
 """
 
 from rafttest.determinism import DeterminismError

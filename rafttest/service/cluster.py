@@ -62,10 +62,31 @@ class _Loop(VirtualLoop):
 def run(
     main: Coroutine[Any, Any, R], *, seed: int = 0, seconds: float = 3600.0, latency: float = _LATENCY_SECONDS
 ) -> R:
-    """Run `main` under virtual time, as `asyncio.run` would, then `Cluster.check` each cluster that it has started.
+    """Run a coroutine like `asyncio.run`, but under virtual time, in which waiting takes no real time.
 
-    `seed` decides the election timeouts; `latency`: the seconds of one way through the network.
-    Raises TimeoutError if `main` has not ended after `seconds` of virtual time.
+    Afterwards, `Cluster.check` is called on every cluster that the coroutine has started.
+
+    Args:
+        main: The coroutine to run.
+        seed: The seed for the random election timeouts.
+        seconds: The timeout, in seconds of virtual time.
+        latency: The one-way network delay in seconds.
+
+    Returns:
+        The result of `main`.
+
+    Raises:
+        TimeoutError: `main` has not finished within the timeout.
+        AssertionError: A cluster fails its check, or a background task has failed.
+
+    Example:
+        ```python
+        async def main():
+            nodes = await start_cluster(app, size=3)
+            await nodes[1].call(Shop.add, "tea", 3)
+
+        run(main())
+        ```
     """
     loop = _Loop(seed, latency)
 
@@ -94,9 +115,30 @@ def run(
 async def start_cluster(
     service: Service, size: int = 3, *, options: GroupOptions | None = None, replay: bool = True
 ) -> Cluster:
-    """Start `size` nodes of `service`, with the ids from 1 on; return once all follow a leader. Call it within `run`.
+    """Start a simulated cluster, and wait until all its nodes follow a leader.
 
-    `options`: by default those in the service's settings. `replay=False` leaves `Cluster.check_replay` out at the end.
+    Args:
+        service: The service that each node runs.
+        size: The number of nodes. Their ids start at 1.
+        options: The options of the Raft group. By default, they come from the service's settings.
+        replay: Pass False to skip the determinism check, `Cluster.check_replay`, at the end of the test.
+
+    Returns:
+        The running cluster.
+
+    Raises:
+        RuntimeError: The caller is neither inside `run` nor in a test that uses the `raft_cluster` fixture.
+        TypeError: `service` is not a `Service`.
+        ValueError: `size` is not between 1 and 250.
+
+    Example:
+        ```python
+        async def main():
+            nodes = await start_cluster(app, size=3)
+            await nodes[1].call(Shop.add, "tea", 3)
+
+        run(main())
+        ```
     """
     loop = asyncio.get_running_loop()
     if not isinstance(loop, _Loop):
@@ -118,7 +160,11 @@ async def start_cluster(
 
 
 class ClusterNode(AsyncParts):
-    """One machine of a cluster. Its disk outlives its processes. It has the calls of a `Service`."""
+    """One simulated machine in a `Cluster`.
+
+    You can call commands and use keys and locks on it as on a `Service`. You can also kill, pause and restart it. Its
+    simulated disk survives restarts.
+    """
 
     def __init__(self, cluster: Cluster, service: Service, settings: Settings, number: int = 0) -> None:
         self.id = number or settings.node
@@ -145,7 +191,11 @@ class ClusterNode(AsyncParts):
 
     @property
     def node(self) -> Node:
-        """The running node, to look at. Use `run` for its coroutines. Raises NotServedError if it is down."""
+        """The running `Node`, for inspection. Pass its coroutines to `run` instead of awaiting them directly.
+
+        Raises:
+            NotServedError: The node is down.
+        """
         if self._node is None:
             raise NotServedError(f"node {self.id} is down", may_still_happen=False)
         return self._node
@@ -158,8 +208,21 @@ class ClusterNode(AsyncParts):
     # -- calls
 
     async def run(self, work: Coroutine[Any, Any, R]) -> R:
-        """Run `work` in this node's process, where the `Service` means this node. If the node is killed, `work` gets no
-        further step, and this raises NotServedError.
+        """Run a coroutine in this node's simulated process, so that its calls to the `Service` go to this node.
+
+        Args:
+            work: The coroutine. If the node is killed, it is never resumed.
+
+        Returns:
+            The result of `work`.
+
+        Raises:
+            NotServedError: The node is down, or is killed before `work` finishes.
+
+        Example:
+            ```python
+            await nodes[2].run(app.call(Shop.add, "tea", 3))
+            ```
         """
         try:
             node = self.node
@@ -169,19 +232,45 @@ class ClusterNode(AsyncParts):
         return await self._in_process(work, node)
 
     async def call(self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """As `Service.call` on this node."""
+        """Call a command or query through this node. Errors propagate as they do from `Service.call`.
+
+        Args:
+            method: The command or query, as a method of your state class.
+            *args: Its positional arguments.
+            **kwargs: Its keyword arguments.
+
+        Returns:
+            The method's result.
+
+        Raises:
+            NotServedError: The node is down, is killed during the call, or cannot get an answer from the cluster.
+
+        Example:
+            ```python
+            await nodes[1].call(Shop.add, "tea", 3)
+            ```
+        """
         return await self.run(self.node.call(method, *args, **kwargs))
 
     async def version(self) -> int:
-        """As `Service.version` on this node."""
+        """Return the cluster's active application version. Raises NotServedError if this node cannot answer."""
         return await self.run(self.node.version())
 
     async def upgrade(self, to: int | None = None) -> int:
-        """As `Service.upgrade` on this node."""
+        """Activate a newer application version in the cluster, and return the active version.
+
+        Args:
+            to: The version to activate. The default is the newest one that this node supports. In that case, the
+                protocol version is also raised as far as all members support it.
+
+        Raises:
+            ChangeRefusedError: Not all members support the version.
+            NotServedError: The node is down or cannot get an answer from the cluster.
+        """
         return await self.run(self.node.upgrade(to))
 
     def state(self, cls: type[S]) -> S:
-        """As `Node.state`: what this node has applied."""
+        """Return this node's local instance of the state class `cls`. It may lag behind the leader's."""
         return self.node.state(cls)
 
     async def _in_process(self, work: Coroutine[Any, Any, R], node: Node | None = None) -> R:
@@ -204,8 +293,17 @@ class ClusterNode(AsyncParts):
     # -- faults
 
     def kill(self, *, loses_power: bool = False) -> None:
-        """End its process at once, as SIGKILL does. `loses_power`: its connections fall silent instead of breaking, and
-        its disk loses what was not synced.
+        """End the node's process immediately, as SIGKILL does.
+
+        Args:
+            loses_power: If True, simulate a power failure. The node's connections go silent instead of breaking, and
+                its disk loses the writes that were not synced.
+
+        Example:
+            ```python
+            leader = await nodes.leader()
+            leader.kill(loses_power=True)
+            ```
         """
         self._vm.kill(loses_power=loses_power)
         self._node = None  # A start that ended just before an earlier kill may have set it again.
@@ -217,15 +315,25 @@ class ClusterNode(AsyncParts):
                 killed.set_result(None)
 
     async def stop(self) -> None:
-        """Stop it in order, as SIGTERM does."""
+        """Shut the node down gracefully, as SIGTERM does."""
         if self._node is not None:
             self.resume()
             await self.run(self._node.stop())
         self.kill()
 
     async def restart(self, service: Service | None = None) -> None:
-        """Kill it if it is up, and start it with its disk. `service`: another version of the program, from now on.
-        Raises as `Service.start`; the node is down then.
+        """Start the node from the data on its disk, after killing it if it is still running.
+
+        If the start fails, this raises the same errors as `Service.start`, and the node stays down.
+
+        Args:
+            service: Another version of your application, which the node runs from now on.
+
+        Example:
+            ```python
+            for node in nodes:
+                await node.restart(new_app)
+            ```
         """
         self.kill()
         self.service = service or self.service
@@ -243,16 +351,29 @@ class ClusterNode(AsyncParts):
         return await self.service.attach(host, self.settings, self._cluster._history.machine(self.service.schema))
 
     def pause(self) -> None:
-        """Hold its process up, as SIGSTOP or a long garbage collection does. Its clock goes on."""
+        """Suspend the node's process, as SIGSTOP or a long garbage collection does. Its clock keeps running."""
         self._vm.pause()
 
     def resume(self) -> None:
-        """End a `pause`."""
+        """Let the node continue after `pause`."""
         self._vm.resume()
 
 
 class Cluster:
-    """The nodes of a service; `start_cluster` makes it. `cluster[id]` is a node, and iteration yields all."""
+    """The simulated nodes of a service, as returned by `start_cluster` or the `raft_cluster` fixture.
+
+    Use `cluster[id]` to get one node, or iterate over the cluster to get all nodes.
+
+    Example:
+        ```python
+        async def test_failover(raft_cluster):
+            nodes = await raft_cluster(app, size=3)
+            await nodes[1].call(Shop.add, "tea", 3)
+            leader = await nodes.leader()
+            leader.kill()
+            assert await nodes.client().call(Shop.count, "tea") == 3
+        ```
+    """
 
     def __init__(self, loop: _Loop, service: Service, size: int, options: GroupOptions, replay: bool) -> None:
         self._loop = loop
@@ -285,7 +406,11 @@ class Cluster:
         return len(self._nodes)
 
     async def leader(self) -> ClusterNode:
-        """Wait until a node leads and reaches a quorum; return it. Raises TimeoutError after a virtual minute."""
+        """Wait for a leader that can reach a quorum, and return it.
+
+        Raises:
+            TimeoutError: There is no such leader after one minute of virtual time.
+        """
         await self.until(lambda: self._leader() is not None, what="a leader that reaches a quorum")
         return cast(ClusterNode, self._leader())
 
@@ -304,12 +429,30 @@ class Cluster:
         return None
 
     async def followers(self) -> list[ClusterNode]:
-        """Wait as `leader` does; return the other nodes that are up."""
+        """Wait for a leader that can reach a quorum, and return all other running nodes.
+
+        Raises:
+            TimeoutError: There is no such leader after one minute of virtual time.
+        """
         leader = await self.leader()
         return [one for one in self if one.is_up and one is not leader]
 
     async def until(self, condition: Callable[[], object], seconds: float = _WAIT_SECONDS, what: str = "") -> None:
-        """Let time pass until `condition()` is true. Raises TimeoutError after so many virtual seconds."""
+        """Let virtual time pass until a condition is true.
+
+        Args:
+            condition: A function that is called repeatedly until it returns a true value.
+            seconds: The timeout, in seconds of virtual time.
+            what: A description of the condition for the error message.
+
+        Raises:
+            TimeoutError: The condition is still false after the timeout.
+
+        Example:
+            ```python
+            await nodes.until(lambda: nodes[3].state(Shop).count("tea") == 3)
+            ```
+        """
         end = self._loop.time() + seconds
         while not condition():
             if self._loop.time() >= end:
@@ -318,13 +461,28 @@ class Cluster:
             await asyncio.sleep(_POLL_SECONDS)
 
     def client(self, service: Service | None = None, *, seconds: float = 30.0) -> AsyncClient:
-        """Return a client of `service`, by default the program of node 1. No partition cuts it off."""
+        """Return an `AsyncClient` for this cluster. Network partitions do not affect its connections.
+
+        Args:
+            service: The version of your application that the client uses. The default is the one on node 1.
+            seconds: The client's timeout for each call.
+
+        Example:
+            ```python
+            client = nodes.client()
+            await client.call(Shop.add, "tea", 3)
+            ```
+        """
         state = (service or self[1].service).schema.classes[""]
         addresses = [one.settings.client_listen for one in self]
         return AsyncClient(state, addresses, seconds=seconds, tls=None, random=self._loop.random.random)
 
     async def add(self, service: Service | None = None) -> ClusterNode:
-        """Start a new node with `join`, and wait until it is a voter. `service`: by default that of the leader."""
+        """Start a new node that joins the cluster, and return it once it is a voter.
+
+        Args:
+            service: The version of your application that the node runs. The default is the one on the leader.
+        """
         id, leader = len(self) + 1, await self.leader()
         settings = self._settings(id, join=[one.settings.listen for one in self if one.is_up])
         node = self._nodes[id] = ClusterNode(self, service or leader.service, settings)
@@ -340,8 +498,18 @@ class Cluster:
         gone.kill()
 
     def partition(self, *sides: Collection[int | ClusterNode]) -> None:
-        """Let nothing pass between the sides, in place of an earlier partition. The nodes that are not named are one
-        more side: `partition([leader])` cuts the leader off.
+        """Split the network so that nodes on different sides cannot communicate.
+
+        This replaces any earlier partition.
+
+        Args:
+            *sides: The nodes or node ids on each side. The nodes that you do not list form one more side.
+
+        Example:
+            ```python
+            leader = await nodes.leader()
+            nodes.partition([leader])  # isolate the leader
+            ```
         """
         named = [{self._find(one)._vm.number for one in side} for side in sides]
         rest = {one._vm.number for one in self}.difference(*named)
@@ -351,15 +519,20 @@ class Cluster:
         self._cut = cut
 
     def heal(self) -> None:
-        """End the partition."""
+        """End the network partition, so that all nodes can communicate again."""
         self.partition()
 
     def _find(self, node: int | ClusterNode) -> ClusterNode:
         return node if isinstance(node, ClusterNode) else self[node]
 
     def check_replay(self) -> None:
-        """Apply the log so far in two other processes, with different hash seeds and clocks, and in one of them from
-        snapshots. Raises DeterminismError, which names the first command after which they differ.
+        """Check that the commands applied so far are deterministic.
+
+        The log is applied again in two other processes with different hash seeds and clocks. One of them also restores
+        its state from snapshots along the way.
+
+        Raises:
+            DeterminismError: The processes disagree. The message names the first command after which they differ.
         """
         self._history.check()
 

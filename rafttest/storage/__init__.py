@@ -1,21 +1,20 @@
-"""Tests for storages: run them on your own.
+"""Ready-made tests for your own storage implementation.
 
-    from rafttest.storage import check_crashes, check_log_store, check_storage
+Use `check_storage` for a `pyraft.Storage`, which the core reads. Use `check_log_store` for a
+`pyraft.host.log.interface.LogStore`, which a host writes. `check_crashes` tests whether either kind survives power
+failures, and needs Linux and a C compiler.
+
+`python -m rafttest storage module:open_my_store` runs the checks from the command line and prints a line for each
+invariant. docs/storage.md is the guide.
+
+Example:
+    ```python
+    from rafttest.storage import check_crashes, check_storage
 
     def test_my_storage():
-        check_storage(MyStorage)                # what the core reads: pyraft.Storage
-        check_crashes(open_my_storage)          # as below; it opens the storage in a directory
-
-    def test_my_log_store():
-        check_log_store(open_my_store)          # what a host writes: pyraft.host.log.interface.LogStore
-        check_crashes(open_my_store)            # the files after a power failure; Linux with a C compiler
-
-`python -m rafttest storage module:open_my_store` does the same and prints a line for each law. docs/storage.md is the
-guide.
-
-Read the modules in this order: `laws`, `model`, `values`, `moves`, `tour`, `read_side` and `log_store` (the state
-machines of Hypothesis); then the crash explorer: `life` with `recorder.c`, `disk`, `promises`, `recording`,
-`crashes`; `as_log_store` shows it a Storage.
+        check_storage(MyStorage)
+        check_crashes(open_my_storage)
+    ```
 """
 
 from __future__ import annotations
@@ -48,10 +47,22 @@ __all__ = [
 
 
 def check_storage(make: Callable[[], WrittenStorage], options: settings | None = None) -> None:
-    """Write random sequences to storages, and compare all that the core can read with a list. Needs Hypothesis.
+    """Test a `Storage` with random writes, and compare everything that the core can read with a simple model.
 
-    `make` returns an empty storage. `options`: how hard Hypothesis tries. Raises BrokenLawError, whose notes have the
-    steps.
+    Hypothesis must be installed.
+
+    Args:
+        make: A function that returns a new, empty storage.
+        options: Hypothesis settings, such as the number of examples.
+
+    Raises:
+        BrokenLawError: An invariant was violated. The exception's notes list the steps that led to it.
+
+    Example:
+        ```python
+        def test_my_storage():
+            check_storage(MyStorage)
+        ```
     """
     from rafttest.storage import read_side
 
@@ -59,11 +70,24 @@ def check_storage(make: Callable[[], WrittenStorage], options: settings | None =
 
 
 def check_log_store(open_store: OpenStore, options: settings | None = None) -> None:
-    """Write random batches to log stores, and compare their content with a model, also after reopening. Needs
-    Hypothesis.
+    """Test a host's log store with random writes, and compare its contents with a simple model.
 
-    `open_store` opens the store in a directory, which may not exist yet, as the same node each time. `options`: how
-    hard Hypothesis tries. Raises BrokenLawError, whose notes have the steps. `check_crashes` tests power failures.
+    The contents are also compared after reopening the store. Hypothesis must be installed. To test power failures, use
+    `check_crashes`.
+
+    Args:
+        open_store: A function that opens the store in a given directory, as the same node each time. The directory may
+            not exist yet.
+        options: Hypothesis settings, such as the number of examples.
+
+    Raises:
+        BrokenLawError: An invariant was violated. The exception's notes list the steps that led to it.
+
+    Example:
+        ```python
+        def test_my_log_store():
+            check_log_store(open_my_store)
+        ```
     """
     from rafttest.storage import log_store
 

@@ -109,5 +109,5 @@ def _report(laws: Mapping[str, str], broken: Mapping[str, str], untried: Set[str
     for law, problem in broken.items():
         print(f"\n{law}: {problem}")
     if broken:
-        print("\nthe first broken law ends each search: others may be broken, too")
+        print("\neach search stops at its first violation, so other invariants may be broken too")
     return 1 if broken else 0

@@ -82,15 +82,34 @@ def check_crashes(
     has_journal: bool = False,
     progress: Callable[[CrashReport], None] = lambda _: None,
 ) -> CrashReport:
-    """Open a log store, or a Storage with the methods of `WrittenStorage`, on this many crash states.
+    """Test whether a log store, or a Storage with the methods of `WrittenStorage`, survives power failures.
 
-    A fixed history with every kind of write and the extremes of every field adds about 30 states.
+    The check records the store's file operations and computes crash states, which are the files that a power failure
+    could leave behind. It then opens the store on each crash state. It needs Linux and a C compiler.
 
-    `open_store` opens the store in a directory, which may not exist yet, as the same node each time. It is a function
-    of a module, or its name, `module:function`, because another process must find it, too. `has_journal`: leave out
-    what file systems like ext4 and XFS do not do: there names become durable in order, and a sync also makes earlier
-    names durable. Raises CrashError for the first state that breaks a law, and RecordingError if the store cannot be
-    recorded.
+    Args:
+        open_store: A function that opens the store in a given directory, as the same node each time. The directory may
+            not exist yet. Another process imports it, so pass a module-level function or its name as `module:function`.
+        states: The number of crash states to try. About 30 more come from a fixed sequence that has every kind of write
+            and the extreme values of every field.
+        seed: The seed for the random writes.
+        has_journal: If True, assume a file system like ext4 or XFS. There, directory changes become durable in order,
+            and a sync also makes earlier directory changes durable.
+        progress: A function that is called with the report so far while the check runs.
+
+    Returns:
+        A report that counts what was tried.
+
+    Raises:
+        CrashError: A crash state violates an invariant. The check stops at the first such state.
+        RecordingError: The store's file operations cannot be recorded.
+        ValueError: `states` is less than 1.
+
+    Example:
+        ```python
+        def test_power_failures():
+            check_crashes(open_my_store, states=200)
+        ```
     """
     if states < 1:
         raise ValueError(f"expected at least 1 crash state, got states={states}: nothing would be checked")

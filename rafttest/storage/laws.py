@@ -7,28 +7,30 @@ from typing import Final
 from raftpb.errors import reduce_error
 
 READ_LAWS: Final = {
-    "bounds": "the first index follows what was compacted, the last one is that of the last entry or of the snapshot",
-    "entries": "what was written is read, in any part, and nothing of what was replaced",
-    "size limit": "entries are cut before the first that would exceed max_size, but there is at least one",
-    "terms": "each entry has its term, and so has the last one that was compacted",
-    "errors": "CompactedError below the log, UnavailableError above it, and no other",
-    "snapshot": "the newest snapshot is given, as it was written",
-    "initial state": "the hard state last written, and the configuration of the snapshot",
+    "bounds": "The first index follows the last compacted entry. The last index is that of the last entry or the "
+    "snapshot.",
+    "entries": "Reading any range returns the entries that were written, and none that were overwritten.",
+    "size limit": "A read stops before the entry that would exceed `max_size`, but returns at least one entry.",
+    "terms": "The storage returns the correct term for every entry, and for the last compacted entry.",
+    "errors": "Reads before the log raise `CompactedError`, and reads past it `UnavailableError`. No other error "
+    "occurs.",
+    "snapshot": "The storage returns the newest snapshot exactly as it was written.",
+    "initial state": "The storage returns the latest hard state and the snapshot's membership configuration.",
 }
 """The demands of `check_storage`."""
 
 LOG_LAWS: Final = {
-    "identity": "the node, the directory's number and the cluster stay, and each opening is counted",
-    "groups": "a recorded group stays, and a destroyed one does not come back",
-    "hard state": "no term, vote or commit index is taken back",
-    "entries": "entries stay until they are replaced or compacted, and then they are gone",
-    "snapshots": "the newest snapshot stays, and so does how far the log was compacted",
-    "nodes": "the last list of nodes is there; after a power failure it may be an older one",
-    "whole batches": "a batch is there as a whole, or nothing of it",
-    "refusals": "a record that breaks an invariant raises ValueError",
-    "errors": "after an error nothing is written any more until the store is opened again",
-    "opening": "the store opens again, whatever a power failure leaves",
-    "going on": "what is written after a power failure is there at the next opening",
+    "identity": "The store keeps its node, directory and cluster ids, and counts how often it was opened.",
+    "groups": "A stored group is never lost, and a destroyed group never reappears.",
+    "hard state": "A stored term, vote or commit index is never rolled back.",
+    "entries": "Entries stay until they are replaced or compacted, and then they are gone.",
+    "snapshots": "The store keeps the newest snapshot and remembers how far the log was compacted.",
+    "nodes": "The store returns the latest list of nodes. After a power failure, it may return an older list.",
+    "whole batches": "A batch is stored either completely or not at all.",
+    "refusals": "Writing a record that would make the log inconsistent raises `ValueError`.",
+    "errors": "After an error, the store writes nothing until it is reopened.",
+    "opening": "The store can be reopened after any power failure.",
+    "going on": "Data written after recovery from a power failure is still there when the store is reopened.",
 }
 """The demands of `check_log_store` and `check_crashes`."""
 

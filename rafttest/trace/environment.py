@@ -65,9 +65,23 @@ class Environment(ABC):
         self.output = Output()
 
     def handle(self, text: str) -> str:
-        """Run a command as a trace has it, its line and then any input; return what it says.
+        """Run one trace command.
 
-        Raises CommandError for a command that does not exist or cannot be run.
+        Args:
+            text: The command as you would write it in a trace, followed by its input lines if it has any.
+
+        Returns:
+            The command's output, or `"ok"` if it printed nothing.
+
+        Raises:
+            CommandError: The command does not exist or cannot be run.
+
+        Example:
+            ```python
+            env = InteractionEnv()
+            env.handle("add-nodes 3 voters=(1,2,3) index=2")
+            print(env.handle("raft-state"))
+            ```
         """
         line, _, body = text.strip().partition("\n")
         return self.execute(parse_command(line, body))

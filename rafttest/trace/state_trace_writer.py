@@ -21,7 +21,21 @@ _FIRST: Final = 10**12
 
 
 class StateTraceWriter:
-    """A `TraceLogger` that writes each event to `stream` at once. `events`: how many there were."""
+    """A `TraceLogger` that writes each protocol step as a line of JSON, for validation with TLA+.
+
+    Args:
+        stream: An open text file. Each event is written to it immediately.
+
+    Attributes:
+        events: The number of events so far.
+
+    Example:
+        ```python
+        with open("run.ndjson", "w") as stream:
+            env = InteractionEnv(trace_logger=StateTraceWriter(stream))
+            env.handle("add-nodes 3 voters=(1,2,3) index=2")
+        ```
+    """
 
     def __init__(self, stream: TextIO) -> None:
         self.stream = stream

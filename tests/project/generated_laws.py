@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import textwrap
 from collections.abc import Mapping
 from functools import partial
 
@@ -15,7 +16,8 @@ from rafttest.storage import laws as storage
 
 
 def _list(laws: Mapping[str, str]) -> str:
-    return "\n".join(f"- **{name}**: {text}" for name, text in laws.items())
+    lines = [f"- **{name}**: {' '.join(text.split())}" for name, text in laws.items()]
+    return "\n".join(textwrap.fill(line, 120, subsequent_indent="  ", break_on_hyphens=False) for line in lines)
 
 
 _LAWS: dict[str, Mapping[str, str]] = {

@@ -1,4 +1,4 @@
-"""The commands of docs/traces.md, from the declarations that traces are checked against."""
+"""The commands of docs/reference/trace-commands.md, from the declarations that traces are checked against."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from rafttest.trace.command import Spec
 
 def _list(commands: Mapping[str, Spec[Any]]) -> str:
     lines = [f"- `{f'{name} {spec.usage}'.strip()}`: {spec.summary}" for name, spec in commands.items()]
-    return "\n".join(textwrap.fill(line, 150, subsequent_indent="  ", break_on_hyphens=False) for line in lines)
+    return "\n".join(textwrap.fill(line, 120, subsequent_indent="  ", break_on_hyphens=False) for line in lines)
 
 
 _KINDS = {"clusters": env.COMMANDS, "configurations": confchange_env.COMMANDS, "quorums": quorum_env.COMMANDS}
 
-BLOCKS = {"docs/traces.md": {name: partial(_list, commands) for name, commands in _KINDS.items()}}
+BLOCKS = {"docs/reference/trace-commands.md": {name: partial(_list, commands) for name, commands in _KINDS.items()}}

@@ -140,7 +140,7 @@ def test_a_law_that_falls_is_shown_with_the_way_to_see_it_again(
     monkeypatch.setattr(mixed, "play", lambda *_: [broken])
     assert main(["mixed", "--library", "v3.7.0", "--runs", "1"]) == 1
     told = capsys.readouterr().out
-    assert "seed 1 breaks a law: one leader: made up" in told
+    assert "seed 1 violates an invariant: one leader: made up" in told
     assert "again: python -m rafttest mixed --library v3.7.0 --seed 1 --runs 1" in told
 
 

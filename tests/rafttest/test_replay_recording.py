@@ -146,23 +146,23 @@ def test_a_planted_difference_is_found_at_its_input(scenario: Path) -> None:
     ]
 
 
-@pytest.mark.parametrize("block", [1, 2])
+@pytest.mark.parametrize("name", ["step.py", "test_recording.py"])
 def test_the_examples_of_the_manual_fail_on_a_difference(
-    block: int, scenario: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    name: str, scenario: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     page = (Path(__file__).parents[2] / "docs" / "recording.md").read_text()
-    example = re.findall(r"^```python\n(.*?)^```", page, re.MULTILINE | re.DOTALL)[block]
-    example += "test_the_recording_replays()" if block == 2 else ""
+    example = re.findall(rf'^```python title="{name}"\n(.*?)^```', page, re.MULTILINE | re.DOTALL)[0]
+    example += "test_the_recording_replays()" if name == "test_recording.py" else ""
     monkeypatch.chdir(tmp_path)
-    file = copied(scenario, tmp_path / "recording").rename(tmp_path / "recording" / "node-2-00000008.rec")
-    exec(example, {})
+    file = copied(scenario, tmp_path / "recording").rename(tmp_path / "recording" / "node-1-00000001.rec")
+    exec(example, {"__file__": name})
     segment = read_segment(file)
     position, _ = last_hard_state(segment)
     records = list(segment.records)
     records[position] = with_vote(records[position])
     write_segment(file, segment.header, records)
     with pytest.raises(AssertionError, match="Vote:9"):
-        exec(example, {})
+        exec(example, {"__file__": name})
 
 
 def test_a_recording_that_is_run_as_a_trace_is_named_as_one(scenario: Path) -> None:

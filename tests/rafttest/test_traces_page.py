@@ -33,6 +33,13 @@ def test_the_example_is_filled_in_and_passes_its_test(tmp_path, monkeypatch):
     names["test_election"]()
 
 
+def test_the_example_of_a_state_trace_writes_an_election(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    _, example = re.findall(r"^```python\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL)
+    exec(example, {})
+    assert "BecomeLeader" in Path("run.ndjson").read_text()
+
+
 @pytest.mark.parametrize(
     ("environment", "line", "nearest"),
     [

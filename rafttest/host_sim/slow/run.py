@@ -35,9 +35,9 @@ from rafttest.sim.checker.violation import Violation
 T = TypeVar("T")
 
 LAWS: Final = {
-    "H20": "the term settles: after the first reply a group begins at most five more",
-    "H21": "the log has at most three copies of a request on average, and one more for each new term",
-    "H22": "writes and reads complete on every member, and through a `Client`, if the caller waits long enough",
+    "H20": "After a group has answered its first request, it starts at most five more terms.",
+    "H21": "On average, retries put at most three copies of a request into the log, plus one for each new term.",
+    "H22": "Writes and reads complete on every member, and through a `Client`, if the caller waits long enough.",
 }
 """Besides H2, H3, H4 and H8 of `rafttest.host_sim.checker.laws`."""
 

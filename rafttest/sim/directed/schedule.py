@@ -69,10 +69,23 @@ class _Judge(AbstractContextManager[None]):
 
 
 class DirectedSchedule(Mailbox):
-    """Cluster of voters 1..`voters`, then learners, then `spares`, which are not members and have empty disks.
+    """A simulated cluster that you drive one step at a time, with all invariants checked at each step.
 
-    `forgives`: laws that may be broken without an error; `forgiven` lists the broken ones. `own`: knobs of single
-    nodes; you may change it before a restart.
+    Args:
+        voters: The number of voters. Their ids start at 1.
+        learners: The number of learners. Their ids follow those of the voters.
+        spares: The number of further nodes, which are not members and have empty disks.
+        forgives: The names of invariants whose violation is added to `forgiven` instead of raising an error.
+        own: `Config` options for individual nodes, by id. You may change the `own` attribute before a restart.
+        **knobs: `Config` options for all nodes.
+
+    Example:
+        ```python
+        schedule = DirectedSchedule(3, pre_vote=False)
+        schedule.campaign(1)
+        schedule.handle(1)
+        schedule.converge()
+        ```
     """
 
     def __init__(
