@@ -1,15 +1,19 @@
-"""A Raft state machine with no I/O: messages and ticks in, `Ready` out, `advance()` when it is done.
+"""The Raft consensus algorithm, without any I/O.
 
-This module has the public names of the core, which is in `pyraft.core`. `import pyraft` loads none of the layers above:
+Create a `RawNode`, and give it ticks, messages and proposals. It returns batches of work as `Ready` objects. Your
+program does that work, and then calls `advance()`.
 
-    aio         the core on asyncio
-    io          a disk and a network for a loop of your own
-    host        network, disk, snapshots and membership around a state machine
-    blocks      pieces for state machines
-    admin       a port and commands for operators
-    service     a typed, replicated class
-    examples    raftexample and shardkv
-    __main__, command, user_input, pem_files, processes, util      commands, and checks of input
+This module exports the public names of `pyraft.core`. Import the other layers separately:
+
+- `pyraft.aio` wraps the core for asyncio.
+- `pyraft.io` provides a disk storage and a network transport for your own loop.
+- `pyraft.host` runs your state machine, and handles the network, the disk, snapshots and membership.
+- `pyraft.blocks` has building blocks for state machines.
+- `pyraft.admin` has the admin port and the commands for operators.
+- `pyraft.service` replicates a typed Python class.
+- `pyraft.examples` has the example stores raftexample and shardkv.
+
+The modules `__main__`, `command`, `user_input`, `pem_files`, `processes` and `util` implement commands and check input.
 """
 
 from pyraft.core import deprecated as _deprecated

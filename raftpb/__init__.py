@@ -1,6 +1,7 @@
-"""The words on the wire: Raft's messages as native values, their protobuf encoding, and the schema of record.
+"""Raft's messages and log entries as Python classes, with their protobuf encoding and its schema.
 
-Importing this package does not import protobuf; `raftpb.pb` does, for those whose schemas embed raftpb messages.
+Importing this package does not import the protobuf library. If your own protobuf schemas embed these messages, use
+`raftpb.pb`, which does.
 """
 
 from raftpb.codec import (

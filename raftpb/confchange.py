@@ -29,7 +29,12 @@ from raftpb.integers import MAX_INTEGER, u64
 @final
 @mypyc_attr(acyclic=True)
 class ConfChangeSingle:
-    """One step of a membership change: what happens to `node_id`. A step for node 0 is ignored when applied."""
+    """The part of a `ConfChangeV2` that affects one node.
+
+    Args:
+        type: What happens to the node, such as being added or removed.
+        node_id: The node's id. A change for id 0 is ignored when it is applied.
+    """
 
     __slots__ = ("node_id", "type")
     __hash__ = None  # type: ignore[assignment]
@@ -53,7 +58,21 @@ class ConfChangeSingle:
 @final
 @mypyc_attr(acyclic=True)
 class ConfChangeV2:
-    """A membership change of any number of steps. `context` is opaque to Raft and travels with the entry."""
+    """A membership change that can affect several nodes at once.
+
+    Args:
+        changes: What happens to each node.
+        transition: Whether the change uses a joint configuration, in which both the old and the new voters must agree.
+            By default it does so if there are several changes, and the leader ends the joint configuration by itself.
+        context: Your own data, which is stored in the log entry. Raft does not interpret it.
+
+    Example:
+        ```python
+        add = ConfChangeSingle(ConfChangeType.ConfChangeAddNode, 4)
+        remove = ConfChangeSingle(ConfChangeType.ConfChangeRemoveNode, 3)
+        node.propose_conf_change(ConfChangeV2([add, remove]))
+        ```
+    """
 
     __slots__ = ("changes", "context", "transition")
     __hash__ = None  # type: ignore[assignment]
@@ -99,7 +118,20 @@ class ConfChangeV2:
 @final
 @mypyc_attr(acyclic=True)
 class ConfChange:
-    """A membership change of one step, the older form. `id` and `context` are the application's own."""
+    """A membership change that affects one node. The newer `ConfChangeV2` can affect several.
+
+    Args:
+        type: What happens to the node, such as being added or removed.
+        node_id: The node's id.
+        context: Your own data, such as the node's address. Raft does not interpret it.
+        id: Your own label for this change. It is not a node id.
+
+    Example:
+        ```python
+        change = ConfChange(ConfChangeType.ConfChangeAddNode, node_id=4)
+        node.propose_conf_change(change)
+        ```
+    """
 
     __slots__ = ("context", "id", "node_id", "type")
     __hash__ = None  # type: ignore[assignment]

@@ -59,9 +59,19 @@ _ENTRY_NUMBERS: Final = (1 << 3, 2 << 3, 3 << 3)
 
 
 def decode_message(data: bytes) -> Message:
-    """Read a Message; one without a type is a MsgHup, as in the reference.
+    """Decode a message from its protobuf encoding. As in etcd, a message without a type becomes a `MsgHup`.
 
-    Raises DecodeError, and TypeError for anything but bytes: what a bytearray or memoryview shows may change.
+    Args:
+        data: The encoded message.
+
+    Raises:
+        DecodeError: The data is not a valid message.
+        TypeError: `data` is not `bytes`. A bytearray or memoryview is refused because its content could change.
+
+    Example:
+        ```python
+        node.step(decode_message(data))
+        ```
     """
     return _message(data, 0, _size(data), MAX_DEPTH)
 
@@ -150,9 +160,23 @@ def decode_conf_change_v2(data: bytes) -> ConfChangeV2:
 
 
 def decode_change(entry: Entry) -> AnyConfChange:
-    """Read the membership change in a log entry, by the entry's type.
+    """Decode the membership change in a log entry.
 
-    Raises ValueError if the entry is of another type, DecodeError if its data is no change.
+    Args:
+        entry: An entry of the type `EntryConfChange` or `EntryConfChangeV2`.
+
+    Returns:
+        A `ConfChange` or a `ConfChangeV2`, depending on the entry's type.
+
+    Raises:
+        ValueError: The entry has another type.
+        DecodeError: The entry's data is not a valid membership change.
+
+    Example:
+        ```python
+        if entry.type is not EntryType.EntryNormal:
+            node.apply_conf_change(decode_change(entry))
+        ```
     """
     if entry.type is ENTRY_CONF_CHANGE:
         return decode_conf_change(entry.data)

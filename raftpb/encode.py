@@ -28,9 +28,19 @@ _SNAPSHOT_DEPTH: Final = 3
 
 
 def encode_message(message: Message) -> bytes:
-    """Write a Message.
+    """Return the protobuf encoding of a message, for sending to another node.
 
-    Raises EncodeError for a number outside [0, 2^63), and for responses within responses within 97 others.
+    Args:
+        message: The message, usually from `Ready.messages`.
+
+    Raises:
+        EncodeError: A number is outside the range [0, 2^63), or `responses` are nested more than 97 levels deep.
+
+    Example:
+        ```python
+        for message in ready.messages:
+            send(message.to, encode_message(message))
+        ```
     """
     return _message(message, MAX_DEPTH)
 

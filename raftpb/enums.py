@@ -89,7 +89,7 @@ ENTRY_CONF_CHANGE_V2: Final = EntryType.EntryConfChangeV2
 
 
 class ConfChangeType(NamedInt):
-    """Steps of a membership change: the effect on one node."""
+    """What a membership change does to a node. `ConfChangeAddNode` adds a voter, or promotes a learner to voter."""
 
     ConfChangeAddNode = 0
     ConfChangeRemoveNode = 1

@@ -64,10 +64,13 @@ NO_MESSAGES: Final[list[Message]] = _SharedEmpty()
 @final
 @mypyc_attr(acyclic=True, free_list_len=1)
 class Entry:
-    """One entry of the log.
+    """One entry of the log, like etcd's `Entry`.
 
-    `term` and `index` are 0 in a proposal and stamped by the leader. `data` is opaque to Raft unless `type` says that
-    it encodes a membership change. Etcd's Entry.
+    Args:
+        type: Whether the entry holds an application's command or a membership change.
+        term: The term of the leader that appended the entry. It is 0 in a proposal.
+        index: The entry's position in the log, which the leader assigns. It is 0 in a proposal.
+        data: The command, which Raft does not interpret, or the encoded membership change.
     """
 
     __slots__ = ("data", "index", "term", "type")
@@ -126,10 +129,15 @@ def varint_size(value: u64) -> u64:
 @final
 @mypyc_attr(acyclic=True)
 class ConfState:
-    """The members: the voters, the learners, and during a joint change the outgoing half.
+    """The members of a cluster, as lists of node ids. Each list keeps the order in which you give it.
 
-    `voters_outgoing` is empty unless the configuration is joint. `learners_next` are outgoing voters that become
-    learners when it is left. `auto_leave`: the leader leaves it by itself. Order is kept as given.
+    Args:
+        voters: The members that vote.
+        learners: The members that receive the log but do not count towards a majority.
+        voters_outgoing: The old voters during a joint change, which needs both old and new voters. Otherwise it is
+            empty.
+        learners_next: The old voters that become learners when the joint change ends.
+        auto_leave: Whether the leader ends the joint change by itself.
     """
 
     __slots__ = ("auto_leave", "learners", "learners_next", "voters", "voters_outgoing")
@@ -219,7 +227,13 @@ class SnapshotMetadata:
 @final
 @mypyc_attr(acyclic=True)
 class Snapshot:
-    """The state of the application up to an index; `data` is opaque to Raft. Empty when `metadata.index` is 0."""
+    """A copy of the application's state, which replaces the log up to some index.
+
+    Args:
+        data: The encoded state. Raft does not interpret it.
+        metadata: The index and term of the last entry that the snapshot covers, and the members at that point. An index
+            of 0 means that the snapshot is empty.
+    """
 
     __slots__ = ("data", "metadata")
     __hash__ = None  # type: ignore[assignment]
@@ -247,10 +261,13 @@ class Snapshot:
 @final
 @mypyc_attr(acyclic=True, free_list_len=1)
 class HardState:
-    """The state that must survive a crash beside the log: one value, to be written as one record.
+    """The three values that a node stores in addition to its log. Always write them as one record.
 
-    `term`: the highest seen. `vote`: who got our vote in it (0: nobody). `commit`: an index known to be committed; it
-    may lag, and losing its latest change is safe.
+    Args:
+        term: The highest term that the node has seen.
+        vote: The id of the node that it voted for in that term, or 0 if it has not voted.
+        commit: An index up to which the log is known to be committed. It may lag behind, so losing its latest update in
+            a crash is safe.
     """
 
     __slots__ = ("commit", "term", "vote")

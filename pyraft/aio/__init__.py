@@ -1,21 +1,25 @@
-"""etcd's `Node` for asyncio: the core's calls for several tasks, without disk or network.
+"""A Raft node that asyncio tasks can share, modelled on etcd's `Node`. It has no disk or network of its own.
 
-Each channel of Go's node.go, and the method that stands in its place:
+If you know etcd's node.go, these methods replace its channels:
 
-| channel | here | what waits, and what ends the waiting |
-|---|---|---|
-| `propc` | `await propose(data)`, `await propose_conf_change(change)` | a proposal, until it can be taken |
-| `recvc` | `await step(message)`, `await read_index(context)` | a read, until a leader is known; a message never |
-| `confc`, `confstatec` | `apply_conf_change(change)` | nothing |
-| `readyc` | `await ready()` | the application, until there is something to do and `advance` was called |
-| `advancec` | `advance()` | nothing |
-| `tickc` | `tick(count)` | nothing. Go drops ticks, with a warning, when 128 of them wait; here none ever waits |
-| `status` | `status()` | nothing |
-| `stop`, `done` | `await stop()` | the caller, until every call that waited has ended with NodeStoppedError |
+| Channel | Method |
+|---|---|
+| `propc` | `await propose(data)`, `await propose_conf_change(change)` |
+| `recvc` | `await step(message)`, `await read_index(context)` |
+| `confc`, `confstatec` | `apply_conf_change(change)` |
+| `readyc` | `await ready()` |
+| `advancec` | `advance()` |
+| `tickc` | `tick(count)` |
+| `status` | `status()` |
+| `stop`, `done` | `await stop()` |
 
-A `ctx` of Go is `asyncio.timeout` or a cancelled task. `examples/etcd_node.py` is the loop of the Go documentation.
+A proposal waits until the node can accept it, and a read waits until a leader is known. `ready` waits until there is
+work and you have called `advance` for the previous Ready. `stop` waits until all waiting calls have raised
+`NodeStoppedError`. No other call waits. In particular, ticks take effect at once, whereas etcd queues up to 128 and
+drops further ones with a warning.
 
-No other module of the library imports this package, and `import pyraft` does not load it.
+In place of Go's `ctx`, use `asyncio.timeout` or cancel the task. `examples/etcd_node.py` shows the loop from etcd's
+documentation. `import pyraft` does not load this package.
 """
 
 from pyraft.aio.node import Node, NodeStoppedError, join_node, restart_node, start_node

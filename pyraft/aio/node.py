@@ -41,7 +41,7 @@ FINAL: Final = frozenset({DropReason.TOO_LARGE, DropReason.FORWARDING_DISABLED})
 
 
 class NodeStoppedError(RaftError):
-    """The node was stopped before the call, or while it waited. Who acts: nobody; the calling task may end."""
+    """The node was stopped before or during the call. The calling task can simply end."""
 
     def __init__(self) -> None:
         super().__init__("this node was stopped; restart_node(config) goes on from what its Storage holds")
@@ -51,9 +51,23 @@ class NodeStoppedError(RaftError):
 
 
 def start_node(config: Config, peers: Sequence[Peer]) -> Node:
-    """Found a cluster of `peers`: once, with the same list on each of them (etcd StartNode).
+    """Start an initial member of a new cluster for the first time, like etcd's `StartNode`.
 
-    Raises MisuseError if there are no peers or the Storage is not empty, and whatever `RawNode` raises.
+    Args:
+        config: The node's settings, with an empty storage.
+        peers: All initial members. The list must be the same on each of them.
+
+    Raises:
+        MisuseError: `peers` is empty, or the storage is not empty.
+        StorageError: The content of the storage is inconsistent.
+        ConfigError: `Config.applied` does not match the content of the storage.
+        TypeError: An argument has the wrong type.
+
+    Example:
+        ```python
+        config = Config(id=1, storage=storage)
+        node = start_node(config, [Peer(1), Peer(2), Peer(3)])
+        ```
     """
     node = RawNode(config)
     if not peers:
@@ -68,10 +82,25 @@ def start_node(config: Config, peers: Sequence[Peer]) -> Node:
 
 
 def restart_node(config: Config) -> Node:
-    """Go on from what the Storage holds; the members are in its snapshot and its log (etcd RestartNode). The
-    node does not hand out that snapshot: restore it first, unless a durable state machine has applied its index.
+    """Restart a node from its storage, like etcd's `RestartNode`.
 
-    Raises MisuseError if the Storage is empty, and whatever `RawNode` raises.
+    The node finds the members in its snapshot and its log. It does not return that snapshot in a Ready, so restore the
+    snapshot first if it is newer than your state.
+
+    Args:
+        config: The node's settings, with the storage that it used before.
+
+    Raises:
+        MisuseError: The storage is empty.
+        StorageError: The content of the storage is inconsistent.
+        ConfigError: `Config.applied` does not match the content of the storage.
+        TypeError: An argument has the wrong type.
+
+    Example:
+        ```python
+        state = json.loads(storage.snapshot().data or "{}")
+        node = restart_node(Config(id=1, storage=storage))
+        ```
     """
     node = RawNode(config)
     if _is_new(node):
@@ -83,10 +112,23 @@ def restart_node(config: Config) -> Node:
 
 
 def join_node(config: Config) -> Node:
-    """Start a new member of a cluster that runs: it knows nobody, and learns all from the leader that adds it (etcd
-    RestartNode on an empty Storage).
+    """Start a new member of a running cluster, like etcd's `RestartNode` with an empty storage.
 
-    Raises MisuseError if the Storage is not empty, and whatever `RawNode` raises.
+    The node receives the members and the log from the leader, once an existing member has proposed to add it.
+
+    Args:
+        config: The node's settings, with an empty storage.
+
+    Raises:
+        MisuseError: The storage is not empty.
+        StorageError: The content of the storage is inconsistent.
+        ConfigError: `Config.applied` does not match the content of the storage.
+        TypeError: An argument has the wrong type.
+
+    Example:
+        ```python
+        node = join_node(Config(id=4, storage=storage))
+        ```
     """
     node = RawNode(config)
     if not _is_new(node):
@@ -158,17 +200,24 @@ def _passes(error: Exception | None) -> bool:
 
 @final
 class Node:
-    """A node of a Raft group for asyncio; `start_node`, `restart_node` and `join_node` make one.
+    """A Raft node for asyncio. Create one with `start_node`, `restart_node` or `join_node`.
 
-    Any task of the event loop may call anything; one task takes the Readys. A call from another thread goes through
+    Any task in the event loop may call the node, but only one task may take its Readys. From another thread, use
     `loop.call_soon_threadsafe` or `asyncio.run_coroutine_threadsafe`.
 
-    After `stop` every call but `status` raises NodeStoppedError. An error of the Storage, and InvariantError, stop the
-    node for good: the call that met it raises it, every other but these two raises NodeFailedError.
+    After `stop`, calls raise `NodeStoppedError`. An error in the storage, or an `InvariantError`, also stops the node
+    permanently: the current call raises that error, and other calls raise `NodeFailedError`. `status` and `stop` always
+    work.
+
+    Example:
+        ```python
+        node = start_node(Config(id=1, storage=MemoryStorage()), [Peer(1)])
+        ready = await node.ready()
+        ```
     """
 
     def __init__(self, config: Config, node: NodeLike | None = None) -> None:
-        """Wrap `node`: a new `RawNode(config)`, or what stands in for one, such as a recording node."""
+        """Wrap `node`, which is a new `RawNode(config)` by default. You can also pass a recording node."""
         self._node: NodeLike = RawNode(config) if node is None else node
         self._id = config.id
         self._logger = config.logger
@@ -191,13 +240,28 @@ class Node:
     # -- requests
 
     async def propose(self, data: bytes | bytearray | memoryview) -> None:
-        """Ask for `data` to be appended to the log, as soon as the node can take it: this waits while there is no
-        leader, during a leadership transfer, while `Config.max_uncommitted_entries_size` is reached, and on a node that
-        was removed. Success says that it is on its way, not that it will be committed.
+        """Ask the cluster to append a command to the log, waiting until this node can accept the proposal.
 
-        Limit the time with `asyncio.timeout`. A call that is cancelled may have been proposed just before.
-        Raises ProposalDroppedError if waiting cannot help: the data is too large, or another node leads and
-        `Config.disable_proposal_forwarding` is set. TypeError if `data` is not bytes-like.
+        The call waits while there is no leader, during a leadership transfer, while
+        `Config.max_uncommitted_entries_size` is reached, and on a node that was removed. Limit the wait with
+        `asyncio.timeout`. A cancelled call may already have made the proposal.
+
+        The proposal can still be lost after the call returns. It has succeeded only when it appears in
+        `Ready.committed_entries`.
+
+        Args:
+            data: The command, in an encoding of your choice.
+
+        Raises:
+            ProposalDroppedError: The data is too large, or another node is the leader and
+                `Config.disable_proposal_forwarding` is set.
+            TypeError: `data` is not a bytes-like object.
+
+        Example:
+            ```python
+            async with asyncio.timeout(3):
+                await node.propose(b"hello")
+            ```
         """
         kept = data if isinstance(data, bytes) else bytes(memoryview(data))
         if len(kept) > self._max_entry_size:
@@ -205,10 +269,26 @@ class Node:
         await self._wait_in(self._proposals, lambda: self._propose(lambda: self._node.propose(kept)))
 
     async def propose_conf_change(self, change: AnyConfChange | None) -> None:
-        """Ask for a membership change, and wait as `propose` does; None, or a V2 change without steps, leaves a joint
-        configuration. One that the leader refuses is named in `Ready.refused_conf_changes` there.
+        """Propose a membership change, waiting until there is a leader and this node can accept proposals.
 
-        Raises as `propose`, ConfChangeError and TypeError as `RawNode.propose_conf_change`.
+        If the leader refuses the change, it reports the reason in its own `Ready.refused_conf_changes`.
+
+        Args:
+            change: A `ConfChange` for one node, or a `ConfChangeV2` for several. To end a joint configuration, pass
+                None or an empty `ConfChangeV2`.
+
+        Raises:
+            ProposalDroppedError: The change is too large, or another node is the leader and
+                `Config.disable_proposal_forwarding` is set.
+            ConfChangeError: An id is outside the range [0, 2^63).
+            TypeError: `change` is not a membership change, or one of its fields has the wrong type.
+
+        Example:
+            ```python
+            change = ConfChange(ConfChangeType.ConfChangeAddLearnerNode, node_id=4)
+            async with asyncio.timeout(3):
+                await node.propose_conf_change(change)
+            ```
         """
         await self._wait_in(self._proposals, lambda: self._propose(lambda: self._node.propose_conf_change(change)))
 
@@ -251,11 +331,13 @@ class Node:
     # -- the Ready loop
 
     async def ready(self) -> Ready:
-        """Wait until there is something to do, and hand it out; `pyraft.core.ready` says what to do with it. The next
-        one comes only after `advance` (at once if writes are asynchronous), and holds all that has come together by
-        then.
+        """Wait until the node has work, and return all of it as one batch.
 
-        A call that is cancelled has taken nothing. Raises MisuseError if another task waits here.
+        Persist the Ready, send its messages, apply its snapshot and committed entries, and then call `advance`. Unless
+        writes are asynchronous, the next Ready comes only after `advance`. Cancelling this call loses no work.
+
+        Raises:
+            MisuseError: Another task is already waiting in this method.
         """
         if self._is_taking:
             raise MisuseError("another task waits in ready(); let one task take them all, in order")
@@ -276,9 +358,10 @@ class Node:
         return made
 
     def advance(self) -> None:
-        """Acknowledge the last Ready: all of it was persisted, sent, applied.
+        """Tell the node that you have persisted, sent and applied everything in the last Ready.
 
-        Raises MisuseError if no Ready is waiting for it, or writes are asynchronous.
+        Raises:
+            MisuseError: No Ready is waiting to be confirmed, or `Config.async_storage_writes` is set.
         """
         self._call(self._advance)
 
@@ -292,10 +375,16 @@ class Node:
         self._call(self._node.step_storage, message)
 
     def apply_conf_change(self, change: AnyConfChange | None) -> ConfState:
-        """Act on a membership change when its committed entry is applied; return the configuration that belongs to the
-        entry's index. An application that rejects the change does not call this.
+        """Make a committed membership change take effect. Skip this call if your application rejects the change.
 
-        Raises ConfChangeError, and nothing has changed, if the change is impossible: skip the entry.
+        Args:
+            change: The change in the entry that you are applying, as returned by `raftpb.decode_change`.
+
+        Returns:
+            The members after that entry.
+
+        Raises:
+            ConfChangeError: The change is impossible. The configuration is unchanged, so skip the entry.
         """
         return self._call(self._apply_conf_change, change)
 
@@ -310,11 +399,10 @@ class Node:
     # -- time, roles, and news from the transport
 
     def tick(self, count: int = 1) -> None:
-        """Advance the clock by `count` ticks. They act at once, and none is ever dropped.
+        """Advance the node's clock by `count` ticks. Ticks take effect at once, and are never queued or dropped.
 
-        With lease-based reads, a leader that was held up must take all ticks that it has missed before it takes reads,
-        and a follower only one: the promise that it has just given to a leader must not end early
-        (`pyraft.core.lease`).
+        With lease-based reads, a leader that has missed ticks must receive all of them before it accepts reads. A
+        follower must receive only one, so that its promise not to vote does not end early.
         """
         self._call(self._node.tick, _without_bool(count))
         if self._is_taking and self._awaits_advance:
@@ -323,12 +411,16 @@ class Node:
             self._overdue += count
 
     def campaign(self) -> CampaignRefusal | None:
-        """Stand for election now; why not, or None if it does."""
+        """Start an election now. Return None if it has started, or else the reason why it has not."""
         return self._call(self._node.campaign)
 
     def transfer_leader(self, target: int) -> TransferRefusal | None:
-        """Hand leadership to voter `target`, or ask the leader to; why nothing was started, or None. What is proposed
-        on the leader meanwhile waits.
+        """Start to move leadership to the voter `target`. A follower forwards the request to the leader.
+
+        Proposals on the leader wait until the transfer has ended.
+
+        Returns:
+            None if the transfer was started or forwarded, or else the reason why it was not.
         """
         return self._call(self._node.transfer_leader, _without_bool(target))
 
@@ -345,13 +437,11 @@ class Node:
         self._call(self._node.report_snapshot, _without_bool(id), status)
 
     def status(self) -> Status:
-        """Everything worth knowing, as a copy. Never raises, also on a node that has failed or was stopped."""
+        """Return a copy of the node's complete status. This works even after the node has failed or was stopped."""
         return self._node.status()
 
     async def stop(self) -> None:
-        """Take no more calls, and end those that wait with NodeStoppedError; return when they have ended. May be
-        repeated.
-        """
+        """Stop the node, and return once all waiting calls have raised `NodeStoppedError`. Stopping twice is safe."""
         self._is_stopped = True
         self._end(NodeStoppedError)
         await asyncio.sleep(0)

@@ -15,7 +15,11 @@ from pyraft.core.types import u64
 @final
 @dataclass(slots=True, kw_only=True)
 class Anomalies:
-    """Counts since the node was built, and three suspicions."""
+    """Unexpected events that a node has seen since it was created.
+
+    Most fields are counters. The first three warn of lost entries, a log that contradicts the leader's, and an
+    implausibly high term.
+    """
 
     log_loss_suspected: str = ""
     """The reason to suspect that entries which this node once acknowledged are missing here; empty if there is none."""

@@ -27,7 +27,12 @@ from raftpb.message import Entry
 @final
 @mypyc_attr(acyclic=True)
 class Peer:
-    """A founding member. `context` travels in the entry that adds it, for instance its address."""
+    """An initial member of a new cluster, for `RawNode.bootstrap`.
+
+    Args:
+        id: The member's node id.
+        context: Your own data, such as the member's address. It is stored in the log entry that adds the member.
+    """
 
     __slots__ = ("context", "id")
     __hash__ = None  # type: ignore[assignment]

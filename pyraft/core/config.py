@@ -72,38 +72,61 @@ class RandomSource(Protocol):
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Config:
-    """The settings of a node. Sizes are bytes, times are ticks; a limit of 0 means none unless the text says so."""
+    """The settings of a node. Only `id` and `storage` are required.
+
+    Sizes are in bytes, and times are in ticks. A limit of 0 means unlimited, unless the field says otherwise.
+
+    Raises:
+        ConfigError: A setting is invalid, or contradicts another setting.
+
+    Example:
+        ```python
+        config = Config(id=1, storage=MemoryStorage(), election_tick=20)
+        node = RawNode(config)
+        ```
+    """
 
     id: int
     """This node's id, in [1, 2^63). Never use an id again after its log was deleted or lost."""
 
     storage: Storage
-    """The application's log. The core only reads it: at the start, and for entries that it has no more in memory."""
+    """The node's log. The core only reads it: at startup, and when it needs entries that are no longer in memory."""
 
     election_tick: int = 10
-    """Ticks without a message from a leader before an election; the actual time-out is a random number in [n, 2n). Also
-    the length of a CheckQuorum round and of a leadership transfer; a leader's lease is two ticks shorter. Ten
-    heartbeats are usual."""
+    """How many ticks a follower waits to hear from a leader before it starts an election. The actual timeout is random,
+    from this value up to just under twice this value. Ten times `heartbeat_tick` is usual.
+
+    This is also the interval of `check_quorum` and the time limit of a leadership transfer. A leader's lease is two
+    ticks shorter.
+    """
 
     heartbeat_tick: int = 1
     """Ticks between a leader's heartbeats."""
 
     applied: int = 0
-    """On restart: the index up to which the application has applied entries durably, in the same write as its own data.
-    `conf_state` is the configuration at that index; it may be left out if no membership change lies between the
-    snapshot and `applied`. 0: the application starts from its snapshot and sees everything after it again. So a
-    durable state machine that is behind the Storage's snapshot must restore it first, even if it is still empty."""
+    """The index of the last entry that your application has applied and stored, in the same transaction as its data. A
+    restarted node returns only later entries. Also pass `conf_state`, unless there is no membership change between the
+    snapshot and this index.
+
+    With 0, the node assumes that you have restored the storage's snapshot, and returns all entries after it. If your
+    stored state is older than that snapshot, or still empty, you must restore the snapshot first.
+    """
 
     conf_state: ConfState | None = None
-    """On restart with `applied`: the configuration at that index, which the last `apply_conf_change` up to it returned,
-    or a snapshot that was restored since; the application keeps it with its data. None: the snapshot's, from
-    `Storage.initial_state`."""
+    """The members at the index `applied`, for a restart. Store this value with your data whenever you call
+    `apply_conf_change` or restore a snapshot. With None, the node uses the snapshot's members, which it gets from
+    `Storage.initial_state`.
+    """
 
     async_storage_writes: bool = False
-    """Writes and applies go through MsgStorageAppend and MsgStorageApply; `advance` is then not to be called."""
+    """Lets other threads write the log and apply entries. The node requests that work with `MsgStorageAppend` and
+    `MsgStorageApply` messages, and you must not call `advance`.
+    """
 
     max_size_per_msg: int = MEBIBYTE
-    """Encoded bytes of entries per MsgApp; one entry always fits. 0: exactly one entry per message."""
+    """The maximum encoded size of the entries in one message to a follower. A single larger entry is still sent. With
+    0, each message carries exactly one entry.
+    """
 
     max_committed_size_per_ready: int = 0
     """Encoded bytes of committed entries that the application may have received and not yet confirmed. 0: as
@@ -131,7 +154,7 @@ class Config:
     the same. (raft-rs's skip_bcast_commit; etcd has none.)"""
 
     max_entry_size: int = 8 * MEBIBYTE
-    """Bytes of data in one proposal made here. (etcd: none.)"""
+    """The maximum size of the data in one proposal on this node. etcd has no such limit."""
 
     max_pending_reads: int = 65536
     """Reads that may wait here for an answer at a time. (etcd: no limit.)"""
@@ -149,21 +172,26 @@ class Config:
     member, and clocks that tick at nearly the same rate (`pyraft.core.lease`)."""
 
     promise_lease: bool = False
-    """Keep the promises that leases rely on, although this node's own reads ask a quorum: set on every member before
-    the first changes `read_only_option`, and until the last has changed back. (etcd has none.)"""
+    """Makes this node refuse to vote while a leader may hold a lease, even if its own reads do not use leases. Set it
+    on every member before you turn on lease-based reads anywhere, and keep it until they are off everywhere. etcd has
+    no such option.
+    """
 
     disable_proposal_forwarding: bool = False
     """A follower drops proposals instead of sending them to the leader."""
 
     disable_conf_change_validation: bool = False
-    """Propose membership changes unchecked. An impossible one then fails when applied: for recovery tools only."""
+    """Makes a leader accept membership changes without checking them. An impossible change then fails when it is
+    applied. This option is only for recovery tools.
+    """
 
     step_down_on_removal: bool = True
     """A leader that applies its own removal or demotion becomes a follower. (etcd: off.)"""
 
     persist_before_vote_request: bool = True
-    """Asynchronous mode: MsgVote waits until the term and the vote for oneself are durable. Without it a crash can make
-    a node ask twice in one term with two different logs. (etcd: sent at once.)"""
+    """With asynchronous writes, makes a candidate store its term and its own vote before it asks for votes. Otherwise a
+    crash could make it ask twice in one term, with two different logs. etcd asks at once.
+    """
 
     lease_outlives_term: bool = True
     """Lease-based reads: for one election timeout after a message of the leader, no vote is given and none is asked

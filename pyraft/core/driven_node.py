@@ -47,7 +47,10 @@ class Channel:
 
 @final
 class DrivenNode(Waker):
-    """A node that a ReadyLoop drives, and how far its application has come. `ReadyLoop.add` makes it."""
+    """A node inside a `ReadyLoop`, as returned by `ReadyLoop.add`.
+
+    Use it to deliver incoming messages, to make snapshots, and to see how much of the log has been applied.
+    """
 
     def __init__(
         self, node: RawNode | NodeProxy, log: WritableStorage | None, duties: Duties, active: list[DrivenNode]
@@ -454,9 +457,17 @@ class DrivenNode(Waker):
     # -- for the application
 
     def receive(self, messages: list[Message]) -> None:
-        """Step messages that came over the network. Those that the node refuses are ignored: `RawNode.step` says when
-        that is, and `status().anomalies` counts them. A node that has failed takes nothing; `ReadyLoop.run` raises the
-        reason, once, and not this call: it may be a duty of another node. Raises TypeError if one is no Message.
+        """Pass messages from other nodes to this node. Call `ReadyLoop.run` afterwards.
+
+        Messages that the node refuses are ignored, and `status().anomalies` counts the invalid ones. A node that has
+        failed ignores all messages. Its failure is raised once by `ReadyLoop.run` and never by this method, so another
+        node's callback can safely call it.
+
+        Args:
+            messages: The decoded messages.
+
+        Raises:
+            TypeError: An item is not a `Message`.
         """
         for m in messages:
             self._step(m)
@@ -508,12 +519,20 @@ class DrivenNode(Waker):
         self._stopped_at = index
 
     def make_snapshot(self, data: bytes, keep: int = 0) -> Snapshot:
-        """Make a snapshot of the state as it is now, encoded as `data`, and compact the log in memory, but for the last
-        `keep` entries before it, which help followers that are a little behind. Return the snapshot: a log on disk
-        needs it, too, after the writes that were asked for before, and before it is compacted.
+        """Make a snapshot of your current state, and compact the log in memory.
 
-        Raises MisuseError within a duty, where the state is between two Readys, and if the loop does not keep the log;
-        SnapshotOutOfDateError if nothing was applied since the last one; ValueError if `keep` is negative.
+        Args:
+            data: Your encoded state.
+            keep: How many of the entries that the snapshot covers to retain, for followers that are slightly behind.
+
+        Returns:
+            The snapshot. If you keep a log on disk, write the snapshot there after all earlier writes, and before you
+                compact that log.
+
+        Raises:
+            MisuseError: The method was called from a callback, or you passed no `log` to `ReadyLoop.add`.
+            SnapshotOutOfDateError: Nothing was applied since the last snapshot.
+            ValueError: `keep` is negative.
         """
         if keep < 0:
             raise ValueError(f"keep is {keep}; expected a number of entries")

@@ -27,7 +27,22 @@ _CO_COROUTINE: Final = 0x80
 
 
 class Duties:
-    """The work of the application for one node."""
+    """The callbacks through which a `ReadyLoop` stores, sends and applies data for one node.
+
+    Subclass it, and define the methods that your application needs.
+
+    Example:
+        ```python
+        class Printer(Duties):
+            def channel(self, to):
+                return transport.send
+
+            def apply(self, entries):
+                for entry in entries:
+                    if entry.data:
+                        print(entry.data)
+        ```
+    """
 
     def persist(self, write: LogWrite) -> None:
         """Write the content of `write` to disk, then call `write.finish()`: in this method, or later in the thread that

@@ -40,9 +40,11 @@ class LogWrite:
         self._waker = waker
 
     def finish(self) -> None:
-        """Report that the write is done. The node goes on at once if this is called within `Duties.persist`, else with
-        the next `ReadyLoop.run`. Several writes of one node must reach the disk in order, but may be reported in any
-        order; each counts once those before it are finished, too.
+        """Tell the loop that this write is complete. Call it in the thread that runs the loop.
+
+        If you call it inside `Duties.persist`, the node continues at once. Otherwise it continues at the next
+        `ReadyLoop.run`. A node's writes must reach the disk in order, but you may report them in any order. Each write
+        takes effect when all earlier ones are finished too.
         """
         if not self.is_finished:
             self.is_finished = True

@@ -22,7 +22,16 @@ from raftpb.message import ConfState, Entry, HardState, Snapshot, SnapshotMetada
 
 @final
 class MemoryStorage(LogReader):
-    """A Storage whose entries, hard state and snapshot are plain values."""
+    """A `Storage` that keeps the entries, the hard state and the snapshot in memory.
+
+    Use it in tests, or as an in-memory copy of a log that you also write to disk.
+
+    Example:
+        ```python
+        storage = MemoryStorage()
+        node = RawNode(Config(id=1, storage=storage))
+        ```
+    """
 
     def __init__(self) -> None:
         self._hard_state = HardState()
@@ -95,14 +104,18 @@ class MemoryStorage(LogReader):
     # -- what the application writes
 
     def set_hard_state(self, hard_state: HardState) -> None:
-        """Keep `hard_state` in place of the previous one."""
+        """Store the term, vote and commit index from `Ready.hard_state`, replacing the previous values."""
         self._hard_state = hard_state
 
     def append(self, entries: list[Entry]) -> None:
-        """Write `entries`, deleting whatever was at or above the first one's index.
+        """Add entries to the log, after deleting any stored entries from the first new index onwards.
 
-        What lies below `first_index()` is skipped. Raises StorageError, and writes nothing, if the entries would leave
-        a gap, do not follow each other, or go back in term.
+        Args:
+            entries: Consecutive entries, usually `Ready.entries`. Entries below `first_index()` are skipped.
+
+        Raises:
+            StorageError: The entries would leave a gap, are not consecutive, or have decreasing terms. Nothing is
+                written.
         """
         if not entries:
             return
@@ -138,10 +151,15 @@ class MemoryStorage(LogReader):
             previous = entry
 
     def apply_snapshot(self, snapshot: Snapshot) -> None:
-        """Replace the log by `snapshot`, as received from a leader or made for a new cluster.
+        """Replace the whole log with a snapshot.
 
-        Raises SnapshotOutOfDateError unless it is newer than the one there is, and covers what was compacted; a
-        snapshot of index 0 only sets the configuration of an empty log.
+        Args:
+            snapshot: A snapshot from the leader, or one that you made for a new cluster. A snapshot with index 0 only
+                sets the members of an empty log.
+
+        Raises:
+            SnapshotOutOfDateError: The snapshot is not newer than the stored one, or does not cover all compacted
+                entries.
         """
         index: u64 = snapshot.metadata.index
         current: u64 = self._snapshot.metadata.index
@@ -158,11 +176,24 @@ class MemoryStorage(LogReader):
         self._entries = []
 
     def create_snapshot(self, index: u64, conf_state: ConfState, data: bytes) -> Snapshot:
-        """Keep and return a snapshot at `index`, which the application has applied.
+        """Store and return a snapshot of your state. The log keeps its entries until you call `compact`.
 
-        `conf_state` is the configuration at that index: what the last `apply_conf_change` up to it returned, or that of
-        the snapshot before. It is never guessed, because a stale one loses members. Raises SnapshotOutOfDateError if
-        there is a snapshot at or above `index`, UnavailableError if `index` is beyond the log.
+        Args:
+            index: The index of the last entry that is applied to the state.
+            conf_state: The members at that index, from the last `apply_conf_change` or else from the previous snapshot.
+                An outdated value would lose members.
+            data: Your encoded state.
+
+        Raises:
+            SnapshotOutOfDateError: There is already a snapshot at this index or a later one.
+            UnavailableError: `index` is beyond the end of the log.
+
+        Example:
+            ```python
+            applied = node.basic_status().applied
+            storage.create_snapshot(applied, conf_state, json.dumps(state).encode())
+            storage.compact(applied)
+            ```
         """
         if not isinstance(conf_state, ConfState):
             raise TypeError(f"conf_state is {conf_state!r}; give the ConfState at index {index}")
@@ -176,11 +207,15 @@ class MemoryStorage(LogReader):
         return self._snapshot
 
     def compact(self, index: u64) -> None:
-        """Forget the entries up to and with `index`.
+        """Delete the entries up to and including `index`.
 
-        The newest snapshot, `status().applied` and a durable commit index must have reached it, and so must what will
-        be given as `Config.applied`; docs/ready.md says why.
-        Raises CompactedError if they are gone already, UnavailableError if `index` is beyond the log.
+        Args:
+            index: The last entry to delete. It must not exceed the newest snapshot's index, `status().applied`, the
+                commit index on disk, or an index that you will pass as `Config.applied`.
+
+        Raises:
+            CompactedError: These entries are already deleted.
+            UnavailableError: `index` is beyond the end of the log.
         """
         if index <= self._offset:
             raise CompactedError(f"the log is compacted up to {self._offset} already")

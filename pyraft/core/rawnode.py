@@ -67,14 +67,28 @@ from raftpb.message import ConfState, Entry, Message
 
 @final
 class RawNode:
-    """A node of a Raft group, without I/O, clock or threads.
+    """One node of a Raft group. It has no disk, network, clock or threads of its own.
 
-    A new RawNode continues from the content of its Storage. To start a new cluster, call `bootstrap` next on each
-    founding member. Raises StorageError if the Storage is inconsistent, ConfigError if `Config.applied` does not fit
-    it, TypeError if `config` is no Config.
+    You give the node ticks, messages and proposals, and `ready` returns the work that results. A new `RawNode`
+    continues from whatever its storage contains. To create a new cluster, call `bootstrap` on each initial member.
 
-    An exception of the Storage or an InvariantError stops the node for good. The call raises this error, every later
-    call raises NodeFailedError, and nothing more is sent.
+    An unexpected exception from the storage, or an `InvariantError`, stops the node permanently. The current call
+    raises that exception, later calls raise `NodeFailedError`, and the node sends nothing more.
+
+    Args:
+        config: The node's id, storage and settings.
+        state: An exported state to continue from. Call `from_state` instead of passing this argument.
+
+    Raises:
+        StorageError: The content of the storage is inconsistent.
+        ConfigError: `Config.applied` does not match the content of the storage.
+        TypeError: `config` is not a `Config`.
+
+    Example:
+        ```python
+        node = RawNode(Config(id=1, storage=MemoryStorage()))
+        node.bootstrap([Peer(1), Peer(2), Peer(3)])
+        ```
     """
 
     def __init__(self, config: Config, state: CoreState | None = None) -> None:
@@ -91,17 +105,34 @@ class RawNode:
     # -- the Ready loop
 
     def has_ready(self) -> bool:
-        """True if there is work for the application: call `ready`. `aborted_reads` and `refused_conf_changes` alone do
-        not count; they come with the next Ready.
+        """Return True if the node has work for you, which you then fetch with `ready`.
+
+        Aborted reads and refused membership changes do not count as work by themselves. They are included in the next
+        Ready.
         """
         if self._guard.is_closed:
             self._guard.open()
         return has_ready(self._raft, self._builder)
 
     def ready(self) -> Ready:
-        """Return the work for the application; `pyraft.core.ready` says what to do with it, and in which order.
+        """Return the next batch of work.
 
-        Raises MisuseError if the previous Ready was not followed by `advance` (unless writes are asynchronous).
+        First persist its snapshot, entries and hard state. Then send its messages, and apply its snapshot and committed
+        entries. Finally, call `advance`.
+
+        Raises:
+            MisuseError: You have not called `advance` for the previous Ready. This does not apply with
+                `Config.async_storage_writes`.
+
+        Example:
+            ```python
+            while node.has_ready():
+                ready = node.ready()
+                storage.save(ready)
+                transport.send(ready.messages)
+                apply_to_state(ready.snapshot, ready.committed_entries)
+                node.advance()
+            ```
         """
         if self._guard.is_closed:
             self._guard.open()
@@ -117,9 +148,10 @@ class RawNode:
         return made
 
     def advance(self) -> None:
-        """Confirm that the last Ready was persisted, sent and applied.
+        """Tell the node that you have persisted, sent and applied everything in the last Ready.
 
-        Raises MisuseError without an unconfirmed Ready, or with `Config.async_storage_writes`.
+        Raises:
+            MisuseError: No Ready is waiting to be confirmed, or `Config.async_storage_writes` is set.
         """
         if self._guard.is_closed:
             self._guard.open()
@@ -140,10 +172,15 @@ class RawNode:
     # -- time and messages
 
     def tick(self, count: int = 1) -> None:
-        """Advance the clock by `count` ticks. More than `election_tick` at once count as that many, so that a long
-        pause does not bring several elections.
+        """Advance the node's clock, which drives heartbeats and elections. Call it regularly, usually every 100 ms.
 
-        Raises ValueError if `count` is negative, TypeError if it is no integer.
+        Args:
+            count: The number of ticks that have passed. It is capped at `Config.election_tick`, so that a long pause
+                does not cause several elections.
+
+        Raises:
+            ValueError: `count` is negative.
+            TypeError: `count` is not an integer.
         """
         if not isinstance(count, int) or isinstance(count, bool):
             raise TypeError(f"count is {count!r}; expected a number of ticks")
@@ -168,10 +205,20 @@ class RawNode:
         self._guard.is_closed = False
 
     def step(self, m: Message) -> None:
-        """Process a message from the network. Do not change `m` afterwards.
+        """Process a message from another node.
 
-        Raises StepError if no node of this group could have sent it, or if it forwards a proposal that was dropped
-        here. The node is then unchanged.
+        Args:
+            m: The message. Do not modify it afterwards.
+
+        Raises:
+            StepError: No node of this group could have sent the message, or it forwards a proposal that this node has
+                dropped. The node is unchanged, so you can ignore the message.
+
+        Example:
+            ```python
+            with contextlib.suppress(StepError):
+                node.step(decode_message(data))
+            ```
         """
         if self._guard.is_closed:
             self._guard.open()
@@ -209,11 +256,17 @@ class RawNode:
             raise ForwardedProposalDroppedError(dropped)
 
     def step_storage(self, m: Message) -> None:
-        """Process a response of a storage thread to this node, after it has done a MsgStorageAppend or MsgStorageApply.
-        Never pass it a message from the network: another node could then claim that this node's disk has data which it
-        does not have.
+        """Process a response from one of your storage threads, when `Config.async_storage_writes` is set.
 
-        Raises StepError if `m` is no such response. The node is then unchanged.
+        Never pass a message from the network to this method. Another node could then make this node believe that data
+        is on its disk when it is not.
+
+        Args:
+            m: A message for this node from the `responses` of a completed `MsgStorageAppend` or `MsgStorageApply`.
+
+        Raises:
+            StepError: `m` is not such a response. The node is unchanged.
+            MisuseError: `Config.async_storage_writes` is not set.
         """
         if self._guard.is_closed:
             self._guard.open()
@@ -259,9 +312,24 @@ class RawNode:
     # -- requests of the application
 
     def propose(self, data: bytes | bytearray | memoryview) -> None:
-        """Propose `data` for the log. A return without an error does not mean that it will be committed.
+        """Ask the cluster to append a command to the log. A follower forwards the proposal to the leader.
 
-        Raises ProposalDroppedError if it will never enter the log, TypeError if `data` is not bytes-like.
+        The proposal can still be lost after this call returns. It has succeeded only when it appears in
+        `Ready.committed_entries`.
+
+        Args:
+            data: The command, in an encoding of your choice.
+
+        Raises:
+            ProposalDroppedError: The proposal was rejected, for example because there is no leader. It will never enter
+                the log, so you can safely try again.
+            TypeError: `data` is not a bytes-like object.
+
+        Example:
+            ```python
+            command = {"id": uuid.uuid4().hex, "writes": {"color": "red"}}
+            node.propose(json.dumps(command).encode())
+            ```
         """
         if not isinstance(data, bytes):
             if not isinstance(data, (bytearray, memoryview)):
@@ -272,11 +340,25 @@ class RawNode:
         self._propose(Entry(ENTRY_NORMAL, 0, 0, data))
 
     def propose_conf_change(self, change: AnyConfChange | None) -> None:
-        """Propose a membership change; None, or a V2 change without steps, leaves a joint configuration.
+        """Propose a membership change.
 
-        A leader that cannot accept it now appends an empty entry instead, and reports this in
-        `Ready.refused_conf_changes`. Raises ProposalDroppedError as `propose`, ConfChangeError if an id is not in
-        [0, 2^63), TypeError if `change` is no membership change or holds something of a wrong type.
+        If the leader cannot accept the change, it appends an empty entry instead, and reports the reason in its
+        `Ready.refused_conf_changes`.
+
+        Args:
+            change: A `ConfChange` for one node, or a `ConfChangeV2` for several. To end a joint configuration, pass
+                None or an empty `ConfChangeV2`.
+
+        Raises:
+            ProposalDroppedError: The proposal was rejected, and will never enter the log.
+            ConfChangeError: An id is outside the range [0, 2^63).
+            TypeError: `change` is not a membership change, or one of its fields has the wrong type.
+
+        Example:
+            ```python
+            change = ConfChange(ConfChangeType.ConfChangeAddLearnerNode, node_id=4)
+            node.propose_conf_change(change)
+            ```
         """
         if change is None:
             entry = Entry(ENTRY_CONF_CHANGE_V2)
@@ -312,16 +394,31 @@ class RawNode:
             raise _explained(ProposalDroppedError(dropped), r)
 
     def apply_conf_change(self, change: AnyConfChange | None) -> ConfState:
-        """Apply a committed membership change, when the application applies its entry; return the new configuration.
-        Store it together with the entry's index: snapshots need it, and so does a durable state machine. Do not call
-        this for a change that the application rejects; the log then has a warning, which you can ignore.
+        """Make a committed membership change take effect on this node. Call it when you apply the change's entry.
 
-        While a received snapshot is not durable yet, the node already uses the snapshot's configuration and does not
-        change it. The call still returns the configuration after this entry. Once the snapshot is durable, do not apply
-        entries up to its index any more.
+        If your application rejects the change, skip this call. The node then logs a warning, which you can ignore.
 
-        Raises ConfChangeError if the change is impossible: skip the entry; the configuration is unchanged. Only a
-        leader of an older version, or without validation, proposes such a change. Raises TypeError for a wrong type.
+        If a snapshot has arrived but is not on disk yet, the node keeps using the snapshot's configuration. This call
+        still returns the configuration that results from your entry. Once the snapshot is on disk, skip all entries
+        that it covers.
+
+        Args:
+            change: The change, as returned by `raftpb.decode_change`.
+
+        Returns:
+            The members after the change. Keep them with the entry's index, because you need both to make a snapshot or
+                to restart with `Config.applied`.
+
+        Raises:
+            ConfChangeError: The change is impossible. The configuration is unchanged, so skip the entry. Only a leader
+                that does not validate changes can commit such an entry.
+            TypeError: `change` has the wrong type.
+
+        Example:
+            ```python
+            if entry.type is not EntryType.EntryNormal:
+                conf_state = node.apply_conf_change(decode_change(entry))
+            ```
         """
         asked = ConfChangeV2() if change is None else check_change(change)
         if self._guard.is_closed:
@@ -337,13 +434,26 @@ class RawNode:
         return config.conf_state()
 
     def read_index(self, context: bytes) -> None:
-        """Request a linearizable read. `Ready.read_states` returns `context` with the index that the application must
-        have applied before it serves the read.
+        """Start a linearizable read, which sees every write that completed before it.
 
-        Use each `context` only once, also after a restart. Otherwise a late response to an earlier read could be taken
-        for that of a later one, and the read would be stale. A follower forwards the request to the leader. The request
-        or its response may be lost, so use a time-out. Raises ReadDroppedError if the request was dropped here,
-        TypeError if `context` is not bytes, ValueError if it is empty or longer than 256 bytes.
+        A later Ready has an item in `read_states` with your context and a log index. Serve the read once you have
+        applied the log up to that index. Use a timeout, because a follower forwards the request to the leader, and the
+        request or its answer may be lost.
+
+        Args:
+            context: Bytes that identify this read. Never reuse them, not even after a restart. Otherwise a late answer
+                to an earlier read could make this read stale.
+
+        Raises:
+            ReadDroppedError: This node rejected the request, for example because there is no leader.
+            TypeError: `context` is not bytes.
+            ValueError: `context` is empty or longer than 256 bytes.
+
+        Example:
+            ```python
+            context = uuid.uuid4().bytes
+            node.read_index(context)
+            ```
         """
         if not isinstance(context, bytes):
             raise TypeError(f"context is {type(context).__name__}; expected bytes")
@@ -363,7 +473,11 @@ class RawNode:
             raise _explained(ReadDroppedError(dropped), r)
 
     def campaign(self) -> CampaignRefusal | None:
-        """Start an election now; return None, or the reason why it was not started."""
+        """Start an election now, without waiting for the election timeout.
+
+        Returns:
+            None if the election has started, or else the reason why it has not.
+        """
         if self._guard.is_closed:
             self._guard.open()
         with self._guard:
@@ -371,10 +485,25 @@ class RawNode:
         return refusal
 
     def transfer_leader(self, target: int) -> TransferRefusal | None:
-        """Transfer leadership to voter `target`. A follower forwards the request to the leader. Return None, or the
-        reason why nothing was started. The transfer ends with the new leader, at the latest after one election timeout.
+        """Start to move leadership to another node. A follower forwards the request to the leader.
 
-        Raises TypeError if `target` is no integer.
+        The leader abandons the transfer if it has not succeeded within one election timeout.
+
+        Args:
+            target: The id of the voter that should become leader.
+
+        Returns:
+            None if the transfer was started or forwarded, or else the reason why it was not.
+
+        Raises:
+            TypeError: `target` is not an integer.
+
+        Example:
+            ```python
+            refusal = node.transfer_leader(2)
+            if refusal is not None:
+                print("no transfer:", refusal)
+            ```
         """
         check_id(target)
         if self._guard.is_closed:
@@ -400,9 +529,11 @@ class RawNode:
             roles.forget_leader(r)
 
     def end_lease(self) -> None:
-        """Make a leader give up its lease: reads ask a quorum until one has answered heartbeats that are sent after
-        this call. Use it if a member may not keep its promise, or if the clock has stood still. Does nothing on other
-        nodes, and without `Config.bounded_lease`.
+        """Make a leader give up the lease that lets it answer reads without contacting other nodes.
+
+        Call it if the clock may have stopped, or if a member may break its promise not to vote. Reads then need
+        confirmation from a majority, until a majority has answered a heartbeat sent after this call. The call does
+        nothing if this node is not the leader, or if `Config.bounded_lease` is off.
         """
         if self._guard.is_closed:
             self._guard.open()
@@ -411,7 +542,11 @@ class RawNode:
     # -- news from the transport
 
     def report_unreachable(self, id: int) -> None:
-        """Report that a message to `id` was not delivered. Ignored unless this node is the leader."""
+        """Tell the node that a message could not be delivered. Only a leader acts on this report.
+
+        Args:
+            id: The id of the node that the message was addressed to.
+        """
         check_id(id)
         if self._guard.is_closed:
             self._guard.open()
@@ -423,8 +558,19 @@ class RawNode:
             self._note("%x: nothing to note about %d being unreachable", id)
 
     def report_snapshot(self, id: int, status: SnapshotStatus) -> None:
-        """Report whether the snapshot for `id` has arrived. Call it for every MsgSnap, or the leader may send that
-        follower nothing more. Ignored unless this node is the leader.
+        """Tell the node whether a snapshot was delivered. Only a leader acts on this report.
+
+        Call it for every `MsgSnap`. Otherwise the leader may never send entries to that follower again.
+
+        Args:
+            id: The id of the follower.
+            status: `SnapshotFinish` if the snapshot was delivered, or `SnapshotFailure` if it was not.
+
+        Example:
+            ```python
+            if message.type is MessageType.MsgSnap:
+                node.report_snapshot(message.to, SnapshotStatus.SnapshotFinish)
+            ```
         """
         check_id(id)
         if not isinstance(status, SnapshotStatus):
@@ -445,10 +591,20 @@ class RawNode:
     # -- beginnings and insight
 
     def bootstrap(self, peers: Sequence[Peer]) -> None:
-        """Start a new cluster of `peers`. Call it once on each of them, with the same list, before any other method.
+        """Create a new cluster. Call it on each initial member at its first start, before any other method.
 
-        Raises MisuseError if there are none, one is invalid or listed twice, or the Storage is not empty; TypeError if
-        one is no Peer.
+        Args:
+            peers: All initial members. The list must be the same on each of them.
+
+        Raises:
+            MisuseError: The list is empty, a peer is invalid or listed twice, or the storage is not empty.
+            TypeError: An item of the list is not a `Peer`.
+
+        Example:
+            ```python
+            if storage.last_index() == 0:
+                node.bootstrap([Peer(1), Peer(2), Peer(3)])
+            ```
         """
         if self._guard.is_closed:
             self._guard.open()
@@ -458,11 +614,28 @@ class RawNode:
             bootstrap(self._raft, peers)
 
     def status(self) -> Status:
-        """Return a copy of the complete status. Never raises, not even after the node has failed."""
+        """Return a copy of the node's complete status, including the members and, on a leader, their progress.
+
+        This method never raises, even after the node has failed.
+
+        Example:
+            ```python
+            for node_id, progress in node.status().progress.items():
+                print(f"node {node_id} has the log up to index {progress.match}")
+            ```
+        """
         return status_of(self._raft)
 
     def basic_status(self) -> BasicStatus:
-        """Return the part of `status` that is fast to compute. Never raises."""
+        """Return the part of the status that is cheap to compute, such as the leader, the term and the applied index.
+
+        This method never raises.
+
+        Example:
+            ```python
+            leader_id = node.basic_status().soft_state.leader  # 0 if none is known
+            ```
+        """
         return basic_status_of(self._raft)
 
     def export_state(self) -> CoreState:

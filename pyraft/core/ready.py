@@ -122,14 +122,24 @@ class RefusedConfChange:
 @final
 @mypyc_attr(acyclic=True, free_list_len=1)
 class Ready:
-    """One batch of work for the application; the module says in which order to do it. Do not change it.
+    """One batch of work that a node asks your application to do. Do not modify it.
 
-    `soft_state`, `hard_state`: None when unchanged since the last Ready. `entries`: to be appended to the log.
-    `snapshot`: received from the leader, to replace the log up to its index; None if there is none.
-    `committed_entries`: to be applied; may overlap `entries` unless writes are asynchronous. `messages`: to be sent
-    after persisting, or at once when writes are asynchronous. `read_states`, `aborted_reads`: answers to reads.
-    `refused_conf_changes`: proposals of this leader that became empty entries. `must_sync`: what is to be persisted
-    must be durable before `messages` are sent. (etcd's MustSync ignores the snapshot.)
+    First persist `snapshot`, `entries` and `hard_state`. Then send `messages`, and apply `snapshot` and
+    `committed_entries`. Finally, call `RawNode.advance`.
+
+    Attributes:
+        soft_state: The current leader and this node's role, or None if neither has changed since the last Ready.
+        hard_state: The term, vote and commit index to store, or None if they have not changed.
+        entries: New entries to append to the log.
+        snapshot: A snapshot from the leader that replaces your log and your state, or None.
+        committed_entries: Entries to apply to your state. Unless writes are asynchronous, some of them may also be in
+            `entries`.
+        messages: Messages to send after you have persisted. With asynchronous writes, you may send them at once.
+        read_states: Reads that you may serve once you have applied the log up to their index.
+        aborted_reads: Reads that will never be answered.
+        refused_conf_changes: Membership changes that this leader refused and replaced with empty entries.
+        must_sync: Whether you must sync the write to disk before you send `messages`. Unlike etcd's `MustSync`, it
+            takes the snapshot into account.
     """
 
     __slots__ = (

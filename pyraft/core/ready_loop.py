@@ -30,7 +30,17 @@ _MOST_SERVED: Final = 4096
 
 @final
 class ReadyLoop:
-    """Runs the Ready loop for any number of nodes."""
+    """Handles the Readys of any number of nodes, by calling your `Duties` callbacks in the right order.
+
+    Example:
+        ```python
+        loop = ReadyLoop()
+        driven = loop.add(node, storage, MyDuties())
+        driven.receive(messages)  # whenever messages arrive
+        loop.tick()  # every 100 ms
+        loop.run()  # after messages, ticks and proposals
+        ```
+    """
 
     def __init__(self) -> None:
         self._nodes: list[DrivenNode] = []
@@ -40,13 +50,22 @@ class ReadyLoop:
         self._is_running = False
 
     def add(self, node: RawNode | NodeProxy, log: WritableStorage | None, duties: Duties) -> DrivenNode:
-        """Handle the Readys of `node` from now on. Do not call its methods `ready`, `advance` and `apply_conf_change`
-        any more. `Duties.restore` gets only snapshots that arrive later: restore the Storage's own before you create
-        the node, unless a durable state machine has applied its index.
+        """Let the loop handle a node. From now on, do not call its `ready`, `advance` or `apply_conf_change` yourself.
 
-        `log`: the node's Storage, if it is a MemoryStorage or another WritableStorage. The loop writes to it after
-        `Duties.persist` has made the data durable. None: `persist` writes to the node's Storage itself. Raises
-        MisuseError if there is neither a `log` nor a `persist`, and for a `persist` or `apply` that is `async def`.
+        `Duties.restore` receives only snapshots that arrive later. If the storage already has a snapshot that is newer
+        than your state, restore it before you create the node.
+
+        Args:
+            node: The node.
+            log: The node's storage, if it is a `MemoryStorage` or another `WritableStorage`. The loop updates it after
+                `Duties.persist` has finished each write. Pass None if `persist` writes to the node's storage itself.
+            duties: Your callbacks for this node.
+
+        Returns:
+            A `DrivenNode`, to which you pass the node's incoming messages.
+
+        Raises:
+            MisuseError: `log` is None and `duties` has no `persist`, or `persist` or `apply` is an `async def`.
         """
         if log is None and type(duties).persist is Duties.persist:
             raise MisuseError(f"{type(duties).__name__} has no persist(), and no log was given: nothing is kept")
@@ -68,8 +87,12 @@ class ReadyLoop:
         driven.release()
 
     def tick(self, count: int = 1) -> None:
-        """Advance the clock of every node by `count` ticks, except of failed nodes; see `RawNode.tick`. If a node fails
-        here, `run` raises the reason.
+        """Advance the clock of every node that has not failed.
+
+        If a node fails during the tick, the next `run` raises the exception.
+
+        Args:
+            count: The number of ticks that have passed. It is capped at each node's `Config.election_tick`.
         """
         for driven in self._nodes:
             if driven.has_failed():
@@ -82,11 +105,19 @@ class ReadyLoop:
                 driven.wake()  # it may wait for a write
 
     def run(self, most: int = NO_LIMIT) -> bool:
-        """Handle Readys until there is no more work, or until `most` were handled. Return True if there may be more
-        work.
+        """Handle Readys until no node has any more work.
 
-        If a duty raises an exception, its node stops, and `run` raises the exception; the next call goes on with the
-        other nodes. Raises MisuseError if a duty calls it.
+        If a callback raises an exception, its node stops and this method raises the exception. The next call continues
+        with the other nodes.
+
+        Args:
+            most: The maximum number of Readys to handle in this call.
+
+        Returns:
+            True if there may be more work.
+
+        Raises:
+            MisuseError: The method was called from a callback.
         """
         if self._is_running:
             raise MisuseError("run() within a duty: call the node, and leave it to the loop that is running")

@@ -12,44 +12,56 @@ from raftpb.message import ConfState, Entry, HardState, Snapshot
 
 
 class Storage(Protocol):
-    """The stable part of the log: a snapshot up to some index, and the entries after it.
+    """The protocol through which a node reads its stored log: a snapshot, and the entries after it.
 
-    Any exception other than the errors named here stops the node for good (`NodeFailedError`), because it must not
-    guess what the disk contains.
+    If a method raises an exception that is not documented here, the node stops permanently, because it cannot know what
+    the disk contains. Later calls to the node raise `NodeFailedError`.
     """
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """The hard state last written and the configuration of the snapshot; asked once, at the start. The node takes
-        `Config.conf_state` instead of that configuration where it is given.
+        """Return the hard state that was last written, and the members listed in the snapshot.
+
+        The node calls this method once, at startup. If `Config.conf_state` is set, it uses those members instead.
         """
         ...
 
     def entries(self, lo: int, hi: int, max_size: int, /) -> list[Entry]:
-        """Entries of index [lo, hi), cut before the first that would exceed `max_size` encoded bytes, but at least one.
+        """Return a range of entries from the log.
 
-        Raises CompactedError if `lo` is below `first_index()`, UnavailableError if an entry is missing.
+        Args:
+            lo: The index of the first entry.
+            hi: The index after the last entry.
+            max_size: A limit on the total encoded size. Stop before the entry that would exceed it, but always return
+                at least one entry.
+
+        Raises:
+            CompactedError: `lo` is below `first_index()`.
+            UnavailableError: A requested entry is missing.
         """
         ...
 
     def term(self, index: int, /) -> int:
-        """Term of the entry at `index` in [first_index() - 1, last_index()].
+        """Return the term of the entry at `index`.
 
-        Raises CompactedError below that range, UnavailableError above it.
+        Raises:
+            CompactedError: `index` is below `first_index() - 1`.
+            UnavailableError: `index` is above `last_index()`.
         """
         ...
 
     def first_index(self) -> int:
-        """Index of the first entry that `entries` can give: one above the snapshot, or above what was compacted."""
+        """Return the lowest index that `entries` accepts. Earlier entries were compacted or replaced by a snapshot."""
         ...
 
     def last_index(self) -> int:
-        """Index of the last entry, or of the snapshot if there is none after it."""
+        """Return the index of the last entry, or the snapshot's index if no entry follows the snapshot."""
         ...
 
     def snapshot(self) -> Snapshot:
-        """The most recent snapshot.
+        """Return the most recent snapshot.
 
-        Raises SnapshotUnavailableError while one is being made; the core asks again.
+        Raises:
+            SnapshotUnavailableError: The snapshot is still being made. The node will ask again later.
         """
         ...
 

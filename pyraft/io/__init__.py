@@ -1,4 +1,4 @@
-"""A disk and a network for a loop of your own, with `RawNode`, `ReadyLoop` or `pyraft.aio`.
+"""A disk storage and a TCP transport for your own loop, with `RawNode`, `ReadyLoop` or `pyraft.aio`.
 
     log = SqliteStorage("node-1.db")
     node = RawNode(Config(id=1, storage=log))

@@ -38,15 +38,27 @@ _STEP_BYTES: Final = 4 << 20
 
 
 class SqliteStorage:
-    """The log of one node in an SQLite file; `":memory:"` keeps no file. A missing file is created unless `create` is
-    false. Pass True only at the node's first start: a node that has lost its file must not run under its id again.
+    """Stores the log of one node in an SQLite file.
 
-    The snapshot and the entries that are not compacted are in memory, too. So any thread may read, and no read waits
-    for the disk. After a failed write every call raises StorageError, until the file is opened again.
+    The snapshot and the entries are also kept in memory, so any thread can read them without waiting for the disk.
+    After a failed write, every call raises `StorageError` until you reopen the storage.
 
-    The file and its side files, whose names begin with its name and a dash, belong together. Raises StorageLockedError
-    if they are in use, StorageDamagedError if they have lost or changed data, and StorageError if they cannot be opened
-    for another reason.
+    Args:
+        path: The database file, or `":memory:"` for no file. The storage also creates files whose names begin with this
+            name and a dash. Keep all of them together.
+        create: Whether to create the file if it is missing. Pass True only at the node's first start, because a node
+            that has lost its file must not run under the same id again.
+
+    Raises:
+        StorageLockedError: The files are already in use.
+        StorageDamagedError: Data in the files has been lost or changed.
+        StorageError: The files cannot be opened for another reason.
+
+    Example:
+        ```python
+        with SqliteStorage("node-1.db", create=first_start) as storage:
+            node = RawNode(Config(id=1, storage=storage))
+        ```
     """
 
     def __init__(self, path: StrPath, *, create: bool = True) -> None:
@@ -73,7 +85,7 @@ class SqliteStorage:
         weakref.finalize(self, self._file.close).atexit = False  # a forked child must not close it at its exit
 
     def close(self) -> None:
-        """Close the file, after a snapshot that another thread is storing. May be repeated."""
+        """Close the storage, after waiting for any snapshot that another thread is writing. Closing twice is safe."""
         if forks.is_inherited(self):
             return
         with self._snapshotting, self._write_lock():
@@ -89,11 +101,23 @@ class SqliteStorage:
     # -- written by the application
 
     def save(self, ready: Ready | LogWrite) -> None:
-        """Write the snapshot, the entries and the hard state in one transaction, and sync it if `must_sync` is true.
-        Call `finish` of a LogWrite afterwards.
+        """Write a Ready's snapshot, entries and hard state in one transaction, and sync it if `must_sync` is true.
 
-        Raises StorageError if the write fails: stop the node. Raises ValueError if the entries leave a gap or the hard
-        state takes back a term or a vote, and SnapshotOutOfDateError for an older snapshot; nothing is written then.
+        Args:
+            ready: A `Ready`, or a `LogWrite` from a `ReadyLoop`. For a `LogWrite`, call its `finish` afterwards.
+
+        Raises:
+            StorageError: The write has failed. Stop the node.
+            ValueError: The entries would leave a gap, or the hard state would undo a term or a vote. Nothing is
+                written.
+            SnapshotOutOfDateError: The snapshot is older than the stored one. Nothing is written.
+
+        Example:
+            ```python
+            ready = node.ready()
+            storage.save(ready)
+            transport.send(ready.messages)
+            ```
         """
         if not all(hasattr(ready, name) for name in ("snapshot", "entries", "hard_state")):
             raise TypeError(f"ready is {ready!r:.60}; expected a Ready or a LogWrite")
@@ -120,11 +144,21 @@ class SqliteStorage:
         self._file.remove_unused()
 
     def needs_snapshot(self, node: AnyNode, every: int = SNAPSHOT_ENTRIES) -> bool:
-        """Tell whether it is time for a snapshot. Call it where you may call `make_snapshot`.
+        """Return True if it is time to make a snapshot. Call it after `advance()` or `ReadyLoop.run()`.
 
-        By default that is after 10,000 applied entries or 16 MiB of them, once they are four times as large as the last
-        snapshot or would take five seconds to replay. With `every`, it is after that many entries, whatever their size.
-        A snapshot is also needed after a membership change, because a new member ignores one that does not list it.
+        By default, a snapshot is due after 10,000 applied entries or 16 MiB. It is postponed until those entries are
+        four times as large as the last snapshot, or would take five seconds to replay. A snapshot is also due after a
+        membership change, because a new member ignores snapshots that do not list it.
+
+        Args:
+            node: The node that uses this storage. With a `ReadyLoop`, pass the `DrivenNode`.
+            every: If given, a snapshot is due after this many entries, regardless of their size.
+
+        Example:
+            ```python
+            if storage.needs_snapshot(node):
+                storage.make_snapshot(node, json.dumps(state).encode())
+            ```
         """
         _check_count("every", every)
         index, conf_state = applied_of(node)
@@ -144,13 +178,30 @@ class SqliteStorage:
         return True
 
     def make_snapshot(self, node: AnyNode, data: bytes, keep: int = 0) -> None:
-        """Store `data`, your state with all that `node` has applied, and compact the log but for the last `keep`
-        entries. A leader also keeps the entries that a follower is catching up with. The index and the configuration
-        come from the node. Does nothing if nothing was applied since the last snapshot.
+        """Store a snapshot of your state, and delete the log entries that it covers.
 
-        Call it after `advance()`, or after `ReadyLoop.run()` with the DrivenNode. Raises MisuseError at other times,
-        and what `keep_snapshot` raises. It returns when the data is on the disk, and your loop sends no heartbeat
-        meanwhile: for a large state, call `keep_snapshot` in a thread.
+        Call it after `advance()` or `ReadyLoop.run()`. It does nothing if no entry was applied since the last snapshot.
+        It blocks until the data is on disk, and your loop sends no heartbeats in that time. For a large state, call
+        `keep_snapshot` in a thread instead.
+
+        Args:
+            node: The node, which supplies the applied index and the members. With a `ReadyLoop`, pass the `DrivenNode`.
+            data: Your encoded state, with all applied entries in it.
+            keep: How many of the covered entries to retain. A leader also retains entries that a follower needs to
+                catch up.
+
+        Raises:
+            MisuseError: A Ready is still being handled, or an applied entry was never saved.
+            SnapshotOutOfDateError: Another thread has stored a newer snapshot in the meantime.
+            StorageError: The write has failed. If only the separate file of a large snapshot could not be written, the
+                storage remains usable.
+
+        Example:
+            ```python
+            node.advance()
+            if storage.needs_snapshot(node):
+                storage.make_snapshot(node, json.dumps(state).encode(), keep=100)
+            ```
         """
         index, conf_state = applied_of(node)
         if index > self.last_index():
@@ -160,14 +211,29 @@ class SqliteStorage:
             self.keep_snapshot(index, conf_state, data, keep)
 
     def keep_snapshot(self, index: int, conf_state: ConfState, data: bytes, keep: int = 0) -> None:
-        """As `make_snapshot`, for a state that was encoded earlier or in another thread: `index` is its last applied
-        entry, and `conf_state` the configuration at that index. `save` and reads go on while the data is written.
-        Entries are kept for the followers that were behind when `needs_snapshot` last returned True.
+        """Store a snapshot of a state that you captured earlier, and delete the log entries that it covers.
 
-        Raises UnavailableError if `index` is beyond the log, SnapshotOutOfDateError if there is a newer snapshot,
-        ValueError if `needs_snapshot` has seen other members at `index`, and StorageError if the write fails. If only
-        the file of a large snapshot could not be written, as on a disk without space for it, the storage keeps the last
-        snapshot and stays usable.
+        You can call this method in another thread. Reads and `save` continue to work while it writes.
+
+        Args:
+            index: The index of the last entry that was applied to the state.
+            conf_state: The members at that index.
+            data: The encoded state.
+            keep: How many of the covered entries to retain. Entries are also retained for followers that were behind
+                when `needs_snapshot` last returned True.
+
+        Raises:
+            UnavailableError: `index` is beyond the end of the log.
+            SnapshotOutOfDateError: The storage already has a newer snapshot.
+            ValueError: `conf_state` differs from the members that `needs_snapshot` saw at this index.
+            StorageError: The write has failed. If only the separate file of a large snapshot could not be written, for
+                example on a full disk, the storage keeps the previous snapshot and remains usable.
+
+        Example:
+            ```python
+            index = node.basic_status().applied
+            storing = pool.submit(storage.keep_snapshot, index, conf_state, data)
+            ```
         """
         _check_count("index", index)
         _check_count("keep", keep)

@@ -49,18 +49,33 @@ class _NoAsyncioError(MisuseError, RuntimeError):
 
 
 class Transport:
-    """Carries the messages of `node` over TCP. It steps the node with those that arrive, and reports unreachable peers
-    and the outcome of snapshots to it. Use it with `async with`, in the event loop that calls the node.
+    """Carries one node's messages to and from its peers over TCP.
 
-    `group` names the Raft group; nodes of other groups are refused. `peers` has addresses, `host:port`, by id. `listen`
-    is this node's own entry in `peers` unless it is given. A node without an entry is answered over the connection that
-    it has opened. `tls` is `TlsFiles` or a `Secret` of `pyraft.host`; with it, a peer must prove its id. `limits` is a
-    `pyraft.host.Limits`; the default takes snapshots of up to 1 GiB, because they are held in memory. Limits on the
-    rate and the number of snapshots do not apply here. An entry may be as large as a snapshot; while the transport
-    runs, the node refuses a proposal that is too large for a peer.
+    The transport passes incoming messages to the node, and tells it about unreachable peers and the outcome of
+    snapshots. Use it with `async with`, in the asyncio event loop that calls the node. While it runs, the node refuses
+    proposals that are too large for a peer. Problems with peers go to the logger `pyraft.io`.
 
-    Problems with peers are logged to `pyraft.io`. Raises TypeError and ValueError for wrong arguments, and OSError if
-    the files of `tls` cannot be used.
+    Args:
+        node: A `RawNode`, a `pyraft.aio.Node` or a `DrivenNode`.
+        group: The name of the Raft group. Nodes with a different group name are refused.
+        peers: The `host:port` address of each node, by id. A node that is not listed gets its replies over the
+            connection that it has opened.
+        listen: The address to listen on. The default is this node's address in `peers`.
+        tls: A `Secret` or `TlsFiles` from `pyraft.host`. With TLS, each peer must prove its id.
+        limits: A `pyraft.host.Limits`. The default accepts snapshots of up to 1 GiB, because they are held in memory.
+            An entry may be as large as a snapshot. The limits on the rate and number of snapshots are not used.
+
+    Raises:
+        TypeError: An argument has the wrong type.
+        ValueError: An argument has an invalid value.
+        OSError: The TLS files cannot be used.
+
+    Example:
+        ```python
+        peers = {1: "127.0.0.1:7101", 2: "127.0.0.1:7102", 3: "127.0.0.1:7103"}
+        async with Transport(node, group="demo", peers=peers) as transport:
+            await run_loop(node, transport)
+        ```
     """
 
     def __init__(
@@ -137,7 +152,17 @@ class Transport:
     # -- peers and messages
 
     def add_peer(self, id: int, address: str) -> None:
-        """Set or change the address of node `id`. It is dialed when there is a message for it."""
+        """Set or change the address of a node. The transport connects when it has a message for that node.
+
+        Args:
+            id: The node's id.
+            address: Its address, as `host:port`.
+
+        Example:
+            ```python
+            transport.add_peer(4, "127.0.0.1:7104")
+            ```
+        """
         _check_peer(id)
         split_address(address)
         if self._addresses.get(id, address) != address:
@@ -145,7 +170,7 @@ class Transport:
         self._addresses[id] = address
 
     def remove_peer(self, id: int) -> None:
-        """Forget the address of node `id`, if there is one, and hang up. This does not revoke its certificate."""
+        """Forget the address of node `id`, if it is known, and disconnect. This does not revoke its certificate."""
         _check_peer(id)
         self._addresses.pop(id, None)
         if self._hellos.pop(id, None) is not None and not self._is_closed:
@@ -153,10 +178,20 @@ class Transport:
         self._network.hang_up(id)
 
     def send(self, messages: Iterable[Message]) -> None:
-        """Queue `messages`, and return at once. What cannot be sent is dropped and reported to the node.
+        """Queue messages for sending, and return at once. Undeliverable messages are dropped and reported to the node.
 
-        Raises MisuseError, and sends none of them, if the transport is not running, if a message is for this node or
-        its storage threads, or if it confirms a vote or entries that the node's SqliteStorage has not saved.
+        Args:
+            messages: The messages, usually `ready.messages`. Save the Ready first.
+
+        Raises:
+            MisuseError: The transport is not running, a message is addressed to this node or its storage threads, or a
+                message confirms a vote or entries that the node's `SqliteStorage` has not saved. No message is sent.
+
+        Example:
+            ```python
+            storage.save(ready)
+            transport.send(ready.messages)
+            ```
         """
         self._check_running()
         if not isinstance(messages, Iterable):
@@ -191,11 +226,22 @@ class Transport:
     # -- the loop
 
     def wake(self) -> None:
-        """End `wait`, and make `readies` look at the node. Call it after you have called a RawNode, as to propose."""
+        """Wake the task that is waiting in `readies` or `wait`. Call it after you have given a `RawNode` new work.
+
+        Example:
+            ```python
+            node.propose(b"hello")
+            transport.wake()
+            ```
+        """
         self._woken.set()
 
     async def wait(self, timeout: float | None = None) -> None:
-        """Wait until a message, a report or `wake` may have given the node work, for at most `timeout` seconds."""
+        """Wait until the node may have new work: a message arrives, a delivery is reported, or `wake` is called.
+
+        Args:
+            timeout: The longest time to wait, in seconds, or None for no limit. A timeout raises no exception.
+        """
         self._check_running()
         await asyncio.sleep(0)
         with suppress(TimeoutError):
@@ -204,11 +250,24 @@ class Transport:
         self._woken.clear()
 
     async def readies(self, tick_seconds: float = 0.1) -> AsyncIterator[Ready]:
-        """Tick the node every `tick_seconds`, and yield its Readys until the transport is closed. Time that the body of
-        your loop takes counts as one tick at most.
+        """Tick the node on a timer, and yield each of its Readys until the transport is closed.
 
-        Raises MisuseError for a node of a ReadyLoop, and with lease-based reads, which need an exact clock: tick such a
-        node yourself, and use `wait`.
+        Args:
+            tick_seconds: The time between ticks. However long your loop takes to handle a Ready, that time counts as at
+                most one tick.
+
+        Raises:
+            MisuseError: The node belongs to a `ReadyLoop`, or it uses lease-based reads, which need an exact clock.
+                Tick such a node yourself, and use `wait`.
+
+        Example:
+            ```python
+            async for ready in transport.readies(tick_seconds=0.1):
+                storage.save(ready)
+                transport.send(ready.messages)
+                apply_to_state(ready.snapshot, ready.committed_entries)
+                node.advance()
+            ```
         """
         check_is_number("tick_seconds", tick_seconds)
         if not 0 < tick_seconds < math.inf:

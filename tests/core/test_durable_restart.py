@@ -1,4 +1,4 @@
-"""A durable state machine that restarts as docs/questions.md says, wherever its process has died."""
+"""A durable state machine that restarts as docs/storage.md says, wherever its process has died."""
 
 import json
 import re
@@ -23,7 +23,7 @@ from raftpb import (
     encode_conf_change,
 )
 
-QUESTIONS = Path(__file__).parents[2] / "docs" / "questions.md"
+PAGE = Path(__file__).parents[2] / "docs" / "storage.md"
 SNAPSHOT = Snapshot(b'["old"]', SnapshotMetadata(ConfState([1, 2]), 5, 1))
 
 
@@ -68,7 +68,7 @@ def follow(node, log, machine):
 
 def test_the_manual_s_restart_loses_nothing_after_any_write():
     names = {"RawNode": RawNode, "Config": Config}
-    exec(re.search(r"```python\n(def restart.*?)```", QUESTIONS.read_text(), re.S)[1], names)
+    exec(re.search(r"```python\n(def restart.*?)```", PAGE.read_text(), re.S)[1], names)
     for writes in count():
         log, machine = MemoryStorage(), Machine()
         first_life = follow(names["restart"](2, log, machine), log, machine)

@@ -1,4 +1,4 @@
-"""`large_node.py ID MIB PORT...`: an own loop with a large state, which stores its snapshots as docs/storage.md says.
+"""`large_node.py ID MIB PORT...`: a loop with a large state, which stores its snapshots as docs/snapshots.md does.
 
 The leader proposes all the time. A line on standard input adds the last node. Each node prints its progress as JSON.
 """

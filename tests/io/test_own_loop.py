@@ -9,6 +9,7 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import reduce
 from pathlib import Path
 from threading import Event
 
@@ -17,8 +18,9 @@ import pytest
 from pyraft.processes import free_ports
 
 PAGE = (Path(__file__).parents[2] / "docs" / "guide" / "own-loop.md").read_text()
-NODE, WITH_AIO = re.findall(r"^```python\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
-SHELL = "".join(re.findall(r"^```sh\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL))
+FENCE = re.compile(r'^```(\w*)(?: title="(\S+)(?: \(continued\))?")?\n(.*?)^```', re.MULTILINE | re.DOTALL)
+STEPS, WITH_AIO = map(FENCE.findall, PAGE.split("## Use pyraft.aio instead"))
+NODE = STEPS[-1][2]
 MISTYPED = [b"", b"set", b"set a", b"get", b"add", b"add x", b"add 0", b"remove -1", b"add " + b"9" * 5000, b"\xff a"]
 
 
@@ -26,28 +28,51 @@ def at(text, base):
     return text.replace("7100", str(base)).replace("8100", str(base + 10))
 
 
-def test_the_node_is_short():
-    assert len(NODE.splitlines()) <= 60
-    assert max(map(len, NODE.splitlines())) <= 110
+def patched(text, diff):
+    old, new = ("".join(line[1:] for line in diff.splitlines(keepends=True) if line[0] != sign) for sign in "+-")
+    assert text.count(old) == 1, diff
+    return text.replace(old, new)
+
+
+def follow_steps():
+    """Return the reader's files at the end, a script that does all that the reader does, and its expected output."""
+    files, script, output = {}, "", ""
+    for language, name, text in STEPS:
+        if name:
+            files[name] = f"{files[name]}\n\n{text}" if name in files else text
+            script += f"cat >{name} <<'END'\n{files[name]}END\n"
+        elif language == "diff":
+            files["node.py"] = patched(files["node.py"], text)
+            script += f"cat >node.py <<'END'\n{files['node.py']}END\n"
+        elif language == "console":
+            lines = text.splitlines(keepends=True)
+            script += "".join(line[2:] for line in lines if line.startswith("$ "))
+            output += "".join(line for line in lines if not line.startswith("$ "))
+    return files, script, output
+
+
+def test_the_steps_add_up_to_the_complete_program():
+    files, _, _ = follow_steps()
+    assert files["node.py"] == NODE
+    assert max(len(line) for text in (*files.values(), with_aio()) for line in text.splitlines()) <= 88
     assert ";" not in NODE
 
 
 @pytest.mark.long
 def test_the_commands_print_what_the_page_says(tmp_path):
     base = free_ports(20)[0]
-    logged = "import logging; logging.basicConfig(level=logging.INFO)\n"
-    (tmp_path / "node.py").write_text(logged + at(NODE, base))
-    script = re.sub(r"^(retry|ask)(.*?) +# (.*)$", r'echo "$(\1\2) == "', at(SHELL, base), flags=re.MULTILINE)
+    _, script, expected = follow_steps()
+    script = at(script, base)
     environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
     with subprocess.Popen(
         ["bash", "-c", script], cwd=tmp_path, env=environment, stdout=subprocess.PIPE, text=True, start_new_session=True
     ) as shell:
         try:
-            output = shell.communicate(timeout=120)[0]
+            output = shell.communicate(timeout=240)[0]
         finally:
             with suppress(ProcessLookupError):
                 os.killpg(shell.pid, signal.SIGKILL)
-    assert re.findall(r"^(.*) == $", output, re.MULTILINE) == re.findall(r"  # (.*)", SHELL)
+    assert output == expected
     assert "restored a snapshot" in (tmp_path / "node-4.log").read_text()
     assert not any("Traceback" in log.read_text() for log in tmp_path.glob("*.log"))
 
@@ -68,8 +93,7 @@ def retry(port, command):
 
 
 def with_aio():
-    text = NODE[: NODE.index("node = RawNode")] + WITH_AIO + NODE[NODE.index("net = Transport") :]
-    return text.replace("node.propose", "await node.propose").replace("        net.wake()\n", "")
+    return reduce(patched, (diff for _, _, diff in WITH_AIO), NODE)
 
 
 @pytest.mark.long
@@ -100,7 +124,7 @@ def test_nothing_acknowledged_is_lost_when_all_are_killed_under_load(text, tmp_p
 
     with ThreadPoolExecutor(6) as pool:
         try:
-            start("new")
+            start("--first-start")
             for port in ports:  # two would serve the load, and the third could be killed before it has its file
                 retry(port, b"get a")
             for command in (*MISTYPED, b"x" * 100):

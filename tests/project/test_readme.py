@@ -24,6 +24,7 @@ from raftpb import ConfChange, ConfChangeType, ConfState, Entry, EntryType, Snap
 
 README = Path(__file__).parents[2] / "README.md"
 READY = README.parent / "docs" / "ready.md"
+SNAPSHOTS = READY.with_name("snapshots.md")
 NAMES = {name: getattr(package, name) for package in (pyraft, raftpb) for name in package.__all__}
 
 
@@ -38,7 +39,8 @@ def code_of(file: Path, heading: str) -> str:
 def loop_parts() -> tuple[CodeType, CodeType, CodeType]:
     """What comes before the functions, `while running()`, and the functions: all there is."""
     text = code_of(READY, "Write the loop")
-    start, rest, loop = re.split(r"^(?=while running\(\)|def )", text, flags=re.MULTILINE)
+    start, *functions, loop = re.split(r"^(?=while running\(\)|def )", text, flags=re.MULTILINE)
+    rest = "".join(functions)
     return compile(start, "start", "exec"), compile(loop, "loop", "exec"), compile(rest, "functions", "exec")
 
 
@@ -83,7 +85,7 @@ class Member:
         exec(LOOP, self.scope)
 
     def compact(self, spare: int) -> None:
-        exec(code_of(READY, "Make a snapshot and compact the log"), self.scope)
+        exec(code_of(SNAPSHOTS, "Make a snapshot and compact the log"), self.scope)
         self.scope["snapshot_and_compact"](self.node, self.log, self.conf, b" ".join(self.applied), spare)
 
     def running(self) -> bool:

@@ -2,7 +2,7 @@
 
 A Storage that contradicts itself is refused here, before it can contradict the others.
 
-Source: etcd raft.go newRaft, loadState; docs/questions.md on restarting.
+Source: etcd raft.go newRaft, loadState; docs/storage.md on restarting.
 """
 
 from __future__ import annotations

@@ -299,7 +299,7 @@ class Tutorial:
 
 
 class Durable(Tutorial):
-    """The same loop with a durable state machine, which restarts as docs/questions.md says under `Config.applied`."""
+    """The same loop with a durable state machine, which restarts as docs/storage.md says."""
 
     def _recover(self) -> Config:
         self._reach(*self._disk.load_state())
