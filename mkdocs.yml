@@ -3,10 +3,16 @@ site_description: A Raft consensus core for Python, in the shape of etcd's, with
 docs_dir: docs
 site_dir: build/site
 strict: true
+use_directory_urls: false  # so that links work when the site is opened from the disk
 theme:
-  name: readthedocs
-  locale: en
-  highlightjs: false
+  name: material
+  font: false  # the site loads nothing from the network
+  features:
+    - content.code.copy
+    - navigation.footer
+    - toc.follow
+extra_css:
+  - css/manual.css
 plugins:
   - search
   - mkdocstrings:
@@ -14,15 +20,27 @@ plugins:
         python:
           paths: [.]
           options:
+            extensions: [tests/project/api_pages.py]  # hides members of particular classes
+            filters: ["!^_", "!^(look|call_held|call_seconds|running_tasks|leading_tasks)$"]
+            preload_modules: [raftpb]
+            docstring_style: google
+            docstring_section_style: list
+            docstring_options:
+              returns_multiple_items: false
+              returns_named_value: false
+            merge_init_into_class: true
+            show_if_no_docstring: true
+            inherited_members: true
+            members_order: source
             show_source: false
             show_root_heading: true
             show_signature_annotations: true
             separate_signature: true
-            members_order: source
-            docstring_style: null
-            filters: ["!^_"]
+            line_length: 80
 markdown_extensions:
   - tables
+  - toc:
+      permalink: true
   - pymdownx.highlight
   - pymdownx.superfences
 validation:

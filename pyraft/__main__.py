@@ -41,15 +41,15 @@ def add_commands(commands: Any) -> None:
     serve = commands.add_parser(
         "serve",
         help="run a node of a pyraft.service application",
-        description="Run a node of a pyraft.service.Service until SIGTERM or Ctrl-C. The PYRAFT_* variables have its "
-        "settings; without them it is a cluster of its own on this machine.",
+        description="Run a node of a pyraft.service.Service until SIGTERM or Ctrl-C. The PYRAFT_* variables hold its "
+        "settings; without them it forms a single-node cluster on this machine.",
     )
     serve.add_argument(
         "service",
         nargs="?",
         type=typed_text,
         metavar="MODULE:NAME",
-        help="the Service, such as shop:app (default: one with the ready-made parts alone)",
+        help="the Service to run, such as shop:app (default: a service without custom commands)",
     )
     serve.add_argument(
         "--log-level",

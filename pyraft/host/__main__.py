@@ -44,8 +44,9 @@ _LISTED = (
     "this directory must start at an address that PYRAFT_FOUNDERS lists, so move it there if it was a learner's: the "
     "empty replicas look for it nowhere else, and may found a new cluster without its data"
 )
-_BACKUP = "a file with one group, or the directory of `backup --all`"
-_UNLISTED = "accept a directory without a list of contents; groups may be missing"
+_BACKUP = "the backup file of one group, or a directory written by `backup --all`"
+_DIRECTORY = "the data directory of a stopped node"
+_UNLISTED = "accept a backup directory that lacks its list of contents; groups may be missing"
 _PROGRESS_SECONDS = 2.0
 
 
@@ -53,7 +54,8 @@ def parser(more: Iterable[Callable[..., None]] = ()) -> argparse.ArgumentParser:
     """Return what reads the command line. Each of `more` is called with the subparsers, and adds commands."""
     about = "Operate running nodes; show" if more else "Show"
     parser = argparse.ArgumentParser(
-        prog="pyraft", description=f"{about} and change the directories of stopped nodes; use backups."
+        prog="pyraft",
+        description=f"{about} and change the data directories of stopped nodes; verify and restore backups.",
     )
     commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
     for add_commands in more:
@@ -65,38 +67,71 @@ def parser(more: Iterable[Callable[..., None]] = ()) -> argparse.ArgumentParser:
         one.set_defaults(run=run)
         return one.add_argument
 
-    add = command("show", _show, "print the node of a directory and the end of each log; compare the survivors")
-    add("directory", type=path)
-    add("others", type=path, nargs="*", default=[], metavar="directory", help="those of all other nodes that remain")
-    add = command(
-        "move", _move, "write the new addresses of all nodes into a directory, after all have changed at once"
+    add = command("show", _show, "print which node a data directory belongs to, and where each of its logs ends")
+    add("directory", type=path, help=_DIRECTORY)
+    add(
+        "others",
+        type=path,
+        nargs="*",
+        default=[],
+        metavar="directory",
+        help="the directories of all other surviving nodes, to find out which one to recover",
     )
-    add("directory", type=path)
-    add("addresses", nargs="+", metavar="ID=HOST:PORT")
-    add = command("recover", _recover, "let this node continue alone after a quorum is lost for good")
-    add("directory", type=path)
-    add("--group", dest="groups", action="append", metavar="NAME", help="only this group; may be repeated")
-    add("--as", dest="new_id", type=argument(_id), metavar="ID", help="an unused id for a node that was leaving")
-    add("--yes", action="store_true", help="do it; without this, only print what may be lost")
-    add = command("readmit", _readmit, "let a directory that was refused as an old copy count as the newest")
-    add("directory", type=path)
-    add("--yes", action="store_true", help="do it; without this, only print what may be lost")
+    add = command(
+        "move", _move, "update the addresses in a data directory after all nodes have changed address at once"
+    )
+    add("directory", type=path, help=_DIRECTORY)
+    add("addresses", nargs="+", metavar="ID=HOST:PORT", help="the new address of every node")
+    add = command("recover", _recover, "make this node the only voter after a quorum is permanently lost")
+    add("directory", type=path, help=_DIRECTORY)
+    add("--group", dest="groups", action="append", metavar="NAME", help="recover only this group; may be repeated")
+    add(
+        "--as",
+        dest="new_id",
+        type=argument(_id),
+        metavar="ID",
+        help="continue under this unused id; required if the node was being removed from the group",
+    )
+    add("--yes", action="store_true", help="make the change; without this flag, only print what may be lost")
+    add = command(
+        "readmit", _readmit, "mark a data directory as current after the cluster has refused it as an old copy"
+    )
+    add("directory", type=path, help=_DIRECTORY)
+    add("--yes", action="store_true", help="make the change; without this flag, only print what may be lost")
     add = command("verify", _verify, "read a backup and check that it is complete")
     add("backup", type=path, help=_BACKUP)
     add("--unlisted", action="store_true", help=_UNLISTED)
-    add = command("restore", _restore, "create the directory of one founder of a new cluster from a backup")
+    add = command(
+        "restore", _restore, "create the data directory for one initial member of a new cluster from a backup"
+    )
     add("backup", type=path, help=_BACKUP)
-    add("directory", type=path)
+    add("directory", type=path, help="the data directory to create")
     add("--name", type=typed_text, required=True, help="the name of the new cluster")
-    add("--node", type=argument(_node), required=True, help="the founder's id; its HOST:PORT if the list has no ids")
-    add("--log", type=kind, metavar=kinds, help="the kind of log (default: that of the first start)")
-    add("--keep-voters", action="store_true", help="each group of a directory has its old voters, not all founders")
+    add(
+        "--node",
+        type=argument(_node),
+        required=True,
+        help="this member's id, or its HOST:PORT if the initial members are listed without ids",
+    )
+    add(
+        "--log", type=kind, metavar=kinds, help="the log backend (default: the one that the node is first started with)"
+    )
+    add(
+        "--keep-voters",
+        action="store_true",
+        help="when restoring a backup directory, keep each group's old voters instead of using all initial members",
+    )
     add("--unlisted", action="store_true", help=_UNLISTED)
-    add("founders", nargs="+", metavar="[ID=]HOST:PORT", help="all founders; without ids, only the first is restored")
-    add = command("migrate-log", _migrate, "convert the log of a directory to another kind")
-    add("--from", dest="source", type=kind, metavar=kinds, required=True, help="the present kind")
-    add("--to", dest="target", type=kind, metavar=kinds, required=True, help="the new kind")
-    add("directory", type=path)
+    add(
+        "founders",
+        nargs="+",
+        metavar="[ID=]HOST:PORT",
+        help="all initial members; without ids, restore only the address that sorts first and start the rest empty",
+    )
+    add = command("migrate-log", _migrate, "convert the log in a data directory to another backend")
+    add("--from", dest="source", type=kind, metavar=kinds, required=True, help="the current backend")
+    add("--to", dest="target", type=kind, metavar=kinds, required=True, help="the new backend")
+    add("directory", type=path, help=_DIRECTORY)
     return parser
 
 

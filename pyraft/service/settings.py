@@ -38,63 +38,120 @@ _NO_IDS: Final = "PYRAFT_FOUNDERS has no ids, so replicas draw their ids and joi
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Settings:
-    """The settings of one node. Each has a variable with its name in capitals after `PYRAFT_`, unless it says
-    otherwise. Without `founders` and `join`, node 1 is a cluster of its own.
+    """The settings of one node of a service: where it stores its data, and how it finds the other nodes.
+
+    By default, a `Service` reads its settings from the environment. Each field except `tls` and `group` has a variable
+    with the same name in capitals: `data_dir` is `PYRAFT_DATA_DIR`. The constructor itself reads no variables. With
+    neither `founders` nor `join`, node 1 forms a single-node cluster.
+
+    Example:
+        ```python
+        settings = Settings(cluster="shop", data_dir="shop-data")
+        app = Service(settings=settings)
+        ```
     """
 
     cluster: str = "pyraft"
-    """The name of the cluster."""
+    """The name of the cluster. A node refuses connections from nodes that have a different cluster name."""
     node: int = 1
-    """This node's id. Never use it with another data directory. Not for `founders` without ids."""
+    """The id of this node. Never use the same id with a second data directory.
+
+    You must set it if the node uses `join`, or if `founders` lists several nodes with ids. Leave it unset if
+    `founders` has no ids."""
     data_dir: StrPath = ""
-    """The directory of the log and the snapshots. Empty: `pyraft-data-ID` in the working directory; `pyraft-data`
-    without `founders` and `join`, so that a first try does not pass for a founder of a later cluster;
-    `pyraft-replica` for `founders` without ids."""
+    """The directory that holds the node's log and snapshots.
+
+    The default is `pyraft-data-ID` in the working directory, or `pyraft-replica` if `founders` has no ids. A node
+    with neither `founders` nor `join` uses `pyraft-data`, so that a later cluster does not pick up the data of a
+    first trial."""
     log: str = ""
-    """The kind of log, as in `HostOptions`. Empty: that of the directory; `segments` in a new one."""
+    """The log backend: `segments`, `sqlite` or `rocksdb`. By default, an existing data directory keeps its backend,
+    and a new one uses `segments`."""
     founders: Mapping[int, str] | Sequence[str] = field(default_factory=dict)
-    """The addresses of the founding nodes by id, including this one: `1=HOST:PORT,2=HOST:PORT`. Or, without ids, those
-    of the replicas that vote: `HOST:PORT,HOST:PORT`. Then all replicas have the same settings but for `advertise`, each
-    directory draws its id, and an empty one replaces its predecessor."""
+    """The initial members of the cluster, including this node. Give every initial member the same list. With neither
+    `founders` nor `join`, the node forms a single-node cluster.
+
+    To choose the node ids yourself, write `1=HOST:PORT,2=HOST:PORT`. In code, pass a dict of addresses by id.
+
+    To have the ids generated, list only the addresses of the voting replicas: `HOST:PORT,HOST:PORT`. All replicas
+    then have the same settings, except for `advertise`. Each new data directory gets its own id. A replica that
+    starts with an empty directory replaces the member that had its address before."""
     new_cluster: bool = True
-    """Found a cluster if there is no data. Turn it off after the first start, and lost volumes cannot pass for that."""
+    """Whether a node with an empty data directory may bootstrap a new cluster. Turn it off after the first start, so
+    that nodes that have lost their volumes do not start again as an empty cluster."""
     join: Sequence[str] = ()
-    """Addresses of members of a running cluster, which then add this node."""
+    """The addresses of members of a running cluster, which this node asks to add it. Use it instead of `founders`,
+    and also set `listen` or `advertise`."""
     accept_joiners: bool = True
-    """Add the nodes that ask this one with `join`, and become a voter after joining. If not, an operator does that."""
+    """Whether nodes that start with `join` are added automatically. On a member, it allows adding the nodes that
+    ask. On a joining node, it allows that node to become a voter after it has joined. If it is off on all nodes, an
+    operator must add nodes with `pyraft add`."""
     listen: str = ""
-    """The address to listen at for other nodes. Empty: `advertise`."""
+    """The address on which this node listens for other nodes. The default is the address that it advertises."""
     advertise: str = ""
-    """The address at which other nodes reach this one. Empty: that in `founders`, or else `listen`."""
+    """The address at which other nodes reach this node. The default is this node's entry in `founders`, or else
+    `listen`, or else `127.0.0.1:9021`. You must set it if `founders` has no ids."""
     client_listen: str = ""
-    """The address to listen at for clients. Empty: none, or 127.0.0.1:8021 if no address at all is set."""
+    """The address on which this node listens for clients. The default is `127.0.0.1:8021` if none of `founders`,
+    `join`, `listen` and `advertise` is set. Otherwise the client port is off by default."""
     client_advertise: str = ""
-    """The address at which clients reach this node. Empty: `client_listen`, with this node's host for 0.0.0.0."""
+    """The address at which clients reach this node. The default is `client_listen`, with `0.0.0.0` replaced by the
+    host that this node advertises to other nodes."""
     max_clients: int = 256
-    """Clients that may be connected at the same time. Each process of a worker is one, and all use the leader."""
+    """The maximum number of clients connected to this node at the same time. Each worker process has one connection,
+    and all of them connect to the leader."""
     admin_listen: str = ""
-    """The address to listen at for the commands of `pyraft`, metrics and the dashboard. Empty: none."""
+    """The address of the admin port, which serves the `pyraft` command, the metrics and the dashboard. The port is
+    off by default. On an address other than loopback, it requires a token, the secret or TLS certificates."""
     admin_token: str = field(default="", repr=False)
-    """The token that the admin port demands."""
+    """The token that callers of the admin port must present."""
     admin_token_file: StrPath = ""
-    """A file with that token, which is read again when it changes. It counts in place of `admin_token`."""
+    """A file that contains the admin token. The node reads the file again when it changes.
+
+    If both variables are set, a node uses `PYRAFT_ADMIN_TOKEN` and ignores the file. If you pass both fields to
+    `Settings` in code, it uses the file."""
     admin_tokens: StrPath = ""
-    """A file with several tokens for the admin port, and their roles."""
+    """A file that lists several tokens for the admin port, each with its role."""
     tls: TlsFiles | None = None
-    """The certificates for all ports: PYRAFT_TLS_CERTIFICATE, PYRAFT_TLS_KEY and PYRAFT_TLS_AUTHORITY. Or a
-    `Secret` that they are derived from: PYRAFT_SECRET or PYRAFT_SECRET_FILE."""
+    """The TLS certificates that protect the node, client and admin ports. TLS is off by default. In code, set the
+    field `tls` to a `Secret` or to `TlsFiles`.
+
+    To derive all certificates from one shared secret, set `PYRAFT_SECRET` to the output of `pyraft secret`, or set
+    `PYRAFT_SECRET_FILE` to a file that contains it. Clients can then use `PYRAFT_CREDENTIAL` or
+    `PYRAFT_CREDENTIAL_FILE` instead of the secret.
+
+    To use your own certificates instead, set `PYRAFT_TLS_CERTIFICATE`, `PYRAFT_TLS_KEY` and `PYRAFT_TLS_AUTHORITY`
+    to the files with the node's certificate, its private key and the CA certificate. The certificate must name the
+    node's id: node 3 needs the DNS name `node-3`."""
     tick_seconds: float = 0.1
-    """Seconds between heartbeats. An election begins after 10 to 20 ticks without one."""
+    """The length of a tick, which is the time between heartbeats, in seconds. A follower starts an election after 10
+    to 20 ticks without a heartbeat."""
     epoch: int = 0
-    """The least epoch that a new or restored cluster begins with. The wall clock counts if it is higher."""
+    """The minimum epoch of a new or restored cluster, from 0 to 2^40. The epoch is the number that keeps the fencing
+    tokens of locks increasing after a restore. The cluster uses the wall clock time in seconds if that is higher."""
     lossy_snapshots: bool = False
-    """Make snapshots that do not give back the state as it is, such as one with a subclass in a list."""
+    """Whether to allow a snapshot that does not restore the state exactly. For example, an instance of a subclass in
+    a list would be restored as the class that the list's annotation names."""
     group: GroupOptions = field(default_factory=GroupOptions)
-    """Limits and times of the group; it has no variable."""
+    """The limits and timeouts of the service's Raft group. This field has no environment variable."""
 
     @classmethod
     def from_env(cls, environ: Mapping[str, str] | None = None, **defaults: Any) -> Settings:
-        """Read the PYRAFT_* variables; `defaults` hold for those that are unset or empty. Raises SettingsError."""
+        """Read the settings from the `PYRAFT_*` environment variables.
+
+        Args:
+            environ: The variables to read. The default is `os.environ`.
+            **defaults: Values for the fields whose variables are unset or empty.
+
+        Raises:
+            SettingsError: A variable is invalid, a required one is missing, or two of them conflict.
+
+        Example:
+            ```python
+            settings = Settings.from_env(cluster="shop")
+            app = Service(settings=settings)
+            ```
+        """
         given = _variables(environ)
         values = {name.lower(): _read(name, given[name], read) for name, read in _READERS.items() if name in given}
         if "admin_token" in values:
@@ -143,13 +200,17 @@ class Settings:
 
     @property
     def client_port(self) -> str:
-        """The address to listen at for clients, with the default filled in; empty for none."""
+        """The value of `client_listen`, or its default. It is empty if the client port is off."""
         is_local = not (self.founders or self.join or self.listen or self.advertise)
         return self.client_listen or (LOCAL_CLIENTS if is_local else "")
 
     @property
     def listed(self) -> tuple[str, ...]:
-        """The `founders`, normalised and sorted, if they have no ids; otherwise empty. Raises SettingsError."""
+        """The addresses in `founders`, normalised and sorted. The tuple is empty if `founders` has ids.
+
+        Raises:
+            SettingsError: An address is invalid or appears twice.
+        """
         if isinstance(self.founders, Mapping):
             return ()
         if isinstance(self.founders, str) or not isinstance(self.founders, Sequence):
@@ -182,8 +243,13 @@ class Settings:
         return [address for address in self.listed if address != own]
 
     def host_options(self) -> HostOptions:
-        """Return the options of the node's host; for `founders` without ids, `node` is yet to be replaced by the id of
-        the directory. Raises SettingsError.
+        """Return the `HostOptions` that correspond to these settings.
+
+        If `founders` has no ids, `node` in the result is a placeholder. The service replaces it with the id that is
+        stored in the data directory.
+
+        Raises:
+            SettingsError: A setting is invalid, or two settings conflict.
         """
         if not (type(self.epoch) is int and 0 <= self.epoch <= _MOST_EPOCH):
             raise SettingsError(f"PYRAFT_EPOCH: expected a number from 0 to 2^40, got {self.epoch!r}")

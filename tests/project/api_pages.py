@@ -1,0 +1,64 @@
+"""A griffe extension, loaded by mkdocs.yml, that leaves internal members out of the API pages.
+
+These members have released names without an underscore, so they stay in the code. The filters of mkdocstrings cannot
+hide them, because a filter matches a name in every class: `Host.send` is internal, but `Transport.send` is not.
+"""
+
+import griffe
+
+HIDDEN = {
+    "pyraft.MemoryStorage": "term_or_unknown entries_or_none snapshot_or_none",
+    "pyraft.Progress": "__init__ restart become_probe become_replicate become_snapshot sent_entries extend_sent "
+    "can_bump_commit maybe_update maybe_decrease",
+    "pyraft.DrivenNode": "__init__",
+    "pyraft.LogWrite": "__init__",
+    "pyraft.admin.AdminServer": "__init__",
+    "pyraft.blocks.Held": "slept",
+    "pyraft.host.BlockingGroup": "__init__",
+    "pyraft.host.CapturedDict": "__init__",
+    "pyraft.host.Group": "__init__ driver",
+    "pyraft.host.Host": "__init__ system send set_peer forget_peer wake_group announce announced send_digest",
+    "pyraft.host.SnapshotReader": "__init__",
+    "pyraft.host.SnapshotWriter": "__init__",
+    "pyraft.host.durable_rocksdb.Pairs": "__init__",
+    "pyraft.pem_files": "logger",
+    "pyraft.service.BlockingClient": "__init__",
+    "pyraft.service.BlockingTransaction": "__init__",
+    "pyraft.service.Keys": "__init__",
+    "pyraft.service.Node": "__init__ open machine tasks waiters",
+    "pyraft.service.Service": "schema",
+    "pyraft.service.TableKeys": "__init__",
+    "pyraft.service.Transaction": "__init__",
+    "pyraft.service.Watch": "__init__",
+    "rafttest.service.Cluster": "__init__",
+    "rafttest.service.ClusterNode": "__init__",
+}
+"""The members to hide, by class or module. `__init__` is listed where only the library creates the objects."""
+
+
+class HideInternals(griffe.Extension):
+    """Removes members from what griffe has read. A name that no longer exists fails the build."""
+
+    def on_package(self, *, pkg, loader, **_):
+        # Constructors of dataclasses must exist before their parameters can be removed.
+        griffe.DataclassesExtension().on_package(pkg=pkg, loader=loader)
+        for path, names in HIDDEN.items():
+            package, _, rest = path.partition(".")
+            if package == pkg.name:
+                found = pkg[rest]
+                _hide(found.final_target if found.is_alias else found, names.split())
+
+    def on_attribute_instance(self, *, attr, agent, **_):
+        """Drop the value of `self.name = value`, which would look like a default."""
+        if agent.current.is_function:
+            attr.value = None
+
+
+def _hide(owner, names):
+    for name in names:
+        del owner.members[name]
+        if "dataclass" in owner.labels and "__init__" in owner.members:
+            del owner["__init__"].parameters[name]
+    if "__init__" in names:
+        for base in owner.mro():  # otherwise the page shows an inherited constructor
+            base.members.pop("__init__", None)
