@@ -1,12 +1,10 @@
-"""pyraft.blocks: pieces for state machines of `pyraft.host`, and for the code around them.
+"""Building blocks for state machines that run on `pyraft.host`, and for the code around them.
 
-The keys, locks and jobs of `pyraft.service` are made of them, and so are raftexample and `examples/lock`.
+`Keyspace` stores sorted keys with their values and revisions, and `History` keeps their recent changes for watches.
+`Leases` tracks expiry by the time that is recorded in the log. `Held` is a lease as its holder sees it, and
+`keep_renewed` renews it. `WhileLeading` runs a task while this node is the leader.
 
-    keyspace    keys in order, with values and revisions
-    history     the latest changes of keys, for watchers
-    leases      things that end after a time, which the log counts
-    holding     a lease as its holder sees it, and its renewal
-    leading     a task that runs while this node leads
+The keys, locks and jobs of `pyraft.service` are built from these blocks, as are raftexample and `examples/lock`.
 """
 
 from __future__ import annotations

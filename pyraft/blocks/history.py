@@ -19,7 +19,11 @@ MAX_BYTES: Final = 4 << 20
 
 
 class HistoryLostError(Exception):
-    """The history does not go back so far. `oldest`: the oldest revision from which it is complete."""
+    """A watch needs changes that are no longer kept. Read the keys again, and watch from the revision of that read.
+
+    Attributes:
+        oldest: The oldest revision from which the history is complete.
+    """
 
     def __init__(self, oldest: int) -> None:
         super().__init__(f"the history begins with revision {oldest}; read the keys again, and watch from there")

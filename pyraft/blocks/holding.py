@@ -15,10 +15,11 @@ _LOOK_SECONDS: Final = 0.25
 
 
 class LockLostError(Exception):
-    """The holder of a lock could not renew it in time. Somebody else may have it now.
+    """The holder of a lock could not renew it in time, so another process may hold it now.
 
-    `may_still_happen`: True if what the lock's block has sent may have been applied, or may be later, such as a commit
-    that was interrupted. False if a fence has refused the transaction, or the block has not begun.
+    Attributes:
+        may_still_happen: True if a request from inside the lock's block, such as an interrupted commit, may have been
+            applied or may be applied later. False if `tx.fence` rejected the transaction, or the block had not begun.
     """
 
     may_still_happen = True  # for a subclass that does not call __init__
@@ -65,31 +66,54 @@ def _has_own_time() -> bool:
 
 @dataclass(slots=True)
 class Held:
-    """A lock that this process was given."""
+    """A lock that this process has acquired. A `lock` block yields this object.
+
+    Example:
+        ```python
+        async with app.lock("import") as lock:
+            print(lock.token, lock.seconds_left)
+        ```
+    """
 
     name: str
     token: int
-    """Higher than that of every earlier holder. Send it with every request to what the lock protects."""
+    """The fencing token, higher than that of every earlier holder. Send it with each write that the lock protects."""
     until: float
-    """The time (`now`) up to which nobody else can have it, unless the machine is suspended meanwhile."""
+    """The time, on the clock of `now()`, until which no one else can get the lock. It ignores a machine suspend."""
     slept: float = field(default_factory=suspended, kw_only=True, repr=False, compare=False)
     """What `suspended` returned before the request that `until` rests on was sent."""
 
     @property
     def seconds_left(self) -> float:
-        """For how long nobody else can have it; 0 or less if it is lost. A suspend of the machine counts."""
+        """The number of seconds for which no one else can get the lock, or 0 or less if the lock is lost.
+
+        On Linux, this accounts for time during which the machine was suspended.
+        """
         slept = self.slept  # before `until`, which the renewal in another thread writes first
         return self.until - now() - max(0.0, suspended() - slept)
 
     @property
     def is_held(self) -> bool:
-        """False if somebody else may have it. If it is true, it need not be when the next line runs: it is the token
-        that protects.
+        """Whether this process can still rely on holding the lock.
+
+        Even if this is true, the lock may be lost before your next line runs. Use the fencing token to protect writes.
         """
         return self.seconds_left > 0
 
     def check(self) -> None:
-        """Raise LockLostError unless `is_held`."""
+        """Check that the lock is still held. Call this regularly in a block that cannot be interrupted.
+
+        Raises:
+            LockLostError: The lock may have expired, so another process may hold it.
+
+        Example:
+            ```python
+            with client.lock("import", interrupt=False) as lock:
+                for row in rows:
+                    lock.check()
+                    save(row, lock.token)
+            ```
+        """
         if not self.is_held:
             raise LockLostError(f"the lock {self.name!r} with token {self.token} is not held any more")
 

@@ -1,5 +1,10 @@
-"""pyraft.service: a replicated class, inside your application. It needs the extra `service`.
+"""Replicated tables, keys, locks, jobs and commands inside your application.
 
+Install pyraft with the `service` extra to use this package. `Service` runs a node in your process. Other processes
+reach the nodes through `connect` or `AsyncClient`.
+
+Example:
+    ```python
     class Shop(State):
         stock: dict[str, int] = {}
 
@@ -9,11 +14,11 @@
             return self.stock[item]
 
     app = Service(Shop)
-    async with app:
-        count = await app.call(Shop.add, "tea", 3)
 
-Read `state` (what an author writes), `service` and `clients` first. `schema` and `method` turn calls into bytes,
-`machine` applies them, and `node` runs all of it on a `pyraft.host`.
+    async def main() -> None:
+        async with app:
+            print(await app.call(Shop.add, "tea", 3))
+    ```
 """
 
 from __future__ import annotations

@@ -79,7 +79,7 @@ class Caller(ABC):
 
     @property
     def call_seconds(self) -> float:
-        """The time for which a call is tried."""
+        """The timeout of a call in seconds, including its retries."""
         return 30.0 if (node := self.local) is None else node.group.options.request_seconds
 
     @property
@@ -96,7 +96,36 @@ class BlockingCaller(ABC):
         """Run `work(client)` with an asyncio client in the background thread, and wait for its result."""
 
     def call(self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Call a command or a query and wait for its result, as `Caller.call`."""
+        """Call a command or a query, and wait for its result.
+
+        A command is applied only once, even if pyraft has to resend it. A query sees every command that was
+        acknowledged before the call, on any node. If the method raises an exception that it declares in `raises=`, this
+        call raises it too.
+
+        The client tries one node after another until its timeout.
+
+        Args:
+            method: A method of your state class, such as `Shop.add`.
+            *args: The method's positional arguments, without `self`.
+            **kwargs: The method's keyword arguments.
+
+        Returns:
+            A copy of the method's result.
+
+        Raises:
+            ArgumentError: An argument does not match its annotation.
+            VersionError: The method's version is not active, or some member's code cannot apply the call.
+            CommandError: The command raised an undeclared exception, and was undone.
+            ResultError: The result does not match its annotation, or a query raised an undeclared exception.
+            NotServedError: The service did not answer in time, usually because it has no quorum. If the error's
+                `may_still_happen` is true, the request may have been applied, or may be applied later.
+            SessionExpiredError: The service deleted this client's session while the request was in flight.
+
+        Example:
+            ```python
+            count = client.call(Shop.add, "tea", 3)
+            ```
+        """
         result: R = self.run(lambda client: client.call(method, *args, **kwargs))
         return result
 

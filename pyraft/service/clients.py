@@ -35,12 +35,32 @@ _RELEASES: Final = ("parts.release", "parts.end_turn")
 
 
 class AsyncClient(AsyncParts, NeedsAsyncWith):
-    """A client for asyncio. `state`: the service's class, if more than the ready-made parts are used. `addresses`: the
-    client ports of its nodes; by default PYRAFT_ADDRESSES, or else the one local node. `seconds`: the time for which a
-    call is tried. `tls`: by default PYRAFT_CREDENTIAL, PYRAFT_SECRET (each also with _FILE) or PYRAFT_TLS_*.
+    """An asyncio client, for processes that use a service without running a node.
 
-    Any event loop of any thread may use it; each gets a connection of its own. Raises TypeError, ValueError; OSError if
-    the certificates cannot be read.
+    The client connects at its first call. You can share it between event loops and threads, and each event loop gets
+    its own connection.
+
+    Any write can raise `SessionExpiredError` if the service deletes the client's session while the write is in flight.
+
+    Args:
+        state: The service's `State` class. Omit it if you use only tables, keys, locks and jobs.
+        addresses: The client ports of the nodes, as a list of `HOST:PORT` or a comma-separated string. The default is
+            `PYRAFT_ADDRESSES`, or `127.0.0.1:8021` if that is not set.
+        seconds: The timeout of each call, including its retries.
+        tls: The client's certificates. By default they come from `PYRAFT_CREDENTIAL` or `PYRAFT_SECRET`, from the
+            `_FILE` variant of either, or from the `PYRAFT_TLS_*` variables.
+        random: The source of random numbers, which a deterministic test can replace.
+
+    Raises:
+        TypeError: An argument has the wrong type, or the state class is invalid.
+        ValueError: An address or another setting is invalid.
+        OSError: The certificates cannot be read.
+
+    Example:
+        ```python
+        async with AsyncClient(addresses="127.0.0.1:8021") as client:
+            await client.kv.set("greeting", "hello")
+        ```
     """
 
     def __init__(
@@ -65,8 +85,35 @@ class AsyncClient(AsyncParts, NeedsAsyncWith):
         self._is_closed = False
 
     async def call(self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """As `Service.call`. It tries one node after the other, and a command is still applied once. Also raises
-        SessionExpiredError if the service has forgotten this client while a command was under way.
+        """Call a command or a query, and wait for its result.
+
+        A command is applied only once, even if pyraft has to resend it. A query sees every command that was
+        acknowledged before the call, on any node. If the method raises an exception that it declares in `raises=`, this
+        call raises it too.
+
+        The client tries one node after another until its timeout.
+
+        Args:
+            method: A method of your state class, such as `Shop.add`.
+            *args: The method's positional arguments, without `self`.
+            **kwargs: The method's keyword arguments.
+
+        Returns:
+            A copy of the method's result.
+
+        Raises:
+            ArgumentError: An argument does not match its annotation.
+            VersionError: The method's version is not active, or some member's code cannot apply the call.
+            CommandError: The command raised an undeclared exception, and was undone.
+            ResultError: The result does not match its annotation, or a query raised an undeclared exception.
+            NotServedError: The service did not answer in time, usually because it has no quorum. If the error's
+                `may_still_happen` is true, the request may have been applied, or may be applied later.
+            SessionExpiredError: The service deleted this client's session while the request was in flight.
+
+        Example:
+            ```python
+            count = await client.call(Shop.add, "tea", 3)
+            ```
         """
         found = self._find(method)
         request = found.encode(args, kwargs)
@@ -81,14 +128,14 @@ class AsyncClient(AsyncParts, NeedsAsyncWith):
     async def call_held(
         self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs
     ) -> tuple[R] | None:
-        """See `Caller`."""
+        """Send an internal query that the node answers after a change or a few seconds. Return None if unanswered."""
         found = self._find(method)
         reply = await self._client().wait(found.encode(args, kwargs))
         return (found.result(reply),) if reply else None
 
     @property
     def call_seconds(self) -> float:
-        """See `Caller`."""
+        """The timeout of a call in seconds, including its retries."""
         return self._seconds
 
     async def _read(self, request: bytes) -> bytes:
@@ -118,8 +165,10 @@ class AsyncClient(AsyncParts, NeedsAsyncWith):
         return None
 
     async def close(self) -> None:
-        """Give up the locks, for two seconds at most, and close the connections. Calls that wait raise NotServedError,
-        and so do later ones.
+        """Close the client's connections.
+
+        Closing interrupts the client's lock holders, and waits at most two seconds for their locks to be released.
+        Pending calls raise `NotServedError`, and so do all later calls.
         """
         self._is_closed = True
         here = asyncio.get_running_loop()
@@ -275,8 +324,18 @@ class _LoopThread:
 
 
 class BlockingClient(BlockingParts, NeedsWith):
-    """A client for blocking code; `connect` makes it. Any number of threads may share it, and so may the processes that
-    are forked later. It starts one background thread in each process that calls it.
+    """A client for blocking code. Create it with `connect`.
+
+    Any number of threads can share the client, and so can processes that are forked later. It starts one background
+    thread in each process that uses it.
+
+    Any write can raise `SessionExpiredError` if the service deletes the client's session while the write is in flight.
+
+    Example:
+        ```python
+        client = connect(addresses="10.0.0.1:8021,10.0.0.2:8021,10.0.0.3:8021")
+        client.kv.set("greeting", "hello")
+        ```
     """
 
     def __init__(self, client: AsyncClient) -> None:
@@ -299,7 +358,11 @@ class BlockingClient(BlockingParts, NeedsWith):
         return self._client._queues
 
     def close(self) -> None:
-        """As `AsyncClient.close`, for this process. It also ends the thread."""
+        """Close the client in this process, and stop its background thread.
+
+        Closing interrupts the client's lock holders, and waits at most two seconds for their locks to be released.
+        Pending calls raise `NotServedError`, and so do all later calls.
+        """
         self._is_closed = True
         _stop_thread(self._threads, waits=True)
 
@@ -317,8 +380,32 @@ def connect(
     seconds: float = 30.0,
     tls: TlsFiles | None = None,
 ) -> BlockingClient:
-    """Return a blocking client; the arguments are those of `AsyncClient`. It connects with its first call, so it can be
-    made when a module is imported, before a server forks its workers.
+    """Create a client for blocking code, such as Flask or Celery workers.
+
+    The client does not connect until its first call. You can therefore create it when your module is imported, before a
+    server forks its workers.
+
+    Args:
+        state: The service's `State` class. Omit it if you use only tables, keys, locks and jobs.
+        addresses: The client ports of the nodes, as a list of `HOST:PORT` or a comma-separated string. The default is
+            `PYRAFT_ADDRESSES`, or `127.0.0.1:8021` if that is not set.
+        seconds: The timeout of each call, including its retries.
+        tls: The client's certificates. By default they come from `PYRAFT_CREDENTIAL` or `PYRAFT_SECRET`, from the
+            `_FILE` variant of either, or from the `PYRAFT_TLS_*` variables.
+
+    Returns:
+        A client that threads and forked processes can share.
+
+    Raises:
+        TypeError: An argument has the wrong type, or the state class is invalid.
+        ValueError: An address or another setting is invalid.
+        OSError: The certificates cannot be read.
+
+    Example:
+        ```python
+        client = connect(addresses="10.0.0.1:8021,10.0.0.2:8021,10.0.0.3:8021")
+        client.kv.set("greeting", "hello")
+        ```
     """
     return BlockingClient(AsyncClient(state, addresses, seconds=seconds, tls=tls))
 

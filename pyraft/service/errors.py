@@ -6,20 +6,23 @@ from pyraft.host import HostError
 
 
 class ArgumentError(TypeError, ValueError):
-    """The arguments of a call do not fit its annotations. Nothing was sent. Who acts: the caller."""
+    """The arguments of a call do not match the method's annotations. Nothing was sent. Correct the call."""
 
 
 class ResultError(HostError):
-    """The method has run, so a command was applied; but its result does not fit its annotation, or a query has raised
-    an exception that it does not declare. Who acts: the author of the state.
+    """A method's result does not match its annotation, or a query raised an exception that is not in `raises=`.
+
+    The method has run, so if it is a command, its changes were applied. Correct the method or its annotation.
     """
 
 
 class CommandError(HostError):
-    """The command has raised an exception that it does not declare, on every member, and was skipped: it has no effect.
-    The nodes have logged the traceback. Who acts: the author of the state.
+    """On every member, a command raised an exception that is not in its `raises=`.
+
+    The call was undone and has no effect. The nodes have logged the traceback. Correct the command, or declare the
+    exception.
     """
 
 
 class SettingsError(ValueError):
-    """A setting is missing or invalid; the text names its variable. Who acts: the operator."""
+    """A setting is missing or invalid. The message names the environment variable to correct."""

@@ -68,7 +68,11 @@ _REST_SECONDS: Final = 0.002
 
 
 class Node(AsyncParts):
-    """A running node. `Service.start` makes it; use it on the event loop that has started it."""
+    """A running node of a service.
+
+    Get it from `app.node` or `Service.start`, or as the argument of a background task. Use it only on the event loop
+    that started it.
+    """
 
     group: Group
     """The service's group, for membership changes, backups and the status."""
@@ -112,13 +116,40 @@ class Node(AsyncParts):
     # -- calls
 
     async def call(self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """See `Service.call`."""
+        """Call a command or a query, and wait for its result.
+
+        A command is applied only once, even if pyraft has to resend it. A query sees every command that was
+        acknowledged before the call, on any node. If the method raises an exception that it declares in `raises=`, this
+        call raises it too.
+
+        Args:
+            method: A method of your state class, such as `Shop.add`.
+            *args: The method's positional arguments, without `self`.
+            **kwargs: The method's keyword arguments.
+
+        Returns:
+            A copy of the method's result.
+
+        Raises:
+            ArgumentError: An argument does not match its annotation.
+            VersionError: The method's version is not active, or some member's code cannot apply the call.
+            CommandError: The command raised an undeclared exception, and was undone.
+            ResultError: The result does not match its annotation, or a query raised an undeclared exception.
+            NotServedError: The service did not answer in time, usually because it has no quorum. If the error's
+                `may_still_happen` is true, the request may have been applied, or may be applied later.
+            RemovedError: This node was removed from the cluster.
+
+        Example:
+            ```python
+            count = await node.call(Shop.add, "tea", 3)
+            ```
+        """
         found = self._find(method)
         result: R = found.result(await self._send(found, found.encode(args, kwargs)))
         return result
 
     async def look(self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """See `Caller`."""
+        """Run an internal query of the keys, locks or jobs, without encoding its result if possible."""
         if not self._version or self.machine.format_level < 2 or get_ident() != self._thread:
             return await self.call(method, *args, **kwargs)
         await self.group.read()
@@ -153,7 +184,36 @@ class Node(AsyncParts):
     async def call_in_term(
         self, term: int, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs
     ) -> R:
-        """Call a command that takes effect only if it is logged in `term`. Raises TermChangedError, or as `call`."""
+        """Call a command that takes effect only if it is written to the log in the given term.
+
+        Use this in a `while_leading` task, so that a leader that was replaced cannot change the state. If the command
+        raises an exception that it declares in `raises=`, this call raises it too.
+
+        Args:
+            term: The Raft term that was passed to the task.
+            method: A method of your state class, such as `Shop.add`.
+            *args: The method's positional arguments, without `self`.
+            **kwargs: The method's keyword arguments.
+
+        Returns:
+            A copy of the method's result.
+
+        Raises:
+            TermChangedError: The term is over, and the command had no effect.
+            TypeError: The method is a query.
+            ArgumentError: An argument does not match its annotation.
+            VersionError: The method's version is not active, or some member's code cannot apply the call.
+            CommandError: The command raised an undeclared exception, and was undone.
+            ResultError: The result does not match its annotation, or a query raised an undeclared exception.
+            NotServedError: The service did not answer in time, usually because it has no quorum. If the error's
+                `may_still_happen` is true, the request may have been applied, or may be applied later.
+            RemovedError: This node was removed from the cluster.
+
+        Example:
+            ```python
+            await node.call_in_term(term, Shop.add, "tea", 3)
+            ```
+        """
         found = self._find(method)
         if found.is_query:
             raise TypeError(f"{found.title} is a query; only a command has a term")
@@ -163,25 +223,53 @@ class Node(AsyncParts):
         return result
 
     async def version(self) -> int:
-        """Return the version in force. Raises NotServedError."""
+        """Return the application version that is active in the cluster.
+
+        Raises:
+            NotServedError: The service did not answer in time, usually because it has no quorum.
+
+        Example:
+            ```python
+            if await app.version() >= 2:
+                await app.call(Shop.price, "tea", 250)
+            ```
+        """
         await self._look_up_version()
         return self._version
 
     @property
     def level(self) -> int:
-        """The level of the service's own formats, as far as the log is applied here."""
+        """The service's protocol version, according to the log entries that this node has applied."""
         return self.machine.format_level
 
     @property
     def why_not_ready(self) -> str:
-        """For whom a replica without an id in its settings waits, and what the operator can do; otherwise empty."""
+        """A message that says which nodes this node is waiting for, and what the operator can do about it.
+
+        It is empty if the node is not waiting. Only nodes whose `PYRAFT_FOUNDERS` has no ids wait in this way.
+        """
         return self._template.problem(self._has_begun()) if self._template is not None else ""
 
     async def upgrade(self, to: int | None = None) -> int:
-        """Put version `to` into force, by default the newest of this program, as `pyraft upgrade` does. Return the
-        version in force. Without `to`, the `level` rises as well, as far as all members have it.
+        """Activate a new application version and run its migrations, as `pyraft upgrade` does.
 
-        Raises ChangeRefusedError unless all members run a program that has the version; NotServedError.
+        After an upgrade, you cannot roll nodes back to code that lacks the new version.
+
+        Args:
+            to: The version to activate. If you omit it, the call activates the newest version in this node's code. It
+                then also raises pyraft's protocol version (`level`) to the highest that all members support.
+
+        Returns:
+            The application version that is now active.
+
+        Raises:
+            ChangeRefusedError: Some member does not yet run code that has the version.
+            NotServedError: The service did not answer in time, usually because it has no quorum.
+
+        Example:
+            ```python
+            await app.upgrade(2)
+            ```
         """
         await self._look_up_version()
         before = self.level
@@ -304,11 +392,24 @@ class Node(AsyncParts):
         return self
 
     def state(self, cls: type[S]) -> S:
-        """Return the state itself, as far as it is applied here: it may be stale. Do not change it, and do not keep it
-        across an `await`, because a snapshot replaces it.
+        """Return this node's state object, without asking the other nodes.
 
-        Raises NotServedError while a command that has failed is not undone yet; never right after `changed` or
-        `group.read`.
+        Args:
+            cls: Your state class.
+
+        Returns:
+            The live object, which may be behind the leader's. Do not modify it. Do not keep it across an `await`,
+            because loading a snapshot replaces it.
+
+        Raises:
+            NotServedError: A failed command is still being undone. This never happens directly after you await
+                `changed()` or `group.read()`.
+            TypeError: The service has no state of this class.
+
+        Example:
+            ```python
+            count = app.node.state(Shop).stock.get("tea", 0)
+            ```
         """
         for part, state in self.machine.states.items():
             if isinstance(state, cls):
@@ -318,7 +419,17 @@ class Node(AsyncParts):
         raise TypeError(f"this service has no state of the class {cls.__name__}")
 
     async def changed(self) -> None:
-        """Return after the next commands were applied here, or a snapshot. Raises NotServedError after the stop."""
+        """Wait until this node has applied more commands, or has installed a snapshot.
+
+        Raises:
+            NotServedError: The node has stopped.
+
+        Example:
+            ```python
+            while "tea" not in node.state(Shop).stock:
+                await node.changed()
+            ```
+        """
         while not self.group.closed:
             self._changed.clear()
             await self._changed.wait()
@@ -409,8 +520,11 @@ class Node(AsyncParts):
         self.admin_address = admin.address
 
     async def stop(self) -> None:
-        """Cancel the tasks, give up the locks, hand over the leadership, and close the ports and the host. It goes on
-        if the caller is cancelled. Raises as `Host.close`.
+        """Shut the node down.
+
+        The node cancels its background tasks, gives up its locks, transfers leadership if it is the leader, and closes
+        its ports and its host. The shutdown continues even if the calling task is cancelled. Any error from
+        `Host.close` is passed on to the caller.
         """
         if self._stopping is None:
             self._stopping = self._loop.create_task(self._stop(asyncio.current_task()))

@@ -54,10 +54,28 @@ _MISFITS: Final = (NewerVersionError, ValueError)
 
 
 class Service(ServiceParts):
-    """A replicated service. `state`: the class of its data, if it needs more than the ready-made parts. `settings`: by
-    default the PYRAFT_* variables at the time of the start.
+    """Defines a replicated service, and runs one node of it in this process.
 
-    Making it does no I/O. Raises TypeError for a class that cannot be replicated.
+    Creating a `Service` does no I/O. Start its node with `lifespan`, `async with` or `pyraft serve`.
+
+    Any call can also raise `RemovedError` on a node that was removed from the cluster, and any write can raise
+    `SessionExpiredError` on a client whose session the service has deleted.
+
+    Args:
+        state: Your `State` class with commands and queries. Omit it if you use only tables, keys, locks and jobs.
+        settings: The node's settings. By default, the node reads the `PYRAFT_*` environment variables when it starts.
+
+    Raises:
+        TypeError: The state class cannot be replicated, for example because a field has an unsupported type.
+
+    Example:
+        ```python
+        app = Service()
+
+        async def main() -> None:
+            async with app:
+                await app.kv.set("greeting", "hello")
+        ```
     """
 
     def __init__(self, state: type[State] | None = None, *, settings: Settings | None = None) -> None:
@@ -76,14 +94,56 @@ class Service(ServiceParts):
     # -- tasks
 
     def while_running(self, task: RunningTask) -> RunningTask:
-        """Run `await task(node)` on each node, and cancel it when the node stops or fails. Use it as a decorator."""
+        """Decorate a background task that runs on every node, and is cancelled when the node stops or fails.
+
+        Register the task before the service starts. If it raises an exception, the exception is logged and the task
+        restarts after a second.
+
+        Args:
+            task: An `async def` function that takes the `Node`.
+
+        Returns:
+            The function, unchanged.
+
+        Raises:
+            TypeError: The function has the wrong parameters, or is an async generator.
+
+        Example:
+            ```python
+            @app.while_running
+            async def follow_settings(node: Node) -> None:
+                async for change in node.kv.watch("settings/"):
+                    print(change.key, change.value)
+            ```
+        """
         if self._node is not None:
             logger.warning("a task was added after the start of the service, and does not run until the next start")
         return super().while_running(task)
 
     def while_leading(self, task: LeadingTask) -> LeadingTask:
-        """Run `await task(node, term)` when a node begins to lead, and cancel it when that ends. Use it as a decorator.
-        A leader may learn late that it was replaced: `node.call_in_term(term, ...)` then has no effect.
+        """Decorate a background task that starts when a node becomes the leader, and is cancelled when it steps down.
+
+        Register the task before the service starts. If it raises an exception, the exception is logged and the task
+        restarts after a second.
+
+        A leader may learn only after a delay that it was replaced. Call commands with `node.call_in_term(term, ...)` if
+        they must have no effect in that case.
+
+        Args:
+            task: An `async def` function that takes the `Node` and the Raft term in which it leads.
+
+        Returns:
+            The function, unchanged.
+
+        Raises:
+            TypeError: The function has the wrong parameters, or is an async generator.
+
+        Example:
+            ```python
+            @app.while_leading
+            async def restock(node: Node, term: int) -> None:
+                await node.call_in_term(term, Shop.add, "tea", 1)
+            ```
         """
         if self._node is not None:
             logger.warning(
@@ -95,7 +155,11 @@ class Service(ServiceParts):
 
     @property
     def node(self) -> Node:
-        """The node that runs in this process. Raises NotServedError if none does."""
+        """The node that runs in this process.
+
+        Raises:
+            NotServedError: The service is not running in this process.
+        """
         node = CURRENT.get()
         if node is None or node.tasks is not self:
             node = self._node
@@ -109,34 +173,108 @@ class Service(ServiceParts):
 
     @property
     def local(self) -> Node:
-        """The same as `node`."""
+        """The node that runs in this process.
+
+        Raises:
+            NotServedError: The service is not running in this process.
+        """
         return self.node
 
     async def call(self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Call a command or a query, such as `call(Shop.take, "tea", 1)`, and return a copy of its result.
+        """Call a command or a query, and wait for its result.
 
-        A command is applied once. A query sees every command that was acknowledged before the call, on any node. Raises
-        what the method declares; ArgumentError, VersionError, ResultError; NotServedError, whose `may_still_happen`
-        tells whether a command may have been applied; RemovedError.
+        A command is applied only once, even if pyraft has to resend it. A query sees every command that was
+        acknowledged before the call, on any node. If the method raises an exception that it declares in `raises=`, this
+        call raises it too.
+
+        Args:
+            method: A method of your state class, such as `Shop.add`.
+            *args: The method's positional arguments, without `self`.
+            **kwargs: The method's keyword arguments.
+
+        Returns:
+            A copy of the method's result.
+
+        Raises:
+            ArgumentError: An argument does not match its annotation.
+            VersionError: The method's version is not active, or some member's code cannot apply the call.
+            CommandError: The command raised an undeclared exception, and was undone.
+            ResultError: The result does not match its annotation, or a query raised an undeclared exception.
+            NotServedError: The service did not answer in time, usually because it has no quorum. If the error's
+                `may_still_happen` is true, the request may have been applied, or may be applied later.
+            RemovedError: This node was removed from the cluster.
+
+        Example:
+            ```python
+            count = await app.call(Shop.add, "tea", 3)
+            ```
         """
         found = self.schema.find(method)
         result: R = found.result(await self.node._send(found, found.encode(args, kwargs)))
         return result
 
     async def version(self) -> int:
-        """Return the version in force. Raises NotServedError."""
+        """Return the application version that is active in the cluster.
+
+        Raises:
+            NotServedError: The service did not answer in time, usually because it has no quorum.
+
+        Example:
+            ```python
+            if await app.version() >= 2:
+                await app.call(Shop.price, "tea", 250)
+            ```
+        """
         return await self.node.version()
 
     async def upgrade(self, to: int | None = None) -> int:
-        """As `Node.upgrade`."""
+        """Activate a new application version and run its migrations, as `pyraft upgrade` does.
+
+        After an upgrade, you cannot roll nodes back to code that lacks the new version.
+
+        Args:
+            to: The version to activate. If you omit it, the call activates the newest version in this node's code. It
+                then also raises pyraft's protocol version (`level`) to the highest that all members support.
+
+        Returns:
+            The application version that is now active.
+
+        Raises:
+            ChangeRefusedError: Some member does not yet run code that has the version.
+            NotServedError: The service did not answer in time, usually because it has no quorum.
+
+        Example:
+            ```python
+            await app.upgrade(2)
+            ```
+        """
         return await self.node.upgrade(to)
 
     # -- start and stop
 
     async def start(self) -> Node:
-        """Start this process's node. It returns once the node has loaded its data, and does not wait for the others.
+        """Start the node in this process.
 
-        Raises SettingsError, DataDirectoryError, NewerVersionError; OSError if a port is in use.
+        The call returns once the node has loaded its data. It does not wait for the other nodes.
+
+        Returns:
+            The running node.
+
+        Raises:
+            SettingsError: A setting is missing or invalid.
+            DataDirectoryError: The data directory cannot be used, for example because another process has it open.
+            NewerVersionError: The stored data needs a different version of the code.
+            OSError: A port is already in use.
+            RuntimeError: The service is already running, or was started before this process was forked.
+
+        Example:
+            ```python
+            await app.start()
+            try:
+                await app.kv.set("greeting", "hello")
+            finally:
+                await app.stop()
+            ```
         """
         if self._process == os.getpid():
             raise RuntimeError("the service runs already in this process")
@@ -174,7 +312,12 @@ class Service(ServiceParts):
         return node
 
     async def stop(self) -> None:
-        """Stop this process's node, if it runs, as `Node.stop`. The service can be started again."""
+        """Stop the node in this process, if it is running. You can start the service again afterwards.
+
+        The node cancels its background tasks, gives up its locks, transfers leadership if it is the leader, and closes
+        its ports and its host. The shutdown continues even if the calling task is cancelled. Any error from
+        `Host.close` is passed on to the caller.
+        """
         if self._node is not None and self._process == os.getpid():
             try:
                 await self._node.stop()
@@ -190,13 +333,26 @@ class Service(ServiceParts):
 
     @asynccontextmanager
     async def lifespan(self, application: object = None) -> AsyncIterator[None]:
-        """Run the node as long as an ASGI application: `FastAPI(lifespan=app.lifespan)`.
+        """Run the node for the lifetime of an ASGI application.
 
-        In a reload a server may start the new process before the old one has ended. So this waits up to 35 s for a
-        directory that is locked, and then raises DataDirectoryError.
+        During a reload, a server may start its new process before the old one has exited. `lifespan` therefore waits up
+        to 35 seconds if the data directory is locked.
 
-        A node that has failed serves nothing until it is restarted. So the process then gets SIGTERM, and ends with
-        status 1 when the server has shut down, after ten seconds at the latest.
+        A node that has failed serves nothing until it is restarted. In that case the process sends itself SIGTERM. It
+        exits with status 1 once the server has shut down, or after ten seconds at the latest.
+
+        Args:
+            application: The application that the framework passes in. It is not used.
+
+        Raises:
+            DataDirectoryError: The data directory is still locked after the wait, or cannot be used.
+            SettingsError: A setting is missing or invalid.
+
+        Example:
+            ```python
+            app = Service()
+            api = FastAPI(lifespan=app.lifespan)
+            ```
         """
         host = (await self._start_when_unlocked()).host
         watch = asyncio.create_task(_end_after_failure(host))

@@ -16,14 +16,29 @@ _MARK: Final = "__pyraft__"
 
 
 class State(msgspec.Struct):
-    """The replicated data of a service: annotated fields with defaults, and methods marked `command` or `query`.
+    """The base class for replicated data that you change with commands.
 
-    Snapshots are made of the fields. A class that keeps other data defines `capture(self)`, which returns a function
-    that returns bytes, and the class method `from_snapshot(cls, data)`. A large one defines `digest(self)`, which
-    returns bytes that are equal for equal states, to spare the members a pass over all fields.
+    Declare the data as annotated fields with defaults, and mark methods with `@command` or `@query`.
 
-    The three can be added later: old snapshots still load, members report different states until all have the new
-    `digest`, and a node cannot go back after its next snapshot.
+    A snapshot contains the fields. To save other data, define `capture(self)`, which returns a function that returns
+    the snapshot as bytes. Also define the class method `from_snapshot(cls, data)`, which loads those bytes.
+
+    Members hash their fields regularly to check that their states agree. For a large state, you can avoid that work by
+    defining `digest(self)`. It must return bytes that are equal for equal states.
+
+    You can add these three methods to an existing service. Old snapshots still load, but you cannot roll a node back
+    after its next snapshot. During the deploy, only members that have the same `digest` method compare their states.
+
+    Example:
+        ```python
+        class Shop(State):
+            stock: dict[str, int] = {}
+
+            @command
+            def add(self, item: str, count: int) -> int:
+                self.stock[item] = self.stock.get(item, 0) + count
+                return self.stock[item]
+        ```
     """
 
 
@@ -55,13 +70,33 @@ def command(method: F, /) -> F: ...
 @overload
 def command(*, raises: Raises = (), since: int = 1, internal: bool = False) -> Callable[[F], F]: ...
 def command(method: Any = None, /, *, raises: Raises = (), since: int = 1, internal: bool = False) -> Any:
-    """Mark a method that changes the state. It runs on every node, so it may use only the state and its arguments.
-    It runs in a copy of the context in which the service was started.
+    """Mark a method of a `State` class that changes the state.
 
-    `raises`: exceptions that are raised again at the caller; what the method has changed before stays changed. Any
-    other exception undoes the call, and the caller gets CommandError; a node on which alone it is raised stops.
-    `since`: the version from which it may be called. `internal`: clients may not call it, only code that runs on a
-    node.
+    Every node runs the command, so it must be deterministic and use only the state and its arguments. It sees a copy of
+    the context variables from when the service was started, and not those of its caller.
+
+    If the command raises an exception that is not in `raises`, the call is undone and the caller gets `CommandError`.
+    If that happens on only some nodes, those nodes stop.
+
+    Args:
+        method: The method, when the decorator is used without parentheses.
+        raises: An exception class, or a tuple of them, to pass on to the caller. Changes that the command made before
+            raising such an exception are kept.
+        since: The first application version in which the method can be called.
+        internal: If true, only code that runs on a node can call the command, and clients cannot.
+
+    Raises:
+        TypeError: An option is invalid, or the method is `async`, a generator or already marked.
+
+    Example:
+        ```python
+        class Shop(State):
+            stock: dict[str, int] = {}
+
+            @command(raises=KeyError)
+            def remove(self, item: str) -> int:
+                return self.stock.pop(item)
+        ```
     """
     return _decorate(method, Mark("command", since, _classes(raises), internal))
 
@@ -71,15 +106,54 @@ def query(method: F, /) -> F: ...
 @overload
 def query(*, raises: Raises = (), since: int = 1) -> Callable[[F], F]: ...
 def query(method: Any = None, /, *, raises: Raises = (), since: int = 1) -> Any:
-    """Mark a method that reads the state and changes nothing. It runs on one node, and sees every command that was
-    acknowledged before the call. `raises`, `since`: as for `command`; any other exception becomes a ResultError.
+    """Mark a method of a `State` class that reads the state without changing it.
+
+    A query runs on one node, and sees every command that was acknowledged before the call.
+
+    Args:
+        method: The method, when the decorator is used without parentheses.
+        raises: An exception class, or a tuple of them, to pass on to the caller. For any other exception, the caller
+            gets `ResultError`.
+        since: The first application version in which the method can be called.
+
+    Raises:
+        TypeError: An option is invalid, or the method is `async`, a generator or already marked.
+
+    Example:
+        ```python
+        class Shop(State):
+            stock: dict[str, int] = {}
+
+            @query
+            def count(self, item: str) -> int:
+                return self.stock.get(item, 0)
+        ```
     """
     return _decorate(method, Mark("query", since, _classes(raises)))
 
 
 def migration(version: int) -> Callable[[F], F]:
-    """Mark a method without arguments that runs once, on every node at the same entry, when `version` comes into force.
-    A new cluster runs it on the empty state.
+    """Mark a method that converts the state when a new application version becomes active.
+
+    The method takes no arguments other than `self`. Every node runs it once, at the same position in the log. A new
+    cluster runs it on the empty state.
+
+    Args:
+        version: The application version that needs the conversion.
+
+    Raises:
+        TypeError: `version` is not an integer of at least 2.
+
+    Example:
+        ```python
+        class Shop(State):
+            stock: dict[str, int] = {}
+            prices: dict[str, int] = {}
+
+            @migration(2)
+            def set_prices(self) -> None:
+                self.prices = dict.fromkeys(self.stock, 100)
+        ```
     """
     if type(version) is not int or version < 2:
         raise TypeError(f"expected @migration(version) with a version from 2 on, got {version!r}")

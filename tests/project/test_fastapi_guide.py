@@ -42,7 +42,8 @@ class Reader(Supervisor):
         text = re.sub(r"(?:(?<=1:)|(?<=--port ))(800|900|910|920)", lambda found: tens[found[1]], PAGE.read_text())
         for name, program in FILE.findall(text):
             (folder / name).write_text(program)
-        text = FILE.sub("", text)
+        text = FILE.sub("", text).replace("\\\n", "")
+        self.outputs = re.findall(r"^```text\n(.*?)^```", text, re.M | re.S)
         self.blocks = [block.splitlines() for block in re.findall(r"^```sh\n(.*?)^```", text, re.M | re.S)]
         (self.change,) = re.findall(r"^```diff\n(.*?)^```", text, re.M | re.S)
 
@@ -183,6 +184,9 @@ def test_nothing_acknowledged_is_lost_in_a_crash_a_replacement_a_deploy_or_a_res
     assert [order, next_order] == [{"item": "tea", "number": number} for number in (1, 2)]
     assert (shown["orders/a"], shown["orders/b"], shown["products/tea"]) == (order, next_order, {"sold": 2})
     assert next_token > token
+    of_nodes, of_flask = (output.split("\n", 2) for output in reader.outputs[:2])
+    assert [json.loads(of_nodes[0]), json.loads(of_flask[0])] == [order, next_order]
+    assert json.loads(of_flask[2]) | {"report": 0} == shown | {"report": 0}
     assert json.loads(reader.type(to_nodes[0])) == order
 
     load = Load(reader)
@@ -212,6 +216,7 @@ def test_nothing_acknowledged_is_lost_in_a_crash_a_replacement_a_deploy_or_a_res
 
 
 def lose_the_quorum(reader, commands):
+    assert json.loads(reader.outputs[2]) == {"may_still_happen": False}
     for id in (2, 4):
         reader.interrupt(id)
     with ThreadPoolExecutor() as pool:

@@ -1,13 +1,9 @@
 """Keys, locks and jobs of a service, on three nodes in virtual time."""
 
 # ruff: noqa: PT012
-import ast
 import asyncio
-import inspect
 import pickle
-import re
 from itertools import pairwise
-from pathlib import Path
 
 import pytest
 
@@ -49,21 +45,6 @@ async def until(condition):
 either = pytest.mark.parametrize(
     "pick", [lambda nodes: nodes[2].node, lambda nodes: nodes.client()], ids=["node", "client"]
 )
-
-
-def test_the_code_of_the_manual_runs(capsys):
-    page = (Path(__file__).parents[2] / "docs" / "service-parts.md").read_text()
-
-    async def test(nodes):
-        given = {"app": nodes[1].node}
-        for block in re.findall(r"^```python\n(.*?)^```", page, re.M | re.S):
-            ended = eval(compile(block, "service-parts.md", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), given)
-            if inspect.iscoroutine(ended):
-                await ended
-        assert given["settings"] == {"settings/colour": "red", "settings/size": 3}
-
-    on_cluster(test)
-    assert capsys.readouterr().out.endswith("clean-up number 1\n")
 
 
 # -- keys

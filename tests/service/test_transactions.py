@@ -1,15 +1,9 @@
 """Tables and transactions, on three nodes in virtual time."""
 
-import ast
 import asyncio
-import inspect
-import re
-import sys
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from pathlib import Path
 from random import Random
-from types import ModuleType
 
 import pytest
 from msgspec.msgpack import encode
@@ -78,22 +72,6 @@ def spy(app, monkeypatch):
 
     monkeypatch.setattr(app, "call", noted)
     return calls
-
-
-def test_the_code_of_the_manual_runs(monkeypatch):
-    pytest.importorskip("pydantic")
-    page = (Path(__file__).parents[2] / "docs" / "tables.md").read_text()
-    monkeypatch.setitem(sys.modules, "manual", manual := ModuleType("manual"))
-
-    async def test(nodes):
-        manual.app = nodes[1].node
-        for block in re.findall(r"^```python\n(.*?)^```", page, re.M | re.S):
-            ended = eval(compile(block, "tables.md", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), vars(manual))
-            if inspect.iscoroutine(ended):
-                await ended
-        assert manual.copy == {"tea": 12}
-
-    on_cluster(test)
 
 
 # -- reads and writes

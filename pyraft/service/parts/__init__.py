@@ -1,17 +1,6 @@
-"""The ready-made parts of every service: keys, locks and jobs. docs/service-parts.md is their manual.
+"""The tables, keys, locks and jobs that every service has.
 
-    state       what is replicated, and the commands
-    token_floor how tokens rise with each term
-    timing      the leader's steps of time; waiting for a change
-    keys        compare-and-set, expiry, watches
-    locks       acquiring, renewing, interrupting; `holders` and `with_blocks` tell who is inside a block
-    jobs        turns, claimed under a lock
-    table       a prefix and a type; `values` encodes, `records` keeps unknown fields, `table_keys` has the single calls
-    attempt     one run of a transaction; `transactions` repeats it, `commits` judges it, `ranges` has its pages
-    contention  which transaction runs next at a hot key; `hot_locks` and `lock_holder` have the locks for that
-    blocking    all of it for threads
-
-The classes here give them to `Service` and to the clients.
+The base classes in this module add them to `Service`, `Node` and the clients.
 """
 
 from __future__ import annotations
@@ -54,38 +43,130 @@ class AsyncParts(Caller):
 
     @property
     def kv(self) -> Keys:
-        """The keys of the service."""
+        """The service's key-value store.
+
+        Example:
+            ```python
+            await app.kv.set("settings/colour", "green")
+            ```
+        """
         return Keys(self)
 
     def table(self, table: Table[V]) -> TableKeys[V]:
-        """Return the single reads, writes and watches of a table."""
+        """Access a table for single reads, writes and watches, without writing a transaction function.
+
+        Args:
+            table: The table to access.
+
+        Returns:
+            An object with the methods `get`, `find`, `items`, `set`, `delete` and `watch`.
+
+        Example:
+            ```python
+            stock = Table("stock/", int)
+            await app.table(stock).set("tea", 3)
+            ```
+        """
         return TableKeys(self, lambda: self._queues, table)
 
     async def transact(
         self, function: Callable[Concatenate[Transaction, P], Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs
     ) -> R:
-        """Run `await function(tx, ...)` here, apply all its writes at once, and return its result. If what it has read
-        was changed meanwhile it runs again, so it should have no other effects. If it raises, nothing is written.
+        """Run a function as a serializable transaction, and commit all its writes atomically.
 
-        Raises ContentionError, LockLostError, TransactionTooLargeError, KeysFullError, and as `call`.
+        If a value that the function has read changes before the commit, the function is called again. It should
+        therefore have no side effects other than its writes. If it raises an exception, nothing is written.
+
+        Args:
+            function: An `async def` function whose first argument is a `Transaction`. It runs in this process.
+            *args: Further positional arguments for the function.
+            **kwargs: Keyword arguments for the function.
+
+        Returns:
+            What the function returned in the attempt that was committed.
+
+        Raises:
+            ContentionError: The transaction kept conflicting with other writes until its timeout.
+            LockLostError: A lock that was passed to `tx.fence` is no longer held.
+            TransactionTooLargeError: The transaction reads or writes more than its limits allow.
+            KeysFullError: The service has reached its memory limit for keys.
+            UnknownFieldsError: A stored record has fields that your model lacks, and the write cannot safely preserve
+                them.
+            VersionError: The cluster still uses protocol version 1, which has no tables.
+            NotServedError: The service did not answer in time, usually because it has no quorum. If the error's
+                `may_still_happen` is true, the request may have been applied, or may be applied later.
+
+        Example:
+            ```python
+            async def add(tx: Transaction, item: str, count: int) -> None:
+                left = await tx.get(stock, item, default=0)
+                tx.set(stock, item, left + count)
+
+            await app.transact(add, "tea", 3)
+            ```
         """
         queues = self._queues
         return (await until_committed(queues, partial(run_function, queues.caller, function, args, kwargs)))[0]
 
     def lock(self, name: str, *, ttl: float = 10.0, timeout: float | None = None) -> AbstractAsyncContextManager[Held]:
-        """Wait for the lock `name`, and hold it for an `async with` block. It is renewed meanwhile.
+        """Wait for a cluster-wide lock, and hold it for an `async with` block.
 
-        `ttl`: the seconds after which the lock of a dead holder is free. `timeout`: raise LockTimeoutError after so
-        many seconds; 0: if the lock is not free. If it cannot be renewed in time, the block is cancelled, and
-        LockLostError is raised in its place. It is not reentrant (RuntimeError). Raises as `call`, too.
+        The lock is renewed in the background. If it cannot be renewed in time, the block is cancelled, and the
+        `async with` statement raises `LockLostError`.
+
+        Args:
+            name: The name of the lock.
+            ttl: The number of seconds after which the lock becomes free if its holder dies.
+            timeout: The longest time to wait, in seconds. With 0, you get the lock only if it is free. By default there
+                is no limit.
+
+        Returns:
+            A context manager that yields a `Held` with the fencing token.
+
+        Raises:
+            LockTimeoutError: The lock was not acquired within `timeout`.
+            LockLostError: The lock could not be renewed in time, so another process may hold it now.
+            LocksFullError: The service has reached its memory limit for locks or jobs.
+            RuntimeError: The caller already holds this lock. Locks are not reentrant.
+            NotServedError: The service did not answer in time, usually because it has no quorum.
+
+        Example:
+            ```python
+            async with app.lock("import") as lock:
+                print("importing with token", lock.token)
+            ```
         """
         return AsyncWithBlock(partial(self._locks.hold, name, ttl, timeout))
 
     def turn(self, name: str, *, every: float | None = None, ttl: float = 5.0) -> AbstractAsyncContextManager[Turn]:
-        """Wait for the next turn of the job `name`, and have it for an `async with` block.
+        """Wait until the next run of a job is due, and perform it in an `async with` block.
 
-        Of all who wait, one gets it: when the last turn has ended, and began at least `every` seconds ago. `ttl` and
-        the errors are those of `lock`.
+        Each run goes to exactly one of the waiting callers, after the previous run has ended. That caller holds the
+        job's lock during the block.
+
+        The lock is renewed in the background. If it cannot be renewed in time, the block is cancelled, and the
+        `async with` statement raises `LockLostError`.
+
+        Args:
+            name: The name of the job.
+            every: The minimum number of seconds between the starts of two runs.
+            ttl: The number of seconds after which the lock becomes free if its holder dies.
+
+        Returns:
+            A context manager that yields a `Turn` with the number of the run.
+
+        Raises:
+            LockLostError: The lock could not be renewed in time, so another process may hold it now.
+            LocksFullError: The service has reached its memory limit for locks or jobs.
+            RuntimeError: The caller already holds this lock. Locks are not reentrant.
+            NotServedError: The service did not answer in time, usually because it has no quorum.
+
+        Example:
+            ```python
+            while True:
+                async with app.turn("clean-up", every=3600) as turn:
+                    print("clean-up number", turn.number)
+            ```
         """
         locks = self._locks
         return AsyncWithBlock(lambda holder: take_turn(locks, name, every, ttl, owner=holder))
@@ -104,17 +185,68 @@ class BlockingParts(BlockingCaller):
 
     @property
     def kv(self) -> BlockingKeys:
-        """The keys of the service."""
+        """The service's key-value store.
+
+        Example:
+            ```python
+            client.kv.set("settings/colour", "green")
+            ```
+        """
         return BlockingKeys(self)
 
     def table(self, table: Table[V]) -> BlockingTableKeys[V]:
-        """As `AsyncParts.table`."""
+        """Access a table for single reads, writes and watches, without writing a transaction function.
+
+        Args:
+            table: The table to access.
+
+        Returns:
+            An object with the methods `get`, `find`, `items`, `set`, `delete` and `watch`.
+
+        Example:
+            ```python
+            stock = Table("stock/", int)
+            client.table(stock).set("tea", 3)
+            ```
+        """
         return BlockingTableKeys(self, self._queues, table)
 
     def transact(
         self, function: Callable[Concatenate[BlockingTransaction, P], R], /, *args: P.args, **kwargs: P.kwargs
     ) -> R:
-        """As `AsyncParts.transact`, for a plain function. It runs in the caller's thread."""
+        """Run a function as a serializable transaction, and commit all its writes atomically.
+
+        If a value that the function has read changes before the commit, the function is called again. It should
+        therefore have no side effects other than its writes. If it raises an exception, nothing is written.
+
+        Args:
+            function: A plain function whose first argument is a `BlockingTransaction`. It runs in the calling thread.
+            *args: Further positional arguments for the function.
+            **kwargs: Keyword arguments for the function.
+
+        Returns:
+            What the function returned in the attempt that was committed.
+
+        Raises:
+            ContentionError: The transaction kept conflicting with other writes until its timeout.
+            LockLostError: A lock that was passed to `tx.fence` is no longer held.
+            TransactionTooLargeError: The transaction reads or writes more than its limits allow.
+            KeysFullError: The service has reached its memory limit for keys.
+            UnknownFieldsError: A stored record has fields that your model lacks, and the write cannot safely preserve
+                them.
+            VersionError: The cluster still uses protocol version 1, which has no tables.
+            NotServedError: The service did not answer in time, usually because it has no quorum. If the error's
+                `may_still_happen` is true, the request may have been applied, or may be applied later.
+
+        Example:
+            ```python
+            def add(tx: BlockingTransaction, item: str, count: int) -> None:
+                left = tx.get(stock, item, default=0)
+                tx.set(stock, item, left + count)
+
+            client.transact(add, "tea", 3)
+            ```
+        """
         return transact_blocking(self, self._queues, function, args, kwargs)
 
     @property
@@ -125,18 +257,73 @@ class BlockingParts(BlockingCaller):
     def lock(
         self, name: str, *, ttl: float = 10.0, timeout: float | None = None, interrupt: bool = True
     ) -> AbstractContextManager[Held]:
-        """As `AsyncParts.lock`, for a `with` block.
+        """Wait for a cluster-wide lock, and hold it for a `with` block.
 
-        If the lock is lost, LockLostError is raised in the block as KeyboardInterrupt would be, but only when a call
-        that blocks has returned. `interrupt=False`: raise it only from `check()`, and at the end of the block.
-        The same holds where the thread is not known to be inside the block, as in a FastAPI dependency.
+        The lock is renewed in the background. If it cannot be renewed in time, `LockLostError` interrupts the block in
+        the same way as `KeyboardInterrupt`, but only after any blocking call has returned. A thread that is not known
+        to be inside the block, as in a FastAPI dependency, is treated as if you had passed `interrupt=False`.
+
+        Args:
+            name: The name of the lock.
+            ttl: The number of seconds after which the lock becomes free if its holder dies.
+            timeout: The longest time to wait, in seconds. With 0, you get the lock only if it is free. By default there
+                is no limit.
+            interrupt: If false, the thread is not interrupted. `LockLostError` is then raised only by the lock's
+                `check()` and at the end of the block.
+
+        Returns:
+            A context manager that yields a `Held` with the fencing token.
+
+        Raises:
+            LockTimeoutError: The lock was not acquired within `timeout`.
+            LockLostError: The lock could not be renewed in time, so another process may hold it now.
+            LocksFullError: The service has reached its memory limit for locks or jobs.
+            RuntimeError: The caller already holds this lock. Locks are not reentrant.
+            NotServedError: The service did not answer in time, usually because it has no quorum.
+
+        Example:
+            ```python
+            with client.lock("import") as lock:
+                print("importing with token", lock.token)
+            ```
         """
         return BlockingHold(self, lambda client, holder: client._locks.hold(name, ttl, timeout, holder), interrupt)
 
     def turn(
         self, name: str, *, every: float | None = None, ttl: float = 5.0, interrupt: bool = True
     ) -> AbstractContextManager[Turn]:
-        """As `AsyncParts.turn`, for a `with` block. `interrupt`: as in `lock`."""
+        """Wait until the next run of a job is due, and perform it in a `with` block.
+
+        Each run goes to exactly one of the waiting callers, after the previous run has ended. That caller holds the
+        job's lock during the block.
+
+        The lock is renewed in the background. If it cannot be renewed in time, `LockLostError` interrupts the block in
+        the same way as `KeyboardInterrupt`, but only after any blocking call has returned. A thread that is not known
+        to be inside the block, as in a FastAPI dependency, is treated as if you had passed `interrupt=False`.
+
+        Args:
+            name: The name of the job.
+            every: The minimum number of seconds between the starts of two runs.
+            ttl: The number of seconds after which the lock becomes free if its holder dies.
+            interrupt: If false, the thread is not interrupted. `LockLostError` is then raised only by the lock's
+                `check()` and at the end of the block.
+
+        Returns:
+            A context manager that yields a `Turn` with the number of the run.
+
+        Raises:
+            LockLostError: The lock could not be renewed in time, so another process may hold it now.
+            LocksFullError: The service has reached its memory limit for locks or jobs.
+            RuntimeError: The caller already holds this lock. Locks are not reentrant.
+            NotServedError: The service did not answer in time, usually because it has no quorum.
+
+        Example:
+            ```python
+            while True:
+                with client.turn("clean-up", every=3600) as turn:
+                    print("clean-up number", turn.number)
+            ```
+        """
         return BlockingTurn(self, name, every, ttl, interrupt)
 
 
@@ -156,11 +343,27 @@ class ServiceParts(AsyncParts, Tasks):
     def singleton(
         self, job: J | None = None, *, every: float | None = None, name: str = "", ttl: float = 5.0
     ) -> J | Callable[[J], J]:
-        """Decorate `async def job(turn: Turn)`, with or without arguments; the leader then runs it.
+        """Decorate a job that only the leader runs.
 
-        `every`: the seconds from the start of one run to the next. Without it the job runs once on each new leader,
-        usually without end, and is started again if it raises. A run is cancelled when the node loses leadership or
-        fails. `name`: the job's name in the log; by default the function's. `ttl`: as in `lock`.
+        Register the job before the service starts. A run is cancelled if its node loses leadership, fails or stops.
+
+        Args:
+            job: An `async def` function that takes a `Turn`. You can use the decorator with or without parentheses.
+            every: The minimum number of seconds between the starts of two runs. Without it, the job starts once on each
+                new leader, and restarts if it raises an exception. Use that for work that never ends.
+            name: The name that identifies the job in the cluster. The default is the function's name.
+            ttl: The number of seconds after which the job's lock becomes free if the leader dies.
+
+        Raises:
+            TypeError: The function is not an `async def` with one parameter.
+            ValueError: The service already has a job with this name.
+
+        Example:
+            ```python
+            @app.singleton(every=60)
+            async def report(turn: Turn) -> None:
+                await app.kv.set("last-report", turn.number)
+            ```
         """
         milliseconds("ttl", ttl, LEAST_TTL)
         if every is not None:

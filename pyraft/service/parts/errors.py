@@ -4,9 +4,12 @@ from __future__ import annotations
 
 
 class ConflictError(Exception):
-    """The key does not have the revision in `if_revision`. Nothing was changed.
+    """A conditional write failed, because the key's revision differs from `if_revision`. Nothing was changed.
 
-    `revision`: the one that it has; 0 if it is absent.
+    Attributes:
+        key: The key that you tried to change.
+        expected: The revision that you passed as `if_revision`.
+        revision: The key's actual revision, or 0 if the key does not exist.
     """
 
     def __init__(self, key: str, expected: int, revision: int) -> None:
@@ -21,11 +24,11 @@ class ConflictError(Exception):
 
 
 class KeysFullError(Exception):
-    """The keys would take more space than a service has for them. Nothing was changed; delete some."""
+    """The write would exceed the service's memory limit for keys. Nothing was changed. Delete keys to make room."""
 
 
 class LocksFullError(Exception):
-    """The names of locks, or those of jobs, would take more space than a service has for them. Nothing was changed."""
+    """The service has reached its memory limit for locks or for jobs. Nothing was changed."""
 
 
 class LockTimeoutError(TimeoutError):
@@ -33,9 +36,11 @@ class LockTimeoutError(TimeoutError):
 
 
 class ContentionError(Exception):
-    """Others changed what a transaction had read, until its time was over. Nothing was changed; it may be tried again.
+    """A transaction kept conflicting with other writes until its timeout. Nothing was changed, so you can retry it.
 
-    `key`: the key, or the prefix, of the last conflict.
+    Attributes:
+        key: The key or prefix of the last conflict.
+        seconds: The timeout that has passed.
     """
 
     def __init__(self, key: str, seconds: float) -> None:
@@ -48,11 +53,15 @@ class ContentionError(Exception):
 
 
 class TransactionTooLargeError(ValueError):
-    """A transaction reads or writes more than one may. Nothing was changed; divide it."""
+    """A transaction reads or writes more than its limits allow. Nothing was changed. Split it into smaller ones."""
 
 
 class StoredValueError(Exception):
-    """A stored value does not fit the type of its table. `key`: the whole key, with the table's prefix."""
+    """A stored value does not match the type of its table. Correct the model, or overwrite the value with `set`.
+
+    Attributes:
+        key: The full key, including the table's prefix.
+    """
 
     def __init__(self, key: str, problem: str) -> None:
         super().__init__(key, problem)
@@ -64,8 +73,14 @@ class StoredValueError(Exception):
 
 
 class UnknownFieldsError(Exception):
-    """A transaction would lose fields that this program does not know, or could give them to the wrong record. Nothing
-    was changed. `key`: the whole key that was written. `fields`: the stored names of these fields.
+    """A record has fields that your model lacks, and the write could lose them or attach them to the wrong record.
+
+    Nothing was changed. You can usually avoid this error by modifying and writing the object that you read, instead of
+    a copy.
+
+    Attributes:
+        key: The full key that you tried to write, including the table's prefix.
+        fields: The stored names of the fields that the model lacks.
     """
 
     def __init__(self, key: str, fields: tuple[str, ...], problem: str) -> None:

@@ -34,14 +34,19 @@ _LOST: Final = f"the lock could not be renewed in time; {MAY_BE_APPLIED}"
 
 @dataclass(frozen=True, slots=True)
 class Turn:
-    """One run of a job. `number`: 1 for the first turn, then one more each; `lock`: held for the run."""
+    """One run of a job.
+
+    Attributes:
+        number: The number of the run, counted from 1 across the whole cluster.
+        lock: The lock that is held during the run. You can pass it to `tx.fence`.
+    """
 
     number: int
     lock: Held
 
     @property
     def token(self) -> int:
-        """The fencing token. Unlike `number`, it also rises after a restore."""
+        """The fencing token of the run. Unlike `number`, it keeps rising after a backup is restored."""
         return self.lock.token
 
 

@@ -34,7 +34,7 @@ _DECODED_AT_ONCE: Final = 2000
 
 
 class TooManyItemsError(ResultError):
-    """The keys and values that `items` was asked for are more than a client gets at once. Read them in pages."""
+    """The result of `items` is larger than the 16 MiB that a client accepts. Pass `limit` to read it in pages."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,18 +46,28 @@ class Item(Generic[V]):
 
 
 class Items(dict[str, V]):
-    """Values by key, in the order of the keys, all as of one `revision`."""
+    """A dict of keys and their values, sorted by key, which `items` returns.
+
+    All values were read at the same moment. The `revision` attribute is the store's revision at that moment.
+    """
 
     revision: int
     more: bool = False
-    """True for a page that is not the last."""
+    """True if further keys follow this page."""
     last: str | None = None
-    """The last key that was read: the `after` of the next page."""
+    """The last key that was read. Pass it as `after` to get the next page."""
 
 
 @dataclass(frozen=True, slots=True)
 class Change(Generic[V]):
-    """A key was written, or it was deleted or has expired; then `value` is None. Each has a revision of its own."""
+    """One change to a key, as reported by a watch.
+
+    Attributes:
+        key: The key that has changed.
+        value: The new value, or `None` if the key was deleted or has expired.
+        revision: The revision of this change. No two changes have the same revision.
+        is_deleted: True if the key was deleted or has expired.
+    """
 
     key: str
     value: V
@@ -66,8 +76,16 @@ class Change(Generic[V]):
 
 
 class Keys:
-    """The keys of a service. Keys are text. A value is anything that MessagePack has: None, bool, int, float, str,
-    bytes, and lists and dicts of these. Reads are linearizable. Each method raises as `call`.
+    """The key-value store of a service. Get it from the `kv` attribute of a service or a client.
+
+    Keys are strings. Values are stored as MessagePack, so they can be `None`, `bool`, `int`, `float`, `str`, `bytes`,
+    or lists and dicts of these. Reads are linearizable.
+
+    Example:
+        ```python
+        await app.kv.set("tea", 3)
+        print(await app.kv.get("tea"))
+        ```
     """
 
     def __init__(self, caller: Caller) -> None:
@@ -75,41 +93,149 @@ class Keys:
         self._caller = caller
 
     async def get(self, key: str, default: Any = None) -> Any:
-        """Return the value of `key`, or `default` if it is absent."""
+        """Read the value of a key.
+
+        Args:
+            key: The name of the key.
+            default: The value to return if the key does not exist.
+
+        Returns:
+            The stored value, or `default`.
+
+        Raises:
+            NotServedError: The service did not answer in time, usually because it has no quorum.
+
+        Example:
+            ```python
+            count = await app.kv.get("tea", default=0)
+            ```
+        """
         item = await self.find(key)
         return default if item is None else item.value
 
     async def find(self, key: str) -> Item | None:
-        """Return the value of `key` with its revision; None if it is absent."""
+        """Read the value of a key, together with the revision at which it was written.
+
+        Args:
+            key: The name of the key.
+
+        Returns:
+            An `Item`, or `None` if the key does not exist.
+
+        Raises:
+            NotServedError: The service did not answer in time, usually because it has no quorum.
+
+        Example:
+            ```python
+            item = await app.kv.find("tea")
+            if item is not None:
+                print(item.value, item.revision)
+            ```
+        """
         found = await self._caller.call(PartsState.find, key)
         return None if found is None else Item(msgspec.msgpack.decode(found[0]), found[1])
 
     async def items(self, prefix: str = "", *, after: str | None = None, limit: int | None = None) -> Items:
-        """Return all keys that begin with `prefix`, and their values. A client raises TooManyItemsError beyond 16 MiB.
+        """Read all keys that begin with a prefix, or one page of them.
 
-        With `after` or `limit`, return a page: at most `limit` keys that follow the key `after`, and about 1 MiB at
-        most. Its `more` tells whether others follow.
+        With `after` or `limit`, the call returns one page of at most about 1 MiB. The page's `more` attribute is true
+        if further keys follow.
+
+        Args:
+            prefix: Read only the keys that begin with this string.
+            after: Start the page after this key, usually the `last` attribute of the previous page.
+            limit: The maximum number of keys in the page.
+
+        Returns:
+            A dict of the keys and their values, sorted by key. Its `revision` attribute is the revision at which it was
+            read.
+
+        Raises:
+            TooManyItemsError: On a client, the result is larger than 16 MiB. Read it in pages.
+            NotServedError: The service did not answer in time, usually because it has no quorum.
+
+        Example:
+            ```python
+            page = await app.kv.items(limit=100)
+            if page.more:
+                page = await app.kv.items(after=page.last, limit=100)
+            ```
         """
         return await read_items(self._caller, prefix, after, limit, 0, _decode)
 
     async def set(self, key: str, value: Any, *, ttl: float | None = None, if_revision: int | None = None) -> int:
-        """Write a value; return its revision.
+        """Write a value.
 
-        `ttl`: delete the key after so many seconds, never sooner; without it the key stays, also if it had one before.
-        `if_revision`: raise ConflictError unless the key has this revision; 0: unless it is absent.
-        Raises KeysFullError; TypeError for a value that cannot be stored.
+        Args:
+            key: The name of the key.
+            value: The value to store.
+            ttl: The number of seconds after which the key expires. It never expires sooner. Without `ttl`, the key is
+                permanent, even if it had one before.
+            if_revision: Make the change only if the key was last written at this revision. With 0, the key must not
+                exist.
+
+        Returns:
+            The key's new revision.
+
+        Raises:
+            ConflictError: The key's revision differs from `if_revision`.
+            TypeError: The value cannot be stored as MessagePack.
+            KeysFullError: The service has reached its memory limit for keys.
+            NotServedError: The service did not answer in time, usually because it has no quorum. If the error's
+                `may_still_happen` is true, the request may have been applied, or may be applied later.
+
+        Example:
+            ```python
+            revision = await app.kv.set("tea", 3)
+            await app.kv.set("tea", 2, if_revision=revision)
+            ```
         """
         length = 0 if ttl is None else milliseconds("ttl", ttl)
         return await self._caller.call(PartsState.put, key, _encode(value), length, if_revision)
 
     async def delete(self, key: str, *, if_revision: int | None = None) -> bool:
-        """Delete a key; return False if it was absent. `if_revision`: as in `set`."""
+        """Delete a key.
+
+        Args:
+            key: The name of the key.
+            if_revision: Make the change only if the key was last written at this revision. With 0, the key must not
+                exist.
+
+        Returns:
+            `True` if the key was deleted, or `False` if it did not exist.
+
+        Raises:
+            ConflictError: The key's revision differs from `if_revision`.
+            NotServedError: The service did not answer in time, usually because it has no quorum. If the error's
+                `may_still_happen` is true, the request may have been applied, or may be applied later.
+
+        Example:
+            ```python
+            await app.kv.delete("tea")
+            ```
+        """
         return await self._caller.call(PartsState.delete, key, if_revision)
 
     def watch(self, prefix: str = "", *, after: int | None = None) -> Watch:
-        """Return the changes of keys that begin with `prefix`, for `async for`: all of them, in order.
+        """Follow all changes to the keys that begin with a prefix, in order.
 
-        `after`: begin after this revision, for example that of `items`; None: when the iteration begins.
+        The iterator raises `HistoryLostError` if the next change is no longer available, and `NotServedError` if the
+        service does not answer.
+
+        Args:
+            prefix: Watch only the keys that begin with this string.
+            after: Start after this revision, usually that of a result of `items`. By default, the watch starts when you
+                first iterate over it.
+
+        Returns:
+            An endless iterator of `Change` objects.
+
+        Example:
+            ```python
+            current = await app.kv.items()
+            async for change in app.kv.watch(after=current.revision):
+                print(change.key, change.value)
+            ```
         """
         return Watch(self._caller, Position(prefix, after))
 
@@ -152,18 +278,28 @@ def _decode(key: str, data: bytes) -> Any:
 
 
 class Watch(NeedsAsyncFor, Generic[V]):
-    """An endless iterator of changes. It needs no closing, and can be used further after a NotServedError.
+    """An endless async iterator of changes to keys, which `watch` returns.
 
-    Raises HistoryLostError if the next change is not kept any more, or the service was restored from a backup.
+    You do not need to close a watch, and you can continue to iterate after a `NotServedError`. Iterating raises
+    `HistoryLostError` if the next change is no longer kept, or if the service was restored from a backup.
 
-    Beside the replicated history, each node keeps the changes below each prefix that was watched there in the last 30
-    seconds: 32 MiB together, and the prefixes with the most lose their older changes first. It also keeps 8 MiB of the
-    keys that the history has forgotten (about 50,000, or those of 500 MiB of large values), so a watch from another
-    node goes on if it has missed nothing.
+    All nodes keep a history of recent changes. In addition, each node keeps up to 32 MiB of changes for the prefixes
+    that were watched on it in the last 30 seconds. When that space is full, the prefixes that use the most lose their
+    oldest changes first.
 
-    A write wakes only the watches of its key, as soon as the node has applied it. For a client, the leader holds a read
-    on the client's connection until there is a change, five seconds at a time. A client polls, at most a quarter of a
-    second apart, only beyond 32,768 watches or if the leader's release holds no reads.
+    Each node also remembers which keys were affected by changes that have left the history. A watch that moves over
+    from another node can therefore continue if none of those keys has its prefix. This list takes up to 8 MiB, enough
+    for about 50,000 keys or for the keys of 500 MiB of large values.
+
+    A write wakes only the watches of its key, as soon as the node has applied it. For a client, the leader keeps a read
+    request open until there is a change, for five seconds at a time. A client polls only if there are more than 32,768
+    watches, or if the leader runs a release that cannot keep reads open. It then polls at least four times a second.
+
+    Example:
+        ```python
+        async for change in app.kv.watch("settings/"):
+            print(change.key, change.value)
+        ```
     """
 
     def __init__(self, caller: Caller, position: Position) -> None:
@@ -178,7 +314,17 @@ class Watch(NeedsAsyncFor, Generic[V]):
         return await self._position.next(self._caller)
 
     def batches(self) -> AsyncIterator[list[Change[V]]]:
-        """Return the same changes in lists that never end within a transaction; one may have several transactions."""
+        """Iterate over the changes in lists that contain only whole transactions.
+
+        Returns:
+            An endless iterator of lists of `Change` objects. One list may contain several transactions.
+
+        Example:
+            ```python
+            async for batch in app.table(stock).watch().batches():
+                print([change.key for change in batch])
+            ```
+        """
         return _Batches(self._caller, self._position)
 
 

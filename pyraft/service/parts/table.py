@@ -19,12 +19,28 @@ class Readable(Generic[V_co]):
 
 
 class Table(Readable[V]):
-    """The keys that begin with `prefix`, whose values are of `type`: `Table("orders/", Order)`. It holds no data.
+    """Declares that the keys with a given prefix have values of a given type.
 
-    `type`: a pydantic model, a dataclass, a `msgspec.Struct`, or what else msgspec knows, such as `set[str]`. A union
-    needs an annotation for type checkers: `pets: Table[Cat | Dog] = Table("pets/", Cat | Dog)`. Raises TypeError.
+    A `Table` holds no data itself. Pass it to `app.table` or to the methods of a transaction.
 
-    A warning is logged if one table's prefix begins that of another, because the first then has the rows of both.
+    If one table's prefix is the beginning of another's, the first table contains the records of both. A warning is
+    logged in that case.
+
+    Args:
+        prefix: The beginning of all keys of the table, such as `"orders/"`.
+        type: The type of the values: a pydantic model, a dataclass, a `msgspec.Struct`, or any other type that msgspec
+            supports, such as `set[str]`.
+
+    Raises:
+        TypeError: The prefix is not a string, or values of this type cannot be stored.
+
+    Example:
+        ```python
+        orders = Table("orders/", Order)
+
+        # For a union, type checkers need an annotation.
+        pets: Table[Cat | Dog] = Table("pets/", Cat | Dog)
+        ```
     """
 
     @overload

@@ -1,4 +1,4 @@
-"""Transactions: what their function gets, and the loops that run it until it commits. docs/tables.md is the manual."""
+"""Transactions: what their function gets, and the loops that run it until it commits."""
 
 from __future__ import annotations
 
@@ -34,28 +34,78 @@ class _Writes:
     _attempt: Attempt
 
     def set(self, table: Table[V], key: str, value: V, *, ttl: float | None = None) -> None:
-        """Write a value at the commit, as it is now. `ttl`: as in `Keys.set`.
+        """Buffer a write until the commit.
 
-        Raises TypeError unless the value would come back equal and of its class; TransactionTooLargeError.
+        Args:
+            table: The table to use.
+            key: The key, without the table's prefix.
+            value: The value to store. Changes that you make to the object after this call are not written.
+            ttl: The number of seconds after the commit at which the key expires. Without it, the key never expires,
+                even if it had a `ttl` before.
+
+        Raises:
+            TypeError: The value would not be read back as an equal value of the same class.
+            TransactionTooLargeError: The transaction reads or writes more than its limits allow.
+
+        Example:
+            ```python
+            tx.set(stock, "tea", 3)
+            ```
         """
         self._attempt.set(table, key, value, ttl)
 
     def delete(self, table: Table[Any], key: str) -> None:
-        """Delete a key at the commit, if it is there."""
+        """Delete a key when the transaction commits. It is not an error if the key does not exist.
+
+        Args:
+            table: The table to use.
+            key: The key, without the table's prefix.
+
+        Raises:
+            TransactionTooLargeError: The transaction reads or writes more than its limits allow.
+
+        Example:
+            ```python
+            tx.delete(stock, "tea")
+            ```
+        """
         self._attempt.delete(table, key)
 
     def fence(self, lock: Held) -> None:
-        """Commit only if `lock` is still held then; otherwise `transact` raises LockLostError."""
+        """Allow the commit only if a lock is still held at that moment.
+
+        If the lock is no longer held, nothing is written and `transact` raises `LockLostError`.
+
+        Args:
+            lock: The object that a `lock` block yields, or a job's `turn.lock`.
+
+        Example:
+            ```python
+            tx.fence(lock)
+            tx.set(stock, "tea", 3)
+            ```
+        """
         self._attempt.fence(lock)
 
 
 class Transaction(_Writes):
-    """What the function of `transact` gets. Keys lack the prefix of their table. All reads are as of one moment, and
-    show the transaction's own writes. They raise StoredValueError, TransactionTooLargeError, and as `call`.
+    """The object that `transact` passes to your function, for reading and writing tables.
+
+    All reads see the data as of a single moment, together with the transaction's own writes. Writes are buffered until
+    the function returns. Give keys without the prefix of their table.
+
+    Example:
+        ```python
+        async def add(tx: Transaction, item: str, count: int) -> None:
+            left = await tx.get(stock, item, default=0)
+            tx.set(stock, item, left + count)
+
+        await app.transact(add, "tea", 3)
+        ```
     """
 
     def __init__(self, caller: Caller, attempt: Attempt) -> None:
-        """Use `transact`."""
+        """Do not create this object yourself: `transact` does that."""
         self._caller = caller
         self._attempt = attempt
         self._reads: list[Coroutine[Any, Any, Any]] = []
@@ -67,7 +117,26 @@ class Transaction(_Writes):
     @overload
     def get(self, table: Table[V], key: str, default: D) -> Coroutine[Any, Any, V | D]: ...
     def get(self, table: Any, key: str, default: object = None) -> Coroutine[Any, Any, Any]:
-        """With `await`: return a copy of the value of `key`, or `default` if it is absent."""
+        """Read one value from a table.
+
+        Args:
+            table: The table to use.
+            key: The key, without the table's prefix.
+            default: The value to return if the key does not exist.
+
+        Returns:
+            A copy of the value, or `default`. If you change the copy, pass it to `set` to store the change.
+
+        Raises:
+            StoredValueError: A stored value does not match the table's type.
+            TransactionTooLargeError: The transaction reads or writes more than its limits allow.
+            NotServedError: The service did not answer in time, usually because it has no quorum.
+
+        Example:
+            ```python
+            left = await tx.get(stock, "tea", default=0)
+            ```
+        """
         self._attempt.check_open()
         self._reads.append(read := self._get(table, whole_key(table, key), default))
         return read
@@ -79,8 +148,32 @@ class Transaction(_Writes):
     def items(
         self, table: Table[V], prefix: str = "", *, after: str | None = None, limit: int | None = None
     ) -> Coroutine[Any, Any, Items[V]]:
-        """With `await`: return the keys that begin with `prefix`, or a page of them, as `Keys.items` does. A key that
-        comes or goes in that range is a conflict too.
+        """Read a range of keys from a table.
+
+        If another writer adds, changes or deletes a key in the range before the commit, the transaction is retried.
+
+        With `after` or `limit`, the call returns one page of at most about 1 MiB. The page's `more` attribute is true
+        if further keys follow.
+
+        Args:
+            table: The table to use.
+            prefix: Read only the keys that begin with this string.
+            after: Start the page after this key, usually the `last` attribute of the previous page.
+            limit: The maximum number of keys in the page.
+
+        Returns:
+            A dict of the keys and their values, sorted by key.
+
+        Raises:
+            StoredValueError: A stored value does not match the table's type.
+            TransactionTooLargeError: The transaction reads or writes more than its limits allow.
+            NotServedError: The service did not answer in time, usually because it has no quorum.
+
+        Example:
+            ```python
+            counts = await tx.items(stock)
+            total = sum(counts.values())
+            ```
         """
         self._attempt.check_open()
         self._reads.append(read := self._items(table, _span(table, prefix, after, limit)))
@@ -100,10 +193,23 @@ class Transaction(_Writes):
 
 
 class BlockingTransaction(_Writes):
-    """`Transaction` whose reads block."""
+    """The object that the blocking client's `transact` passes to your function, for reading and writing tables.
+
+    All reads see the data as of a single moment, together with the transaction's own writes. Writes are buffered until
+    the function returns. Give keys without the prefix of their table.
+
+    Example:
+        ```python
+        def add(tx: BlockingTransaction, item: str, count: int) -> None:
+            left = tx.get(stock, item, default=0)
+            tx.set(stock, item, left + count)
+
+        client.transact(add, "tea", 3)
+        ```
+    """
 
     def __init__(self, client: BlockingCaller, attempt: Attempt) -> None:
-        """Use `transact` of a blocking client."""
+        """Do not create this object yourself: `transact` does that."""
         self._client = client
         self._attempt = attempt
 
@@ -114,7 +220,26 @@ class BlockingTransaction(_Writes):
     @overload
     def get(self, table: Table[V], key: str, default: D) -> V | D: ...
     def get(self, table: Any, key: str, default: object = None) -> Any:
-        """As `Transaction.get`."""
+        """Read one value from a table.
+
+        Args:
+            table: The table to use.
+            key: The key, without the table's prefix.
+            default: The value to return if the key does not exist.
+
+        Returns:
+            A copy of the value, or `default`. If you change the copy, pass it to `set` to store the change.
+
+        Raises:
+            StoredValueError: A stored value does not match the table's type.
+            TransactionTooLargeError: The transaction reads or writes more than its limits allow.
+            NotServedError: The service did not answer in time, usually because it has no quorum.
+
+        Example:
+            ```python
+            left = tx.get(stock, "tea", default=0)
+            ```
+        """
         key = whole_key(table, key)
         data = self._read(lambda client: self._attempt.get(client, key, len(table.prefix)))
         return default if data is None else self._attempt.records.decode(codec_of(table), key, data)
@@ -122,7 +247,33 @@ class BlockingTransaction(_Writes):
     def items(
         self, table: Table[V], prefix: str = "", *, after: str | None = None, limit: int | None = None
     ) -> Items[V]:
-        """As `Transaction.items`."""
+        """Read a range of keys from a table.
+
+        If another writer adds, changes or deletes a key in the range before the commit, the transaction is retried.
+
+        With `after` or `limit`, the call returns one page of at most about 1 MiB. The page's `more` attribute is true
+        if further keys follow.
+
+        Args:
+            table: The table to use.
+            prefix: Read only the keys that begin with this string.
+            after: Start the page after this key, usually the `last` attribute of the previous page.
+            limit: The maximum number of keys in the page.
+
+        Returns:
+            A dict of the keys and their values, sorted by key.
+
+        Raises:
+            StoredValueError: A stored value does not match the table's type.
+            TransactionTooLargeError: The transaction reads or writes more than its limits allow.
+            NotServedError: The service did not answer in time, usually because it has no quorum.
+
+        Example:
+            ```python
+            counts = tx.items(stock)
+            total = sum(counts.values())
+            ```
+        """
         span = _span(table, prefix, after, limit)
         return _as_items(table, self._read(lambda client: self._attempt.items(client, *span)), self._attempt)
 
