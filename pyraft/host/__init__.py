@@ -1,23 +1,15 @@
-"""pyraft.host: bring a state machine, get a replicated service.
+"""Replicate your own state machine. This package provides the log storage, the network and the Raft loop.
 
-    host = await Host.open(HostOptions(cluster="shop", node=1, data_dir=Path("data-1"), founders=FOUNDERS))
-    group = await host.open_group("counter", Counter())
-    value = await group.propose(b"+1")
+A `Host` is one node of a cluster, with one port and one log store. It runs any number of Raft groups, and drives a
+`pyraft.RawNode` for each. You implement `StateMachine`, and send requests through `Group`. The package needs only the
+core and the standard library. docs/design.md describes its internals.
 
-A host is one process of a cluster: one port, one log store, any number of Raft groups. It drives a `pyraft.RawNode` for
-each, and needs nothing but the standard library. The core knows nothing of it.
-
-Read `machine` (what an application brings), `group` (what it may ask), `host`, `options` and `errors` first.
-The modules beside them are the public side. The folders are the layers below it, from the top:
-
-    runtime/    what a process has once: the table of groups, routing, ticks, repair
-    replica/    what each group has: its driver, and the parts that apply, send, lead and change the members
-    net/        the wire
-    snapshots/  the files of snapshots
-    log/        the disk
-    base/       threads, turns, lifecycles, announcements, the bytes of requests and sessions
-
-docs/design.md has the threads, who owns what, and the way of a proposal.
+Example:
+    ```python
+    async with await Host.open(options) as host:
+        group = await host.open_group("counter", Counter())
+        reply = await group.propose(b"5")
+    ```
 """
 
 from __future__ import annotations

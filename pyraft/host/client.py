@@ -97,10 +97,17 @@ class _Request:
 
 
 class Client:
-    """A client of a group. `addresses`: the client ports of its nodes, each `host:port`.
+    """A client that sends requests to a group through the ports that `serve_clients` opens.
 
-    It belongs to the event loop of its first request until that loop is closed, so each `asyncio.run` may use it in
-    turn. A call from another loop raises RuntimeError before that.
+    It finds the leader and retries automatically. A client is bound to the event loop of its first request, and a call
+    from another loop raises `RuntimeError`. The binding ends when that loop is closed, so successive calls of
+    `asyncio.run` can share one client.
+
+    Example:
+        ```python
+        async with Client(["10.0.0.1:9022", "10.0.0.2:9022"]) as client:
+            reply = await client.propose(b"5")
+        ```
     """
 
     def __init__(
@@ -113,13 +120,20 @@ class Client:
         limits: Limits | None = None,
         random: Callable[[], float] = random,
     ) -> None:
-        """Connect with the first request. `group`: its name, if a mistaken address shall be noticed; `seconds`: the
-        time for which a request is tried; `random`: a number in [0, 1), so that clients do not ask all at once.
-        `tls`: also a `Secret` or a `Credential`. A port's certificate must be a node's (`TlsFiles.node_name`), or be
-        for the host in its address.
+        """Create a client. It connects when you make the first request.
 
-        Raises ValueError for addresses that are none, or a `group` or `seconds` that cannot work; OSError if the
-        certificates cannot be read.
+        Args:
+            addresses: The client ports of some or all nodes, each as `host:port`.
+            group: The name of the group. Give it if a port serves several groups, or to detect a wrong address.
+            seconds: The timeout of each request, including its retries.
+            tls: Certificate files, a `Secret` or a `Credential`. The server's certificate must be a node's
+                (`TlsFiles.node_name`), or be issued for the host name in its address.
+            limits: Size limits and timeouts for the connection.
+            random: A function that returns a number in [0, 1). It keeps clients from all retrying at the same moment.
+
+        Raises:
+            ValueError: An address, `group` or `seconds` is invalid.
+            OSError: The certificates cannot be read.
         """
         check_is_number("seconds", seconds)
         check_type("group", group, str, "the name of a group")
@@ -187,18 +201,46 @@ class Client:
     # -- requests
 
     def propose(self, data: bytes) -> asyncio.Future[bytes]:
-        """Apply `data` on the state machines, once; return a future of the reply. Requests that wait at the same time
-        may be applied in any order: if the order matters, await one before you send the next.
+        """Send a request to the group, which applies it only once even if the client has to retry.
 
-        The future raises NotServedError if there was no answer in time; `may_still_happen` tells whether the request
-        may have been applied. SessionExpiredError: the group has deleted the client's session, and the request may have
-        been applied or not. ValueError: the request is invalid, for example too long, and no attempt has had an effect.
+        Concurrent requests may be applied in any order. If the order matters, await each before you send the next.
+
+        Args:
+            data: The request for the state machine.
+
+        Returns:
+            A future for the state machine's reply. Awaiting it raises the errors below.
+
+        Raises:
+            NotServedError: No answer came in time. `may_still_happen` tells whether the request may have been applied.
+            SessionExpiredError: The group has deleted the client's session. The request may or may not have been
+                applied.
+            ValueError: The request is invalid, for example too large. No attempt had any effect.
+
+        Example:
+            ```python
+            reply = await client.propose(b"5")
+            ```
         """
         return self._ask(Ask.PROPOSE, data)
 
     def read(self, query: bytes = b"") -> asyncio.Future[bytes]:
-        """Read from the state machine; return a future of the answer to `query`. It includes all writes that were
-        acknowledged before. Raises as `propose`.
+        """Read from the state machine. The answer reflects every write that was acknowledged before the call.
+
+        Args:
+            query: The argument for the `query` function that the server passed to `serve_clients`.
+
+        Returns:
+            A future for that function's result. Awaiting it raises the errors below.
+
+        Raises:
+            NotServedError: No answer came in time.
+            ValueError: The query is too large, or the server refused it.
+
+        Example:
+            ```python
+            answer = await client.read(b"count")
+            ```
         """
         return self._ask(Ask.READ, query)
 

@@ -68,15 +68,37 @@ async def serve_clients(
     limits: ClientLimits | None = None,
     system: System | None = None,
 ) -> ClientServer:
-    """Open a port for clients of `group` at `listen` (host:port; port 0: any free port). Close the server to stop.
+    """Open a port through which a `Client` in another process can use a group.
 
-    `query` answers their reads; `check` raises ValueError for a request that they may not make. Either may raise
-    NotServedError, so that the client asks again. Only the leader serves requests; other nodes send clients to it.
-    `tls`: clients need a certificate that `tls.authority` has signed; it must not have the name of a node
-    (`TlsFiles.node_name`). `system`: as for `Host.open`.
+    Only the leader serves requests; other nodes redirect clients to it. `query` and `check` may raise `NotServedError`
+    to make the client try again.
 
-    Raises ValueError if `listen` is no address, OSError if it cannot be bound or the certificates cannot be read;
-    TypeError if `query` or `check` is `async def`.
+    Args:
+        group: The group to serve.
+        listen: The address to listen on, as `host:port`. Port 0 selects a free port.
+        query: A function that receives the bytes of a client's read, and returns the answer as bytes.
+        check: A function that receives each request before it is proposed, and raises `ValueError` to refuse it.
+        tls: If given, clients need a certificate signed by the CA in `tls.authority`. A client's certificate must not
+            contain a node's name (`TlsFiles.node_name`).
+        limits: Limits on the number of clients and on their requests.
+        system: A replacement for the clock, the network and random numbers, for simulations.
+
+    Returns:
+        The running server. Close it to stop serving.
+
+    Raises:
+        ValueError: `listen` is not a valid address.
+        OSError: The address cannot be bound, or the certificates cannot be read.
+        TypeError: `query` or `check` is an `async def`.
+
+    Example:
+        ```python
+        def read_value(query):
+            return b"%d" % counter.value
+
+
+        server = await serve_clients(group, "127.0.0.1:9022", query=read_value)
+        ```
     """
     server = ClientServer(limits or ClientLimits(), system)
     server.add(group, query, check)
@@ -110,9 +132,13 @@ class ClientServer(ClientPort):
     def add(
         self, group: Group, query: Query | None = None, check: Check | None = None, *, hold: Hold | None = None
     ) -> None:
-        """Also serve `group`, as `serve_clients` does. After you close and open a group again, add it again.
+        """Serve another group on this port. If you close and reopen a group, add it again.
 
-        `hold` decides how long the reads of `Client.wait` are held; without it they are refused.
+        Args:
+            group: The group to serve.
+            query: A function that receives the bytes of a client's read, and returns the answer as bytes.
+            check: A function that receives each request before it is proposed, and raises `ValueError` to refuse it.
+            hold: Decides how long the server delays its answer to `Client.wait`. Without it, such calls are refused.
         """
         forks.check(self)
         forks.check(group)
@@ -123,16 +149,22 @@ class ClientServer(ClientPort):
         self.groups[group.name] = Served(group, group.driver.id, query, check, hold)
 
     def add_local(self, name: str, query: Query) -> None:
-        """Answer the reads of clients of `name` on this node, without a group and so without a quorum: for what the
-        node says about itself. Proposals are refused.
+        """Answer reads on this node alone, without a group or a quorum. Use it to report the node's own status.
+
+        Args:
+            name: The name that clients pass as their `group`. Their proposals are refused.
+            query: A function that receives the bytes of a read, and returns the answer as bytes.
         """
         forks.check(self)
         check_plain(query, "query")
         self._local[name] = query
 
     def redirect(self, where: Callable[[str], str | None]) -> None:
-        """Send the clients of a group that is not served here to the client address `where(name)`. Empty: they ask
-        their next node. None: the name is wrong, and they are refused.
+        """Redirect clients that ask for a group that this port does not serve.
+
+        Args:
+            where: Called with the group's name, and returns the address of the client port to use. An empty string
+                makes the client try its next node. `None` means that the name is wrong, and the client is refused.
         """
         forks.check(self)
         check_plain(where, "where")

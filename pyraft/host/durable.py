@@ -77,15 +77,32 @@ _SYNC_STEPS: Final = 16
 
 
 class SqliteStateMachine(ABC):
-    """A durable state machine. Derive from it, say what the tables are, and apply one request at a time."""
+    """A base class for a state machine that keeps its state in a SQLite database.
+
+    In your subclass, declare the tables in `schema`, and implement `apply_request`.
+
+    Example:
+        ```python
+        class Notes(SqliteStateMachine):
+            schema = "CREATE TABLE IF NOT EXISTS notes (text BLOB)"
+
+            def apply_request(self, connection, request):
+                connection.execute("INSERT INTO notes VALUES (?)", (request.data,))
+                return b"added"
+        ```
+    """
 
     schema: str = ""
     """The statements that make the tables of a new state; run at each opening too, so say IF NOT EXISTS."""
 
     def __init__(self, directory: StrPath) -> None:
-        """Open the state in `directory`, or begin a new one. One group on one node uses it, and nobody else.
+        """Open the state in a directory, or create a new state there.
 
-        Raises DataDirectoryError if another process has it, or if it is incomplete or damaged.
+        Args:
+            directory: The state's directory. Only one group on one node may use it.
+
+        Raises:
+            DataDirectoryError: Another process has the directory open, or it is incomplete or damaged.
         """
         self._directory = directory = as_path(directory, "directory")
         self._place = StateDirectory(directory, ".db")
@@ -123,8 +140,19 @@ class SqliteStateMachine(ABC):
         return database
 
     def set_up_connection(self, connection: sqlite3.Connection) -> None:  # noqa: B027
-        """Set pragmas, functions, collations and the like. Called for each new connection, before `schema` is run:
-        first within `__init__`, later in other threads.
+        """Override this method to set pragmas, and to register functions and collations.
+
+        It is called for each new connection, before `schema` is run. The first call happens inside `__init__`, and
+        later calls happen in other threads.
+
+        Args:
+            connection: The new connection.
+
+        Example:
+            ```python
+            def set_up_connection(self, connection):
+                connection.execute("PRAGMA foreign_keys = ON")
+            ```
         """
 
     def reply_to_violation(self, request: Request, error: sqlite3.IntegrityError) -> bytes:
@@ -135,12 +163,20 @@ class SqliteStateMachine(ABC):
 
     @abstractmethod
     def apply_request(self, connection: sqlite3.Connection, request: Request) -> bytes:
-        """Carry out one request, and return the reply. Do not look at the clock, at chance, or at anything but the
-        tables. `commit` and `rollback` concern this request alone.
+        """Override this method to apply one committed request.
+
+        The outcome must depend only on the request and the tables, so do not use the clock or random numbers.
+
+        Args:
+            connection: The database. Its `commit` and `rollback` affect only this request.
+            request: The request, whose bytes are in `request.data`.
+
+        Returns:
+            The reply for the caller of `propose`.
         """
 
     def apply(self, requests: Sequence[Request]) -> list[bytes]:
-        """As in StateMachine."""
+        """Call `apply_request` for each request, and return the replies. The host calls this."""
         self._database.check_files()
         connection = self._database.connection
         for replaced in self._replaced.readable:  # its transaction may lock an attached database
@@ -152,13 +188,13 @@ class SqliteStateMachine(ABC):
         return [connection.run_request(self.apply_request, request, self.reply_to_violation) for request in requests]
 
     def saved(self) -> bytes:
-        """As in DurableStateMachine."""
+        """Return the host's metadata that was stored with the last commit. It is empty for a new state."""
         self._database.connection.check()
         rows = self._database.connection.query("SELECT data FROM pyraft_saved WHERE id = 1")
         return bytes(rows[0][0]) if rows else b""
 
     def save(self, saved: bytes) -> None:
-        """As in DurableStateMachine."""
+        """Commit the applied requests, atomically with the host's metadata in `saved`. The host calls this."""
         self._database.save(saved)
         self._replaced.note_save()
         if self._is_long and (self._is_too_long or self._database.pages_left() <= _FEW_PAGES):
@@ -169,7 +205,7 @@ class SqliteStateMachine(ABC):
                 self._database.checkpoint(self._database.connection.query, wait=False)
 
     def reclaim_space(self) -> bool:
-        """As in DurableStateMachine."""
+        """Release some unused disk space, and return whether there is more to release. The host calls this."""
         forks.check(self)
         self._replaced.remove_all()
         has_more = True
@@ -182,7 +218,7 @@ class SqliteStateMachine(ABC):
         return self._database.reusable_bytes
 
     def sync(self) -> None:
-        """As in DurableStateMachine."""
+        """Sync all earlier commits to disk. The host calls this in another thread."""
         forks.check(self)
         self._replaced.remove_unused()
         database = self._database
@@ -203,13 +239,13 @@ class SqliteStateMachine(ABC):
         database.check_files()  # the log is shortened next
 
     def capture(self) -> _Capture:
-        """As in FileStateMachine."""
+        """Return a frozen view of the last committed state, from which the host writes a snapshot."""
         return _Capture(
             self._database.path, self._directory / f"snapshot-{next(self._numbers)}.db", self.set_up_connection
         )
 
     def install_files(self, reader: SnapshotReader) -> None:
-        """As in FileStateMachine."""
+        """Replace the database with the one in a snapshot. The host calls this in another thread."""
         if reader.names != [_FILE]:
             raise ValueError(f"expected a snapshot of one SQLite database, got the files {reader.names[:5]}")
         self._replace(lambda path: reader.copy(_FILE, path), lambda _: None, reader.saved)

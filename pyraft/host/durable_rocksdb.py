@@ -57,12 +57,26 @@ _SPARE_SHARE: Final = 8
 
 
 class RocksStateMachine(ABC):
-    """A durable state machine. Derive from it, and apply one request at a time."""
+    """A base class for a state machine that keeps its state in RocksDB. Implement `apply_request` in your subclass.
+
+    Example:
+        ```python
+        class Names(RocksStateMachine):
+            def apply_request(self, pairs, request):
+                name, _, value = request.data.partition(b"=")
+                pairs.put(name, value)
+                return b"set"
+        ```
+    """
 
     def __init__(self, directory: StrPath) -> None:
-        """Open the state in `directory`, or begin a new one. One group on one node uses it, and nobody else.
+        """Open the state in a directory, or create a new state there.
 
-        Raises DataDirectoryError if another process has it, or if it is incomplete or damaged.
+        Args:
+            directory: The state's directory. Only one group on one node may use it.
+
+        Raises:
+            DataDirectoryError: Another process has the directory open, or it is incomplete or damaged.
         """
         self._directory = directory = as_path(directory, "directory")
         self._place = StateDirectory(directory)
@@ -88,43 +102,51 @@ class RocksStateMachine(ABC):
 
     @abstractmethod
     def apply_request(self, pairs: Pairs, request: Request) -> bytes:
-        """Carry out one request, and return the reply. Do not look at the clock, at chance, or at anything but `pairs`:
-        no other state may be changed here.
+        """Override this method to apply one committed request.
+
+        Read and change no state other than `pairs`, and do not use the clock or random numbers.
+
+        Args:
+            pairs: The stored keys and values.
+            request: The request, whose bytes are in `request.data`.
+
+        Returns:
+            The reply for the caller of `propose`.
         """
 
     def apply(self, requests: Sequence[Request]) -> list[bytes]:
-        """As in StateMachine."""
+        """Call `apply_request` for each request, and return the replies. The host calls this."""
         pairs = self.pairs
         with pairs.applying():
             return [self.apply_request(pairs, request) for request in requests]
 
     def saved(self) -> bytes:
-        """As in DurableStateMachine."""
+        """Return the host's metadata that was stored with the last commit. It is empty for a new state."""
         return self.pairs.saved()
 
     def save(self, saved: bytes) -> None:
-        """As in DurableStateMachine."""
+        """Commit the applied requests, atomically with the host's metadata in `saved`. The host calls this."""
         self.pairs.save(saved)
         self._replaced.note_save()
 
     def reclaim_space(self) -> bool:
-        """As in DurableStateMachine."""
+        """Release some unused disk space, and return whether there is more to release. The host calls this."""
         forks.check(self)
         self._replaced.remove_all()
         return self.pairs.reclaim_space()
 
     def sync(self) -> None:
-        """As in DurableStateMachine."""
+        """Sync all earlier commits to disk. The host calls this in another thread."""
         forks.check(self)
         self._replaced.remove_unused()
         self.pairs.sync()
 
     def capture(self) -> _Capture:
-        """As in FileStateMachine."""
+        """Return a frozen view of the last committed state, from which the host writes a snapshot."""
         return self.pairs.capture(self._directory / f"snapshot-{next(self._numbers)}")
 
     def install_files(self, reader: SnapshotReader) -> None:
-        """As in FileStateMachine."""
+        """Replace the database with the one in a snapshot. The host calls this in another thread."""
         if "CURRENT" not in reader.names:
             raise ValueError(f"expected a snapshot of a RocksDB, got the files {reader.names[:5]}")
         self._replace(reader, reader.names, ())
@@ -205,12 +227,12 @@ class Pairs:
         return self._present()._get(_PAIR + key)
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Give `key` a value. Called by `apply_request` alone."""
+        """Set the value of `key`. Call this only from `apply_request`."""
         # Any other type would be read back as it is until the next commit, which each node makes at another time.
         self._present()._change(key, value if type(value) is bytes or value is None else bytes(memoryview(value)))
 
     def delete(self, key: bytes) -> None:
-        """Take its value from `key`, if it has one. Called by `apply_request` alone."""
+        """Delete `key` if it exists. Call this only from `apply_request`."""
         self._present()._change(key, None)
 
     def _change(self, key: bytes, value: bytes | None) -> None:
@@ -223,7 +245,12 @@ class Pairs:
         return pairs
 
     def items(self, first: bytes = b"", end: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the pairs from key `first` on, up to `end` and without it. They are those at the first step."""
+        """Yield keys with their values in key order, as they were when the iteration began.
+
+        Args:
+            first: The start of the range, inclusive.
+            end: The end of the range, exclusive. `None` means no limit.
+        """
         first, last = _PAIR + first, b"q" if end is None else _PAIR + end
         pairs = self._present()
         changes = {key: value for key, value in pairs._changes.items() if first <= key < last}

@@ -10,15 +10,16 @@ RefusalCode = Literal["argument", "version", "no_space", "too_long"]
 
 
 class HostError(Exception):
-    """The base class of these errors."""
+    """The base class of request, membership, version and group errors."""
 
     __reduce__ = reduce_error
 
 
 class NotServedError(HostError):
-    """A request was refused, or not served in time; `reason` is for people. Who acts: the client.
+    """A request was refused or timed out. The attribute `reason` explains why.
 
-    `may_still_happen`: True if the request may have been applied, or may be later; False if it never will be.
+    If `may_still_happen` is false, the request will never be applied, and you can retry it. If it is true, the request
+    may have been applied or may be applied later, so a retry is safe only within a session.
     """
 
     def __init__(self, reason: str, *, may_still_happen: bool) -> None:
@@ -28,10 +29,10 @@ class NotServedError(HostError):
 
 
 class NotLeaderError(NotServedError):
-    """The node is not the leader, and `forward` was False. Who acts: the client, who asks the leader.
+    """The node is not the leader, and you passed `forward=False`. Send the request to the leader.
 
-    `leader`: the leader's id, 0 if unknown; `address`: its address for nodes; `client_address`: its address for clients
-    (`HostOptions.client_address`). Both are empty if unknown.
+    `leader` is the leader's id, or 0 if it is unknown. `address` is the leader's address for other nodes, and
+    `client_address` is its `HostOptions.client_address`. An unknown address is empty.
     """
 
     def __init__(self, leader: int, address: str, client_address: str) -> None:
@@ -43,7 +44,7 @@ class NotLeaderError(NotServedError):
 
 
 class TermChangedError(NotServedError):
-    """The term was not the one that the request named. The request has no effect and never will."""
+    """The group is not in the term that you passed as `term`. The request was not applied, and never will be."""
 
     def __init__(self, expected: int) -> None:
         super().__init__(f"the group is not in term {expected} any more", may_still_happen=False)
@@ -51,15 +52,17 @@ class TermChangedError(NotServedError):
 
 
 class UnknownGroupError(NotServedError):
-    """A `Client` was not served in time, and the last node that it asked has no group of that name."""
+    """A `Client` timed out, and the last node that it asked has no group of the requested name."""
 
 
 class RequestRefusedError(ValueError):
-    """A request has no effect, and `code` says why; `reason` is for people. Raise it in the `check` or `query` of a
-    port for clients, and `Client` raises it with the same code.
+    """A request was refused and had no effect. `code` gives the cause for programs, and `reason` for people.
 
-    "argument": the request is not valid. "version": it needs a newer program. "no_space": a disk or a quota is full.
-    "too_long": the answer to a read cannot be sent; `reason` begins with its size.
+    If you raise it in the `check` or `query` function of a client port, `Client` raises it with the same code.
+
+    The code `"argument"` means that the request is invalid, and `"version"` that it needs a newer application version.
+    `"no_space"` means that a disk or a quota is full. `"too_long"` means that the answer to a read is too large to
+    send; `reason` then begins with its size.
     """
 
     def __init__(self, code: RefusalCode, reason: str) -> None:
@@ -73,47 +76,49 @@ class RequestRefusedError(ValueError):
 
 
 class SessionExpiredError(HostError):
-    """The group has deleted the client's session, or the reply to this request. The request was not applied now, but an
-    earlier attempt may have been. Who acts: the client, who registers again and reads the state to find out.
+    """The group has deleted the client's session, or the stored reply to this request.
+
+    This attempt was not applied, but an earlier one may have been. Register a new session, and read the state to find
+    out.
     """
 
 
 class ChangeRefusedError(HostError):
-    """The membership change is not possible now; the text says why. Who acts: the operator."""
+    """A change of the membership, the leader or the version is not possible now. The message says why."""
 
 
 class MembersChangedError(ChangeRefusedError):
-    """The members are not at the version that the change named. Who acts: the operator, who looks at them again."""
+    """The membership has changed since the `version` that you passed. Read it again before you retry."""
 
 
 class VersionError(HostError):
-    """The request needs a version that is not in force yet, and has no effect. Who acts: the operator, who upgrades."""
+    """The request needs a version that is not active yet, and had no effect. Upgrade the group first."""
 
 
 class NewerVersionError(HostError, ValueError):
-    """The log or a snapshot has what only a newer program knows. Who acts: the operator, who starts that program."""
+    """The log or a snapshot needs a newer version than this node supports. Start the node with the newer code."""
 
 
 class RemovedError(HostError):
-    """The node was removed from the group. Who acts: the client, who asks another node."""
+    """The node was removed from the group. Send the request to another node."""
 
 
 class GroupError(HostError):
-    """A group cannot be opened, closed or destroyed; the text says what to do. Who acts: the application."""
+    """A group cannot be opened, closed or destroyed. The message says what to do."""
 
 
 class GroupBusyError(GroupError):
-    """The group is being opened, closed or destroyed. Who acts: the application, which tries again."""
+    """The group is being opened, closed or destroyed. Try again later."""
 
 
 class GroupDestroyedError(GroupError):
-    """The group was destroyed on this node, and cannot be opened again. Who acts: the application."""
+    """The group was destroyed on this node, and cannot be opened here again."""
 
 
 class LogError(Exception):
-    """Reading or writing failed, or was refused; nothing more will be written. `place` says where.
+    """Reading or writing the log failed or was refused, and nothing more will be written. `place` names the store.
 
-    Who acts: the process, which must stop without sending or acknowledging anything; then the operator.
+    The process must stop without sending or acknowledging anything. Fix the cause before you restart it.
     """
 
     def __init__(self, place: str, problem: str) -> None:

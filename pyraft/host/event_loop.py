@@ -13,17 +13,34 @@ _YOUNG_OBJECTS: Final = 50_000
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
-    """Return a new event loop, uvloop's if that is installed; for `asyncio.Runner(loop_factory=new_event_loop)`."""
+    """Return a new event loop: uvloop's if that package is installed, otherwise asyncio's.
+
+    Example:
+        ```python
+        with asyncio.Runner(loop_factory=new_event_loop) as runner:
+            runner.run(main())
+        ```
+    """
     if importlib.util.find_spec("uvloop") is None:
         return asyncio.new_event_loop()
     return cast(asyncio.AbstractEventLoop, importlib.import_module("uvloop").new_event_loop())
 
 
 def tune_garbage_collector() -> None:
-    """Let the garbage collector run less often, and skip the objects that exist now. Call it once, after start-up.
+    """Make the garbage collector run less often, and exclude all existing objects from future collections.
 
-    It affects the whole process: reference cycles among those objects are never freed. A first threshold that is
-    higher already, or 0 (no collections), stays.
+    Call it once, usually after startup. A program with thousands of groups should call it before it opens them, because
+    full collections would otherwise block the event loop while the groups are being opened.
+
+    The call affects the whole process: reference cycles among the existing objects are never freed. It raises the
+    collector's first threshold to 50,000 allocations, unless that is already higher or is 0 (no collections).
+
+    Example:
+        ```python
+        tune_garbage_collector()
+        openings = [host.open_group(name, Counter()) for name in names]
+        groups = await asyncio.gather(*openings)
+        ```
     """
     gc.collect()
     gc.freeze()

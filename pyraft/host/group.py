@@ -59,7 +59,11 @@ class NodeAddresses:
 
 
 class Group:
-    """One member of a group. All methods are called on the host's event loop; `pyraft.host.threads` serves others."""
+    """The local member of a Raft group. Use it to write, to read and to change the membership.
+
+    `Host.open_group` returns this object. Call its methods only on the host's event loop. To use a group from other
+    threads, open it with `BlockingHost`.
+    """
 
     def __init__(
         self,
@@ -99,7 +103,7 @@ class Group:
 
     @property
     def members(self) -> Members:
-        """The members, as far as applied here."""
+        """The group's membership, according to the log entries that this node has applied."""
         return self.driver.members
 
     @property
@@ -120,40 +124,76 @@ class Group:
         return self._life.is_removed
 
     def announce(self, name: str, level: int = 1) -> None:
-        """Tell the members that this node supports the feature `name`, up to `level`; 0 withdraws it. This holds until
-        the group is closed here, so call it after each `open_group`.
+        """Tell the other members that this node supports a feature.
 
-        Raises ValueError unless the name is short printable ASCII, and the level is in [0, 2^63); TypeError;
-        NotServedError if the group is closed.
+        The announcement lasts until the group is closed on this node, so repeat it after each `open_group`.
+
+        Args:
+            name: The name of the feature.
+            level: The highest version of the feature that this node supports. 0 withdraws the announcement.
+
+        Raises:
+            ValueError: The name is not a short string of printable ASCII, or `level` is not in [0, 2^63).
+            TypeError: An argument has the wrong type.
+            NotServedError: The group is closed.
+
+        Example:
+            ```python
+            group.announce("compression", 2)
+            ```
         """
         self._check_open()
         self.driver.sender.announce(name, level)
 
     def supported(self, name: str) -> int:
-        """Return the level of `name` that all members support: the lowest that one of them has announced.
+        """Return the version of a feature that all members support, which is the lowest one that they announced.
 
-        Learners count, and so do nodes that are being added. The level is 0 for a member that has not announced the
-        name, runs a release without announcements, or has not connected since this node started. A member that is down
-        counts with what it announced last. The answer is this node's view: never use it in `apply`.
+        Learners and nodes that are being added count too. A member counts as 0 if it has not announced the feature,
+        runs a release without announcements, or has not connected since this node started. For a member that is down,
+        its last announcement counts. The result may differ between nodes, so never use it in `apply`.
+
+        Args:
+            name: The name that the members passed to `announce`.
+
+        Example:
+            ```python
+            use_compression = group.supported("compression") >= 2
+            ```
         """
         return min((levels.get(name, 0) for levels in self.announcements().values()), default=0)
 
     def announcements(self) -> dict[int, dict[str, int]]:
-        """Return the levels that `supported` looks at, by member and name."""
+        """Return the feature versions that the members have announced, by node id and feature name."""
         members = self.members
         coming = members.goal.voters | members.goal.learners if members.goal is not None else frozenset()
         return {id: dict(self.driver.replica.announced(id)) for id in sorted(members.ids | coming)}
 
     def status(self) -> GroupStatus:
-        """Return the status. Never raises."""
+        """Return this node's view of the group, including the leader and the applied index. This never raises.
+
+        Example:
+            ```python
+            status = group.status()
+            print(status.leader, status.applied, status.why_waiting)
+            ```
+        """
         return self.driver.status()
 
     def why_unfit(self, id: int = 0) -> str:
-        """Return why the group cannot count on member `id`, by default this node; empty if it can. It sends nothing.
+        """Return the reason why a member is unhealthy, or an empty string if it is healthy.
 
-        A member is fit if it serves the group, knows a leader, reaches a quorum, and applies within an election timeout
-        what the leader commits. Of another member it is known whether it is connected, and what it says of itself; one
-        of release 0.3 or before says nothing.
+        A member is healthy if it serves the group, knows a leader, can reach a quorum, and applies committed entries
+        within an election timeout. The call sends no message. It judges another member by whether it is connected, and
+        by what it last reported about itself. Members of release 0.3 or earlier report nothing.
+
+        Args:
+            id: The member to check. The default is this node.
+
+        Example:
+            ```python
+            if reason := group.why_unfit():
+                print("not ready:", reason)
+            ```
         """
         driver, reachable = self.driver, self._reachable()
         if id not in (0, driver.id):
@@ -172,15 +212,33 @@ class Group:
     async def propose(
         self, data: bytes, *, client: ClientNumber | None = None, term: int = 0, forward: bool = True
     ) -> bytes:
-        """Apply `data` on the state machines of all members; return the reply of this node's.
+        """Replicate a request, and wait until this node's state machine has applied it.
 
-        `client`: the client's session (`register_client`) and the number of the request. If the client sends it again,
-        also to another node, it is applied once and gets the first reply. `term`: apply the request only if its entry
-        is created in this term; use it for decisions that a leader makes. `forward=False`: raise NotLeaderError if this
-        node is not the leader.
+        Args:
+            data: The request, which the state machine of every member receives in `apply`.
+            client: A session from `register_client` and a request number. A retry with the same value, on any node, is
+                applied only once and gets the first reply.
+            term: If given, the request is applied only if its log entry is created in this term. Use it for decisions
+                that a node makes as the leader.
+            forward: Whether a follower forwards the request to the leader.
 
-        Raises NotServedError (also NotLeaderError, TermChangedError), SessionExpiredError, RemovedError; ValueError if
-        `data` is too long, TypeError if it is not bytes.
+        Returns:
+            The reply of this node's state machine.
+
+        Raises:
+            NotServedError: The request was refused or timed out. If `may_still_happen` is true, it may have been
+                applied, or may be applied later.
+            NotLeaderError: `forward` is false, and this node is not the leader.
+            TermChangedError: The group is not in the given `term`.
+            SessionExpiredError: The group has deleted the session or the stored reply.
+            RemovedError: This node was removed from the group.
+            ValueError: `data` is too large.
+            TypeError: `data` is not bytes.
+
+        Example:
+            ```python
+            reply = await group.propose(b"5")
+            ```
         """
         if term or type(term) is not int or client is not None:
             self._check_names(term, client)
@@ -194,9 +252,29 @@ class Group:
             raise
 
     async def propose_all(self, requests: Sequence[bytes], *, term: int = 0) -> list[bytes]:
-        """Propose several requests, which are applied in this order; other requests may come between them. Return their
-        replies. Raises as `propose`, for the first one that failed. If others were applied, or may be, that is a
-        NotServedError with `may_still_happen`.
+        """Replicate several requests, and wait until this node has applied them all.
+
+        If requests fail, the call raises the error of the first one that failed.
+
+        Args:
+            requests: The requests. They are applied in this order, but other requests may come between them.
+            term: If given, a request is applied only if its log entry is created in this term.
+
+        Returns:
+            The replies, in the order of the requests.
+
+        Raises:
+            NotServedError: A request was refused or timed out. After any failure, you get this error with
+                `may_still_happen=True` if some of the requests were applied or may still be.
+            TermChangedError: The group is not in the given `term`.
+            RemovedError: This node was removed from the group.
+            ValueError: A request is too large.
+            TypeError: A request is not bytes.
+
+        Example:
+            ```python
+            replies = await group.propose_all([b"5", b"-2"])
+            ```
         """
         self._check_names(term)
         requests = list(requests)
@@ -226,26 +304,67 @@ class Group:
             del series, failures, unclear  # They have the error, as in `propose`.
 
     def submit(self, data: bytes) -> None:
-        """Propose `data` and do not wait for the outcome. The node tries until the request is applied or the group is
-        closed. It also gives up if it was disconnected so long that the group deleted its session.
+        """Propose a request without waiting for its outcome.
 
-        Raises NotServedError if too many requests wait, RemovedError, ValueError if it is too long.
+        The node retries until the request is applied or the group is closed. It also gives up if it was disconnected
+        for so long that the group deleted its session.
+
+        Args:
+            data: The request for the state machine.
+
+        Raises:
+            NotServedError: Too many requests are waiting.
+            RemovedError: This node was removed from the group.
+            ValueError: `data` is too large.
+
+        Example:
+            ```python
+            group.submit(b"1")
+            ```
         """
         self._check(data)
         self._requests.submit_and_forget(data)
 
     async def register_client(self) -> int:
-        """Register a client session and return its number. If there are more than `GroupOptions.max_client_sessions`,
-        the group deletes the one that was unused for the longest time. Raises as `propose`.
+        """Open a client session, which makes it safe to retry requests.
+
+        If the group then has more than `GroupOptions.max_client_sessions`, it deletes the least recently used one.
+
+        Returns:
+            The number of the session, for use in `ClientNumber`.
+
+        Raises:
+            NotServedError: The registration was refused or timed out.
+            RemovedError: This node was removed from the group.
+
+        Example:
+            ```python
+            session = await group.register_client()
+            reply = await group.propose(b"5", client=ClientNumber(session, 1))
+            ```
         """
         return int.from_bytes(await self._request(self._registration(), Kind.REGISTER_CLIENT))
 
     async def read(self, *, max_age: float = 0.0, forward: bool = True) -> None:
-        """Wait until the state machine on this node contains all writes that were acknowledged on any node before the
-        call.
+        """Wait until the local state machine includes every write that any node acknowledged before this call.
 
-        `max_age`: accept a state that is up to so many seconds old; `math.inf` accepts any. `forward=False`: as in
-        `propose`. When the call returns, no thread saves or replaces the state. Raises NotServedError, RemovedError.
+        Then read from your state machine directly, before the next `await`. When the call returns, no thread is saving
+        or replacing the state.
+
+        Args:
+            max_age: Accept a state that is up to this many seconds old. `math.inf` accepts any state.
+            forward: Whether a follower may serve the read by asking the leader.
+
+        Raises:
+            NotServedError: The read was refused or timed out.
+            NotLeaderError: `forward` is false, and this node is not the leader.
+            RemovedError: This node was removed from the group.
+
+        Example:
+            ```python
+            await group.read()
+            print(counter.value)
+            ```
         """
         self._check_serving(forward)
         if max_age:
@@ -305,7 +424,10 @@ class Group:
         return None if self._versioned is None else self._versioned.versions
 
     def version_status(self) -> VersionStatus | None:
-        """Return the version in force here, and those that the members know; None if the state machine has none."""
+        """Return the state machine's active version on this node, and the versions that the members support.
+
+        The result is `None` if the state machine does not use `Versions`.
+        """
         if self._versioned is None:
             return None
         return self._status_of(self._versioned.versions, self._versioned.version)
@@ -320,9 +442,21 @@ class Group:
         return VersionStatus(current, versions.newest, members)
 
     async def require_version(self, version: int) -> None:
-        """Return if `version` or a later one is in force: call it before you propose a request of that version.
+        """Check that a version of the state machine is active, before you propose a request that needs it.
 
-        Raises VersionError if it is not; otherwise as `read`.
+        Args:
+            version: The lowest acceptable version.
+
+        Raises:
+            VersionError: The active version is lower.
+            NotServedError: The node could not read the current state.
+            RemovedError: This node was removed from the group.
+
+        Example:
+            ```python
+            await group.require_version(2)
+            await group.propose(b"-ada")
+            ```
         """
         if self._versioned is not None and self._versioned.version >= version:
             return
@@ -336,11 +470,26 @@ class Group:
             )
 
     async def upgrade(self, to: int | None = None) -> int:
-        """Put version `to` into force, by default the newest that this node knows; return the version in force. From
-        then on no member can run an older program. Nothing happens if the group is at that version, or beyond.
-        Without `to`, the level of a service also rises to the highest that all members have announced.
+        """Activate a newer version of the state machine. Afterwards, no member can run code that lacks this version.
 
-        Raises ChangeRefusedError unless all members have announced the version; otherwise as `propose`.
+        Nothing happens if that version or a later one is already active.
+
+        Args:
+            to: The version to activate. The default is the newest that this node supports. If you omit it, the call
+                also raises a service's protocol version to the highest that all members support.
+
+        Returns:
+            The active version.
+
+        Raises:
+            ChangeRefusedError: Some member has not announced that it supports the version.
+            NotServedError: The request was refused or timed out. Check `may_still_happen`.
+            RemovedError: This node was removed from the group.
+
+        Example:
+            ```python
+            active_version = await group.upgrade()
+            ```
         """
         version = await self._raise_version(to)
         levels, status = levels_of(self._versioned), self.level_status()
@@ -388,23 +537,43 @@ class Group:
         wait: bool = True,
         seconds: float = 60.0,
     ) -> Members:
-        """Change the members, and return the new ones. `add` become voters, `learners` become learners, and `remove`
-        leave for ever. `add` and `learners` map ids to addresses; for existing members the address may be empty.
+        """Add or remove members, or set their leader priorities.
 
-        One call can add and remove several nodes. New voters first catch up as learners, then one joint configuration
-        change replaces the voters. If the leader or this node dies, the next leader continues the change. `version`:
-        refuse the change if the members have changed since (`Members.version`). `catch_up_seconds`: how long the leader
-        waits for learners to catch up before it gives up; 0 for as long as it takes. `wait=False`: return as soon as
-        the change is in the log. `force`: do it even if the voters that would be left cannot be reached from here and
-        so may never decide anything, or if a failed request waits for a learner in `remove` that may have acknowledged
-        it. `seconds`: how long to wait; the change goes on afterwards.
+        One call can add and remove several nodes. New voters first catch up as learners, and then one joint
+        configuration change replaces the voters. If the leader or this node dies, the next leader continues the change.
 
-        `priorities`: new leader priorities by id; those of the others stay, and the default is 0. Of the voters that
-        keep up, one with the highest leads. The first priority needs all members to run a release that has them.
+        You can shut down the removed nodes once the call has returned. If this node is one of them, first check on
+        another member that the change is complete.
 
-        Once it has returned, those who have left can be switched off; if this node is one of them, ask another first.
+        Args:
+            add: The addresses of new voters, by node id. For an existing member, the address may be empty.
+            learners: The addresses of new learners, in the same form.
+            remove: The ids of the nodes to remove permanently.
+            priorities: New leader priorities, by node id. Other nodes keep their priority, which is 0 by default. Among
+                the voters that keep up with the log, one with the highest priority leads. To set a group's first
+                priority, all members must run a release that supports priorities.
+            version: A value of `Members.version` that you read earlier. The change is refused if the membership has
+                changed since.
+            force: Make the change even if this node cannot reach the remaining voters, which may leave the group
+                without a quorum. Also remove a learner even if a failed request is waiting for it because that learner
+                may have acknowledged the request.
+            catch_up_seconds: How long the leader waits for learners to catch up before it gives up. 0 means no limit.
+            wait: If false, return as soon as the change is in the log.
+            seconds: The timeout of this call. The change continues after a timeout.
 
-        Raises ChangeRefusedError, NotServedError, RemovedError; TypeError before anything is changed.
+        Returns:
+            The new membership.
+
+        Raises:
+            ChangeRefusedError: The change is not possible now. The message says why.
+            NotServedError: The call failed or timed out. The change may still be in progress.
+            RemovedError: This node was removed from the group.
+            TypeError: An argument has the wrong type. Nothing was changed.
+
+        Example:
+            ```python
+            members = await group.change(add={4: "10.0.0.4:9021"}, remove=[2])
+            ```
         """
         _check_timeout(seconds)
         check_is_number("catch_up_seconds", catch_up_seconds)
@@ -520,11 +689,23 @@ class Group:
     # -- leadership, snapshots, the end
 
     async def transfer(self, to: int = 0, *, seconds: float = 2.0) -> int:
-        """Transfer leadership to voter `to`; 0: to the voter with the longest log, if this node leads. Return the new
-        leader.
+        """Transfer the leadership to another voter. If that voter is still catching up, wait for it first.
 
-        It first waits for a voter that is catching up. Raises ChangeRefusedError if that is impossible, NotServedError
-        if it has not happened after `seconds`.
+        Args:
+            to: The id of the new leader. On the current leader, 0 selects the voter with the longest log.
+            seconds: The timeout.
+
+        Returns:
+            The id of the new leader.
+
+        Raises:
+            ChangeRefusedError: The transfer is not possible.
+            NotServedError: The transfer did not finish in time.
+
+        Example:
+            ```python
+            leader = await group.transfer(2)
+            ```
         """
         check_id("to", to or 0)
         _check_timeout(seconds)
@@ -532,10 +713,24 @@ class Group:
         return await self.driver.transfers.transfer(to, seconds)
 
     async def campaign(self, *, seconds: float = 5.0) -> int:
-        """Begin an election on this node now, without waiting for a timeout; return the leader once one is known.
+        """Start an election on this node immediately, and wait until a leader is known.
 
-        That may be another node: members that hear a leader do not vote, so use `transfer` to replace one that works.
-        Raises ChangeRefusedError if this node may not campaign, NotServedError if no leader is known after `seconds`.
+        Members that still hear from a leader do not vote, so use `transfer` to replace a working leader.
+
+        Args:
+            seconds: The timeout.
+
+        Returns:
+            The id of the leader, which may be another node.
+
+        Raises:
+            ChangeRefusedError: This node is not allowed to campaign.
+            NotServedError: No leader was known in time.
+
+        Example:
+            ```python
+            leader = await group.campaign()
+            ```
         """
         check_is_number("seconds", seconds)
         _check_timeout(seconds)
@@ -543,22 +738,48 @@ class Group:
         return await self.driver.elections.elect(float(seconds))
 
     async def snapshot(self, *, seconds: float = 60.0) -> int:
-        """Write a snapshot of the state to disk now, and compact the log; return the index of the snapshot.
+        """Write a snapshot of the state to disk now, and compact the log.
 
-        Raises NotServedError if it takes longer.
+        Args:
+            seconds: The timeout.
+
+        Returns:
+            The log index of the snapshot.
+
+        Raises:
+            NotServedError: The snapshot did not finish in time.
+
+        Example:
+            ```python
+            index = await group.snapshot()
+            ```
         """
         _check_timeout(seconds)
         self._check_open()
         return await self.driver.applier.snapshot(None if seconds is None else float(seconds))
 
     async def backup(self, *, max_age: float = 0.0) -> AsyncGenerator[bytes, None]:
-        """Yield the state piece by piece, as an archive: write it to a file (`pyraft.host.backup.save`), or send it
-        elsewhere. `pyraft restore` founds a new cluster from it.
+        """Yield a backup archive of the state, in chunks of bytes.
 
-        It has all writes that were acknowledged on any node before the first piece was asked for. `max_age`: as in
-        `read`; `math.inf` takes whatever this node has, also without a quorum or after its removal.
+        Write the chunks to a file with `pyraft.host.backup.save`, or send them elsewhere. `pyraft restore` creates a
+        new cluster from the archive. It includes every write that any node acknowledged before you asked for the first
+        chunk. If the iteration raises, discard the chunks that you have received.
 
-        Raises NotServedError, RemovedError; OSError, SnapshotDamagedError: what was written is useless then.
+        Args:
+            max_age: Accept a state that is up to this many seconds old. `math.inf` takes whatever this node has, even
+                without a quorum or after the node was removed.
+
+        Raises:
+            NotServedError: The node could not provide a current state.
+            RemovedError: This node was removed from the group.
+            OSError: A file could not be read or written.
+            SnapshotDamagedError: The snapshot on this node is damaged.
+
+        Example:
+            ```python
+            async for chunk in group.backup():
+                await upload(chunk)
+            ```
         """
         self._check_open()
         if max_age != math.inf:

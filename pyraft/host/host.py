@@ -79,7 +79,10 @@ _LOADS = 64
 
 
 class Host:
-    """The groups of one process, and what they share. All methods are called on one event loop."""
+    """One node of a cluster. It runs any number of Raft groups, which share one port and one log store.
+
+    Create it with `Host.open`, and call all its methods on the same event loop.
+    """
 
     def __init__(
         self,
@@ -201,13 +204,32 @@ class Host:
         system: System | None = None,
         streams: Streams | None = None,
     ) -> Host:
-        """Start a node: open and check the log store, then open the port, connect to other nodes, and start the clock.
-        If one step fails, everything is closed again. Call `open_group` next.
+        """Start a node. Call `open_group` on the result to run a group.
 
-        `store`: a log store to use instead of the one in `HostOptions.data_dir`. `snapshots`: a place for snapshots
-        other than the default. `make_node`: creates the RawNode of each group, for example a recording one. `system`:
-        replaces clock, network and random numbers in a simulation. `streams`: carries the bytes between nodes, in place
-        of TCP. Raises ValueError, DataDirectoryError, OSError if the port is in use.
+        This opens and checks the log store, opens the port, connects to the other nodes, and starts the clock. If a
+        step fails, everything is closed again.
+
+        Args:
+            options: The node's id, addresses, data directory and other settings.
+            store: A custom log store, to use instead of the one in `HostOptions.data_dir`.
+            snapshots: A snapshot store to use instead of the default one.
+            make_node: The function that creates each group's `RawNode`. Replace it to record a node, for example.
+            system: A replacement for the clock, the network and random numbers, for simulations.
+            streams: A custom network that carries the bytes between nodes instead of TCP.
+
+        Returns:
+            The running host. Close it with `close`, or use it in `async with`.
+
+        Raises:
+            ValueError: The options are invalid.
+            DataDirectoryError: The data directory cannot be used. The message says why.
+            OSError: The port is in use.
+
+        Example:
+            ```python
+            async with await Host.open(options) as host:
+                group = await host.open_group("counter", Counter())
+            ```
         """
         check_type("options", options, HostOptions)
         if streams is not None and not all(callable(getattr(streams, name, None)) for name in ("connect", "listen")):
@@ -266,7 +288,13 @@ class Host:
 
     @property
     def failure(self) -> asyncio.Future[BaseException]:
-        """Done after an unrecoverable error, with this error as its result."""
+        """A future that completes when the host meets an unrecoverable error. Its result is that error.
+
+        Example:
+            ```python
+            raise await host.failure  # the last line of a server's main()
+            ```
+        """
         if self._failure.cancelled():  # with a task that awaited it; the host has not failed
             self._failure = self._failure.get_loop().create_future()
         return self._failure
@@ -308,7 +336,7 @@ class Host:
         return self._levels.release_of(id)
 
     def figures(self) -> dict[str, int]:
-        """Return counts of syncs, frames and other events since the start, by name (`pyraft.host.base.figures`)."""
+        """Return the host's metrics by name, such as the number of disk syncs and network frames since it started."""
         return self._figures.as_dict()
 
     # -- groups
@@ -322,22 +350,38 @@ class Host:
         options: GroupOptions | None = None,
         listener: Listener | None = None,
     ) -> Group:
-        """Open the group `name` on this node. Return after this node has applied all entries that it knew to be
-        committed when it last stopped.
+        """Open a group on this node, and create it if it is new.
 
-        If the log store has no log of the group, the nodes in `founders` create the group together; each of them must
-        make the same call. The default is the founders of the cluster. A node that is not among them waits until a
-        member adds it (`Group.change`).
+        The call returns when the node has applied all entries that it knew to be committed when it last stopped. If
+        this node has lost its state, the call waits until another member sends it. `close_group` and `destroy_group`
+        end that wait with an error. The wait also ends if the node learns that it was removed; that error is a
+        `RemovedError` as well.
 
-        `machine`: a new state machine, also if the group was open before. If the call is cancelled, the group is closed
-        again; while a thread still loads the state, other calls for it raise GroupBusyError.
+        Cancelling the call closes the group again. Other calls for the group then raise `GroupBusyError` for as long as
+        a thread is still loading the state.
 
-        If the state is lost on this node, the call waits until another member sends it. `close_group` and
-        `destroy_group` end that wait. So does word that this node was removed: the error is then a RemovedError, too.
+        Args:
+            name: The name of the group, which is the same on all members.
+            machine: A new state machine object, even if the group was open before.
+            founders: The ids of the group's initial members, each of which must make the same call. They matter only if
+                this node has no log for the group yet, and default to the cluster's initial members. Any other node
+                waits until a member adds it with `Group.change`.
+            options: The group's timeouts and limits.
+            listener: An object that is notified of events, such as a change of leader.
 
-        Raises GroupError if the group is open, was destroyed here, has unknown founders, or is closed during the call;
-        ValueError if `machine` cannot read its snapshot, or if the options do not fit those of the host; TypeError if
-        `machine` or `listener` lacks a method, or has an `async` one.
+        Returns:
+            The open group.
+
+        Raises:
+            GroupError: The group is already open, was destroyed on this node, has unknown initial members, or was
+                closed during the call.
+            ValueError: `machine` cannot read its snapshot, or `options` conflict with the host's options.
+            TypeError: `machine` or `listener` lacks a method, or has an `async` one.
+
+        Example:
+            ```python
+            group = await host.open_group("counter", Counter())
+            ```
         """
         forks.check(self)
         check_machine(machine, listener)
@@ -465,9 +509,13 @@ class Host:
         self._added.add(id)
 
     def watch_joiners(self, asked: Callable[[int, str], None]) -> None:
-        """Have `asked(id, address)` called whenever a node that was started with `join` asks this one to be let in, and
-        is in no group here. It asks again every few seconds until it is added, by `Group.change` or `add_node`. With
-        TLS, it has shown the certificate of that id. `asked` runs on the event loop and must not raise.
+        """Register a function to call when a new node asks this node for admission to the cluster.
+
+        A new node is one that was started with `join` and is in none of this host's groups. It asks again every few
+        seconds until you add it with `Group.change` or `add_node`. With TLS, its certificate has proved its id.
+
+        Args:
+            asked: Called with the node's id and address. It runs on the event loop, and must not raise.
         """
         forks.check(self)
 
@@ -478,27 +526,37 @@ class Host:
         self._nodes.watch_joiners(ask_unless_added)
 
     async def ask_to_join(self) -> dict[str, str]:
-        """Ask all nodes at `HostOptions.join` at once to let this one in. Return, by address, the answer of each that
-        is silent, is of a cluster, or advertises another address. The others wait to be let in, as this one does.
-        If all do, this node's own address is in the result unless it leads to this node. So is the address of a node
-        of some cluster that has called this one in the last seconds.
+        """Ask all nodes in `HostOptions.join` to admit this node, and report what prevents bootstrapping a cluster.
+
+        Returns:
+            An explanation for each address whose node does not answer, already belongs to a cluster, or advertises a
+            different address. Nodes that are not listed are waiting for admission, like this one. If all are waiting,
+            the result can still list two kinds of address: this node's own, if it does not lead to this node, and that
+            of any cluster member that has contacted this node in the last few seconds.
         """
         forks.check(self)
         return await self._transport.ask_all()
 
     async def find_refusals(self) -> dict[str, str]:
-        """Ask all nodes at `HostOptions.join` at once. Return, by address, the answer of each that refuses this node's
-        directory: as one of another cluster, as that of a removed node, or as an old copy.
+        """Ask all nodes in `HostOptions.join` whether they refuse this node's data directory.
+
+        A directory is refused if it belongs to another cluster or to a removed node, or if it is an old copy.
+
+        Returns:
+            The answer of each node that refuses, by address.
         """
         forks.check(self)
         return await self._transport.find_refusals()
 
     async def found(self) -> bool:
-        """On a node that was started with `join`: found a cluster alone, with the groups that are open, if all nodes at
-        those addresses answer that they wait too, and no node with data is calling. Return False otherwise, and on a
-        node that is of a cluster.
+        """Bootstrap a cluster with the open groups, and with this node as the only member.
 
-        Call it on one node only, such as that with the first address: two could each found a cluster.
+        Use this on a node that was started with `join`. It succeeds only if all nodes at those addresses answer that
+        they are waiting too, and no node with data is contacting this one. Call it on only one node, such as the first
+        in the list, because two nodes could each bootstrap their own cluster.
+
+        Returns:
+            `True` if the cluster was created. `False` otherwise, including when this node already belongs to a cluster.
         """
         if self.cluster_id or await self.ask_to_join():
             return False
@@ -506,10 +564,21 @@ class Host:
         return await found_alone(self._nodes, self._groups, self._log)
 
     async def close_group(self, name: str) -> None:
-        """Close the group on this node. Its log stays, and it can be opened again. After the call no thread uses its
-        state machine. If the call is cancelled, closing goes on.
+        """Close a group on this node. Its log is kept, so you can open it again.
 
-        Raises GroupError if it is not open; TimeoutError after `HostOptions.close_seconds`.
+        When the call returns, no thread uses the state machine. If you cancel the call, closing continues.
+
+        Args:
+            name: The name of the group.
+
+        Raises:
+            GroupError: The group is not open.
+            TimeoutError: Closing took longer than `HostOptions.close_seconds`.
+
+        Example:
+            ```python
+            await host.close_group("counter")
+            ```
         """
         forks.check(self)
         entry = self._table.find_to_close(name)
@@ -518,10 +587,22 @@ class Host:
         await self._close(entry.life, f"group {name} is closed here")
 
     async def destroy_group(self, name: str) -> None:
-        """Close the group, and delete its log on this node for ever. First remove this node from the group
-        (`Group.change`), unless you delete the group on all nodes. If the call is cancelled, the deletion goes on.
+        """Close a group, and permanently delete its log on this node.
 
-        Raises GroupError if this node has no such group; TimeoutError after `HostOptions.close_seconds`.
+        First remove this node from the group with `Group.change`, unless you destroy the group on all nodes. If you
+        cancel the call, the deletion continues.
+
+        Args:
+            name: The name of the group.
+
+        Raises:
+            GroupError: This node has no such group.
+            TimeoutError: Closing took longer than `HostOptions.close_seconds`.
+
+        Example:
+            ```python
+            await host.destroy_group("counter")
+            ```
         """
         forks.check(self)
         self._check_running()
@@ -568,12 +649,26 @@ class Host:
         return self.node in self._levels.draining
 
     async def drain(self, *, seconds: float = 30.0) -> list[str]:
-        """Hand every group that this node leads to another voter; call it before a planned stop. Return the names of
-        the groups that it keeps because it is their only voter.
+        """Transfer the leadership of all groups that this node leads to other voters. Call it before a planned stop.
 
-        Until `end_drain` or the next start, the node still votes and serves, but the others give it no leadership, and
-        it hands on whatever it wins. That goes on if the call is cancelled, or raises NotServedError after `seconds`.
-        Raises ValueError if `seconds` is negative.
+        Until `end_drain` or a restart, the node still votes and serves requests. Other nodes do not transfer leadership
+        to it, and it passes on any leadership that it wins. Draining continues if the call is cancelled or times out.
+
+        Args:
+            seconds: The timeout.
+
+        Returns:
+            The names of the groups that this node still leads because it is their only voter.
+
+        Raises:
+            NotServedError: Some group could not be transferred in time.
+            ValueError: `seconds` is negative.
+
+        Example:
+            ```python
+            await host.drain()
+            await host.close()
+            ```
         """
         forks.check(self)
         check_is_number("seconds", seconds)
@@ -583,17 +678,21 @@ class Host:
         return await wait_drained(self._groups, self._placement, self._life, lambda: self.is_draining, seconds)
 
     def end_drain(self) -> None:
-        """Let this node lead groups again."""
+        """Undo `drain`, so that this node may lead groups again."""
         forks.check(self)
         self._levels.announce(DRAINING, False)
 
     # -- the end
 
     async def close(self) -> None:
-        """Close all groups and stop the node. After the call no thread uses a state machine or the data directory, also
-        if the host has failed. If the call is cancelled, closing goes on; call it again to wait for the end.
+        """Close all groups and stop the node.
 
-        Raises LogError if the last writes fail; TimeoutError after `HostOptions.close_seconds`.
+        When the call returns, no thread uses a state machine or the data directory, even if the host has failed. If you
+        cancel the call, closing continues; call it again to wait for the end.
+
+        Raises:
+            LogError: The last writes to the log failed.
+            TimeoutError: Closing took longer than `HostOptions.close_seconds`.
         """
         if not forks.is_inherited(self):
             await self._close(self._life, "this node is shutting down")

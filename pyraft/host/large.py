@@ -26,9 +26,19 @@ _GONE: Final = _Gone()
 
 
 class LargeDict(MutableMapping[K, V]):
-    """A dict for state machines with a large state in memory.
+    """A dictionary for large in-memory states, which can be captured for a snapshot without being copied.
 
-    The order of its pairs differs between nodes: if `apply` iterates over it, sort first.
+    Its iteration order differs between nodes, so sort the items if `apply` iterates over them.
+
+    Example:
+        ```python
+        names = LargeDict()
+        names["ada"] = 1
+        captured = names.capture()
+        names["ada"] = 2
+        assert list(captured.items()) == [("ada", 1)]
+        captured.close()
+        ```
     """
 
     def __init__(self) -> None:
@@ -83,7 +93,7 @@ class LargeDict(MutableMapping[K, V]):
         return (key for key, _ in _pairs(self._pairs, self._changes))
 
     def capture(self) -> CapturedDict[K, V]:
-        """Return the present pairs, unchanged until `CapturedDict.close`. The time does not depend on the size."""
+        """Return a view of the current items that stays unchanged until you close it. This is fast at any size."""
         if not self._captures:
             self._merge(len(self._changes))
         self._captures += 1

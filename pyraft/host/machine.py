@@ -26,7 +26,10 @@ from pyraft.host.snapshots.store import SnapshotReader, SnapshotWriter
 
 @dataclass(slots=True)  # frozen, it would make applying a request a tenth slower
 class Request:
-    """One committed request, to be read only. `index`, `term`: of its entry; several requests may share one."""
+    """A committed request, as passed to `apply`. Do not modify it.
+
+    `data` holds the proposed bytes. `index` and `term` identify the log entry, which several requests may share.
+    """
 
     index: int
     term: int
@@ -34,91 +37,161 @@ class Request:
 
 
 class StateMachine(Protocol):
-    """The replicated state of one group. Called on the event loop, unless a method says otherwise."""
+    """The interface that your replicated state implements. You need not inherit from it.
+
+    The host calls the methods on the event loop, unless their description says otherwise.
+    """
 
     def apply(self, requests: Sequence[Request]) -> Sequence[bytes]:
-        """Apply committed requests in order; return a reply for each, which its proposer receives.
+        """Apply committed requests in order. The outcome must depend only on the state and the requests.
 
-        Must not raise, because the error would stop every node. Return an error as the reply.
+        Do not raise, because an exception would stop every node. Answer an invalid request with an error reply.
+
+        Args:
+            requests: The requests, each with its bytes in `data`.
+
+        Returns:
+            One reply for each request, which the caller of `propose` receives.
+
+        Example:
+            ```python
+            def apply(self, requests):
+                return [self.add(request.data) for request in requests]
+            ```
         """
         ...
 
     def capture(self) -> Callable[[], bytes]:
-        """Remember the present state, quickly; return a function that encodes it. That function runs in another thread
-        while `apply` changes the state.
+        """Start a snapshot by quickly copying the current state.
 
-        If that cannot be quick, set the attribute `captures_in_thread`: `capture` then runs in a thread too, while
-        nothing is applied or read and heartbeats go on. An attribute `snapshot_problem` is shown in the status.
+        If copying cannot be quick, give your class the attribute `captures_in_thread = True`. The host then calls
+        `capture` in another thread; writes and reads wait for it, but heartbeats continue. If your class has an
+        attribute `snapshot_problem`, its text is shown in the group's status.
+
+        Returns:
+            A function that encodes the copy as bytes. It runs in another thread, while `apply` changes the state.
+
+        Example:
+            ```python
+            def capture(self):
+                names = list(self.names)
+                return lambda: json.dumps(names).encode()
+            ```
         """
         ...
 
     def install(self, data: bytes) -> None:
-        """Replace the state by the one in a snapshot. Runs in another thread, while the old state may still be read:
-        decode first, then replace everything in one assignment. Raises ValueError if `data` is invalid.
+        """Replace the state with the contents of a snapshot.
+
+        This runs in another thread, while the old state may still be read. Decode the snapshot first, and then replace
+        the state in one assignment.
+
+        Args:
+            data: The snapshot, as encoded by the function that `capture` returned.
+
+        Raises:
+            ValueError: Raise this if `data` is invalid.
+
+        Example:
+            ```python
+            def install(self, data):
+                self.names = json.loads(data)
+            ```
         """
         ...
 
 
 class Capture(Protocol):
-    """The state at one moment, while the state machine continues to change."""
+    """A frozen view of the state, from which a snapshot is written while the state machine keeps changing."""
 
     def write(self, writer: SnapshotWriter) -> None:
-        """Write the state to files, in another thread. OSError means that there is no snapshot this time; any other
-        exception ends the host.
+        """Write the captured state to files. This runs in another thread.
+
+        If it raises `OSError`, the host skips this snapshot. Any other exception stops the host.
+
+        Args:
+            writer: Creates the snapshot's files with `writer.open(name)`.
         """
         ...
 
     def close(self) -> None:
-        """Release the remembered state. Called once, on the event loop, after `write`, or if there was no `write`."""
+        """Release the captured state. The host calls this once, on the event loop, after `write` or instead of it."""
         ...
 
 
 @runtime_checkable
 class FileStateMachine(Protocol):
-    """A StateMachine whose state is large. `pyraft.host.large.LargeDict` is most of one in memory."""
+    """The interface for a state machine with a large state, which writes its snapshots as files.
+
+    If the state is in memory, `LargeDict` does most of the work.
+    """
 
     def apply(self, requests: Sequence[Request]) -> Sequence[bytes]:
-        """As in StateMachine."""
+        """Apply committed requests in order. The outcome must depend only on the state and the requests.
+
+        Do not raise, because an exception would stop every node. Answer an invalid request with an error reply.
+
+        Args:
+            requests: The requests, each with its bytes in `data`.
+
+        Returns:
+            One reply for each request, which the caller of `propose` receives.
+
+        Example:
+            ```python
+            def apply(self, requests):
+                return [self.add(request.data) for request in requests]
+            ```
+        """
         ...
 
     def capture(self) -> Capture:
-        """Remember the present state, quickly: the time must not depend on its size."""
+        """Return a frozen view of the current state for a snapshot. This must be fast, whatever the state's size."""
         ...
 
     def install_files(self, reader: SnapshotReader) -> None:
-        """Replace the state by the one in a snapshot, in another thread, while the old state may still be read. Raises
-        ValueError if it is no snapshot of this machine; let SnapshotDamagedError pass.
+        """Replace the state with a snapshot. This runs in another thread, while the old state may still be read.
+
+        Args:
+            reader: Opens the snapshot's files with `reader.open(name)`.
+
+        Raises:
+            ValueError: Raise this if the snapshot does not belong to this kind of state machine.
+            SnapshotDamagedError: The reader found a damaged file. Do not catch this error.
         """
         ...
 
 
 @runtime_checkable
 class DurableStateMachine(FileStateMachine, Protocol):
-    """A FileStateMachine that keeps its state on the disk.
+    """The interface for a state machine that keeps its state in a database on disk.
 
-    `apply` writes within a transaction that stays open; `save` ends it. What is not saved after a crash is applied
-    again, from the log. `capture` keeps what was saved last; it is called in another thread, while nothing is applied.
-    `install_files` keeps `SnapshotReader.saved` in the same transaction as the new state.
+    `apply` writes inside an open transaction, and `save` commits that transaction. After a crash, the host applies the
+    unsaved requests again from the log. `capture` must capture the last saved state; it is called in another thread,
+    while no request is being applied. `install_files` must store the host's metadata, `SnapshotReader.saved`, in the
+    same transaction as the new state.
 
-    It may also have a method `reclaim_space() -> bool`, which gives some unused space back to the file system. That is
-    called like `save`: after each one, after an installation, and in an idle group for as long as it returns True.
+    An optional method `reclaim_space() -> bool` returns some unused space to the file system. Like `save`, it runs in
+    another thread while no request is being applied. The host calls it after each `save`, after installing a snapshot,
+    and in an idle group for as long as it returns `True`.
     """
 
     def saved(self) -> bytes:
-        """Return what belongs to the state as it is on the disk: what `save`, or the snapshot, gave last; empty for a
-        new state.
-        """
+        """Return the host's metadata that the last `save` or `install_files` stored, or `b""` for a new state."""
         ...
 
     def save(self, saved: bytes) -> None:
-        """Commit what was applied since the last call, together with `saved`: both or nothing. It need not be durable
-        yet. Called in another thread, while nothing is applied; the state may be read.
+        """Commit the changes since the last call, atomically with the host's metadata in `saved`.
+
+        The commit need not be synced to disk yet. This runs in another thread, while no request is being applied. The
+        state may be read meanwhile.
         """
         ...
 
     def sync(self) -> None:
-        """Make durable what was committed before the call, in another thread, while requests are applied. An exception
-        ends the host: a second sync does not bring back what a failed one has lost.
+        """Sync all earlier commits to disk. This runs in another thread, while requests are being applied.
+
+        An exception stops the host, because a second sync cannot recover what a failed one has lost.
         """
         ...
 
@@ -158,10 +231,20 @@ class HasDigest(Protocol):
 
 
 class Listener:
-    """Events of one group on this node; override the ones that you need. The methods run on the event loop and must
-    return quickly. An exception is logged and ignored.
+    """Receives the events of one group on this node. Subclass it, and override the methods that you need.
 
-    Source: braft StateMachine's on_leader_start and its like, JRaft's StateMachine.
+    The methods run on the event loop and must return quickly. An exception in one of them is logged and ignored. The
+    events follow the `StateMachine` callbacks of braft and JRaft, such as `on_leader_start`.
+
+    Example:
+        ```python
+        class LogLeadership(Listener):
+            def leader_started(self, term):
+                print("this node leads term", term)
+
+
+        group = await host.open_group("counter", Counter(), listener=LogLeadership())
+        ```
     """
 
     def leader_started(self, term: int) -> None:
@@ -177,7 +260,7 @@ class Listener:
         """Called when the node does not follow `leader` any more."""
 
     def members_changed(self, members: Members) -> None:
-        """Called when the members have changed, or the goal that the leader works towards."""
+        """Called when the membership has changed, or when the target configuration of a change has."""
 
     def snapshot_made(self, index: int) -> None:
         """Called when a snapshot of the state at `index` is on the disk."""

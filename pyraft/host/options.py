@@ -54,62 +54,85 @@ def _check_numbers(options: object, *names: str) -> None:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class HostOptions:
-    """The options of one process. Addresses are `host:port`; a URL of that form is taken too.
+    """The options of one node, for `Host.open`. Write addresses as `host:port`, or as a URL with a host and a port.
 
-    The nodes of a new cluster have the same `founders`; a node that is added later has `join` instead. Both are used
-    only while the data directory is new, because the cluster is then stored there. Raises ValueError for invalid
-    options.
+    Give all initial members of a new cluster the same `founders`. Give a node that you add later `join` instead. These
+    two options determine the cluster only while the data directory is new; afterwards, the node reads it from there.
+
+    Raises:
+        ValueError: An option is invalid.
+
+    Example:
+        ```python
+        options = HostOptions(
+            cluster="shop",
+            node=1,
+            founders={1: "10.0.0.1:9021", 2: "10.0.0.2:9021", 3: "10.0.0.3:9021"},
+            data_dir="data-1",
+        )
+        ```
     """
 
     cluster: str
-    """A name of your choice. Nodes of other names are refused."""
+    """The name of the cluster, which you choose. Nodes with a different cluster name are refused."""
 
     node: int
-    """This node's id, in [1, 2^63). Never use it with another data directory."""
+    """This node's id, from 1 to 2^63 - 1. Never use the same id with another data directory."""
 
     data_dir: OptionalPath = None  # type: ignore[assignment]
-    """The directory of logs and snapshots; a `str` may begin with `~`, and is stored as a `Path`. None: in memory, for
-    tests and caches; all is lost with the process."""
+    """The directory for logs and snapshots. A string may begin with `~`, and is converted to a `Path`. With `None`,
+    everything stays in memory and is lost when the process ends, which suits tests and caches.
+    """
 
     log: str = ""
-    """The kind of log in `data_dir`: `segments`, `sqlite`, or `rocksdb` (with the extra of that name). Empty: the kind
-    that the directory has, and `segments` in a new one. A directory keeps its kind until `pyraft migrate-log` changes
-    it. A log of your own goes to `Host.open`."""
+    """The log backend: `segments`, `sqlite`, or `rocksdb` (which needs the `rocksdb` extra). By default, a new
+    directory gets `segments`, and an existing one keeps its backend. To change the backend of a directory, run `pyraft
+    migrate-log`. To use a custom backend, pass it to `Host.open`.
+    """
 
     founders: Mapping[int, str] = field(default_factory=dict)
-    """The addresses of the founding nodes by id, including this one. Later the node asks them for the present addresses
-    of members that it cannot reach."""
+    """The addresses of the cluster's initial members by node id, including this node. If the node later cannot reach a
+    member, it asks these nodes for that member's current address.
+    """
 
     join: Sequence[str] = ()
-    """Addresses of some members of a running cluster. Used later as `founders` are."""
+    """The addresses of some members of the running cluster that this node joins. If the node later cannot reach a
+    member, it asks these nodes for that member's current address.
+    """
 
     listen: str = ""
-    """The address to listen at for other nodes, such as `0.0.0.0:9021`. Empty: `advertise`."""
+    """The address on which to listen for other nodes, such as `0.0.0.0:9021`. It defaults to `advertise`."""
 
     advertise: str = ""
-    """The address at which other nodes reach this one. Empty: the address in `founders`, or else `listen`."""
+    """The address at which other nodes reach this one. It defaults to this node's address in `founders`, or else to
+    `listen`.
+    """
 
     client_address: str = ""
-    """The address for clients, in any form that they understand. Other nodes give it to clients while this node
-    leads."""
+    """The address at which clients reach this node, in any form that they understand. While this node is the leader,
+    other nodes redirect clients to it.
+    """
 
     tls: TlsFiles | None = None
-    """Certificates for connections between nodes, or a `Secret`, which is stored as this node's certificates. None:
-    plain TCP, only for trusted networks."""
+    """The certificates for connections between nodes, or a `Secret` from which they are derived. With `None`, nodes use
+    plain TCP, which is safe only on a trusted network.
+    """
 
     tick_seconds: float = 0.1
-    """Seconds between two ticks. A leader sends a heartbeat at each tick."""
+    """The length of a tick, the unit of Raft's timeouts, in seconds. A leader sends a heartbeat at each tick."""
 
     limits: Limits = field(default_factory=Limits)
-    """Limits for connections: sizes and times."""
+    """The size limits and timeouts for connections between nodes."""
 
     close_seconds: float = 60.0
-    """Seconds for which `close`, `close_group` and `destroy_group` wait for the disk and the state machines. Then they
-    raise TimeoutError, and closing goes on in the background. `math.inf`: no limit."""
+    """How many seconds `close`, `close_group` and `destroy_group` wait for the disk and the state machines. After that,
+    they raise `TimeoutError`, and closing continues in the background. `math.inf` means no limit.
+    """
 
     balance_leaders: bool = False
-    """Hand groups to other voters of the same priority, so that each node leads about the same number of many groups.
-    A hash of group and node decides, also against `Group.transfer`. Use the same on all nodes."""
+    """Whether to spread the leaders of many groups evenly over the voters of equal priority. A hash of the group and
+    the node selects each leader, and later undoes a manual `Group.transfer`. Use the same value on all nodes.
+    """
 
     def __post_init__(self) -> None:
         if self.data_dir is not None:
@@ -168,88 +191,116 @@ class HostOptions:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class GroupOptions:
-    """The options of a group: times in ticks unless the name says seconds, sizes in bytes. Use the same on all
-    members.
+    """The timeouts and limits of one group. Use the same options on all members.
+
+    Sizes are in bytes. Times are in ticks (`HostOptions.tick_seconds`), unless the name says seconds.
+
+    Raises:
+        ValueError: An option is out of range.
+
+    Example:
+        ```python
+        options = GroupOptions(request_seconds=10)
+        group = await host.open_group("counter", Counter(), options=options)
+        ```
     """
 
     election_ticks: int = 10
-    """A follower starts an election after one to two times as many ticks without a message from the leader."""
+    """The election timeout, in ticks. A follower starts an election when it has not heard from the leader for between
+    one and two times this long.
+    """
 
     request_seconds: float = 5.0
-    """Seconds after which a request that is not served fails."""
+    """The timeout for a request, in seconds."""
 
     max_request_bytes: int = 2 << 20
-    """The longest single request. `Limits.message_bytes` must be larger."""
+    """The maximum size of one request. `Limits.message_bytes` must be larger."""
 
     max_requests: int = 4096
-    """Requests that may wait on this node at the same time."""
+    """The maximum number of requests that may wait on this node at the same time."""
 
     max_waiting_bytes: int = 64 << 20
-    """The total size of these requests; a single one may be larger."""
+    """The maximum total size of the requests that wait on this node. A single request may exceed it."""
 
     max_reads: int = 16384
-    """Reads that may wait on this node at the same time."""
+    """The maximum number of reads that may wait on this node at the same time."""
 
     max_client_sessions: int = 4096
-    """Client sessions that the group keeps. The one that was unused for the longest time is deleted first. The value of
-    the node that proposed the last registration applies to all members."""
+    """The maximum number of client sessions. Beyond it, the group deletes the least recently used session. All members
+    use the value of the node that registered the latest session.
+    """
 
     batch_bytes: int = 32 << 10
-    """The total size of requests that are put into one entry."""
+    """The maximum total size of the requests that are batched into one log entry."""
 
     batch_seconds: float = 0.01
-    """While an earlier entry of this node is unanswered, requests wait to share the next one, for at most so long after
-    that one has left. 0: they never wait, which costs throughput and gives the lowest latency over slow links."""
+    """How long requests may wait to be batched, counted from when this node sent its previous log entry. They wait only
+    while that entry is unanswered. With 0 they never wait, which lowers throughput but gives the lowest latency on slow
+    networks.
+    """
 
     inflight_bytes: int = 16 << 20
-    """Bytes of entries that one follower has not acknowledged yet."""
+    """The maximum size of the entries that the leader has sent to one follower without an acknowledgement."""
 
     snapshot_entries: int = _SNAPSHOT_ENTRIES
-    """A snapshot is made after so many applied entries. If it is not set, 10,000 is only a minimum with a log in
-    `segments` or `rocksdb`: the snapshot waits until the log has four times the size of the last one, or would take
-    five seconds to replay. That of a durable state machine does not wait."""
+    """The number of applied entries after which the host takes a snapshot. If you leave it unset, 10,000 is only a
+    minimum for an in-memory state with the `segments` or `rocksdb` backend. The host then also waits until the log is
+    four times as large as the last snapshot, or would take five seconds to replay.
+    """
 
     snapshot_bytes: int = _SNAPSHOT_BYTES
-    """A snapshot is also made after so many bytes of applied entries. If it is not set, 16 MiB is a minimum in the same
-    way."""
+    """The size of applied entries after which the host takes a snapshot. If you leave it unset, 16 MiB is only a
+    minimum, under the same conditions as the default of `snapshot_entries`.
+    """
 
     snapshot_seconds: float = 0.0
-    """A snapshot is also made so many seconds after the first request that the last one lacks, even if the group rests
-    by then. So none is made while nothing changes. 0: never by time."""
+    """Also take a snapshot this many seconds after the first request since the last snapshot, even if the group has
+    quiesced by then. No snapshot is taken while nothing changes. 0 turns the timer off.
+    """
 
     keep_snapshots: int = 2
-    """Snapshots that stay on the disk, the last one included."""
+    """The number of snapshots to keep on disk, including the latest."""
 
     catch_up_entries: int = 5_000
-    """Entries before the snapshot that stay in the log, for followers that are slightly behind."""
+    """The number of entries from before the latest snapshot that stay in the log, so that a follower that is slightly
+    behind needs no snapshot.
+    """
 
     catch_up_bytes: int = 4 << 20
-    """The maximum size of these entries."""
+    """The maximum total size of the entries that `catch_up_entries` keeps."""
 
     slow_follower_bytes: int = 64 << 20
-    """Bytes of entries that a leader keeps in addition to `catch_up_bytes` for a slow follower that still answers. A
-    follower that receives a snapshot needs all entries that are written during the transfer."""
+    """The size of the entries that a leader keeps, in addition to `catch_up_bytes`, for a slow follower that still
+    responds. It must cover everything that is written while a follower receives a snapshot.
+    """
 
     idle_ticks: int = 20
-    """After so many ticks in which nothing happens, a group rests: its leader sends no heartbeats until the next
-    request (`pyraft.host.runtime.rest`). 0: never. Groups with `lease_reads` or `promise_lease` never rest. While more
-    than 128 groups of the host are awake, a tenth of it is enough."""
+    """The number of idle ticks after which the group quiesces: its leader sends no heartbeats until the next request.
+    While more than 128 of the host's groups are awake, a tenth of this time is enough. A group never quiesces if this
+    is 0, or if it uses `lease_reads` or `promise_lease`.
+    """
 
     learner_margin: int = 0
-    """A learner may become a voter if it is at most so many entries behind the commit index of one tick ago."""
+    """How many entries a learner may lag and still be promoted to a voter. The lag is measured against the commit index
+    of one tick ago.
+    """
 
     lease_reads: bool = False
-    """Answer linearizable reads by the leader's lease, without asking a quorum. This is faster, but only correct if the
-    clocks of all members run at nearly the same rate (`pyraft.core.lease`). Reads ask a quorum as long as some voter
-    has neither this nor `promise_lease`, or a shorter election timeout than the leader."""
+    """Whether the leader answers linearizable reads under a lease, without asking a quorum. This is faster, but correct
+    only if the clocks of all members run at nearly the same rate. Reads still ask a quorum while any voter has neither
+    this option nor `promise_lease`, or has a shorter election timeout than the leader.
+    """
 
     promise_lease: bool = False
-    """Do not vote while another node may have a lease. After a start, the node does not vote for one election
-    timeout."""
+    """Whether this node refuses to vote while another node may hold a lease. The node then also does not vote for one
+    election timeout after it starts.
+    """
 
     isolate_apply_errors: bool = False
-    """An exception in the state machine's `apply` stops this group alone, and not the host. `Listener.failed` and the
-    group's calls report it; `Host.failure` does not. Close the group, and open it with a corrected state machine."""
+    """Whether an exception in the state machine's `apply` stops only this group instead of the whole host.
+    `Listener.failed` and calls to the group then report the error, but `Host.failure` does not. To recover, close the
+    group and reopen it with a corrected state machine.
+    """
 
     def __post_init__(self) -> None:
         _check_counts(self, "election_ticks", "max_request_bytes", "max_requests", "max_waiting_bytes", "max_reads")

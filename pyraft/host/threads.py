@@ -83,12 +83,30 @@ def _pass_cancel(task: asyncio.Task[T], call: Future[T]) -> None:
 
 
 class BlockingHost:
-    """A host that runs in its own thread."""
+    """A host for synchronous programs. It runs its event loop in a background thread.
+
+    Example:
+        ```python
+        with BlockingHost(options) as host:
+            group = host.open_group("counter", Counter())
+            reply = group.propose(b"5").result()
+        ```
+    """
 
     host: Host
 
     def __init__(self, options: HostOptions, *, streams: Streams | None = None) -> None:
-        """Start it. Raises as `Host.open`."""
+        """Start the thread and the node.
+
+        Args:
+            options: The node's id, addresses, data directory and other settings.
+            streams: A custom network that carries the bytes between nodes instead of TCP.
+
+        Raises:
+            ValueError: The options are invalid.
+            DataDirectoryError: The data directory cannot be used. The message says why.
+            OSError: The port is in use.
+        """
         self._loop = asyncio.new_event_loop()
         self._is_open = True
         """Calls are taken; changed and looked at under the lock, so that none is left behind."""
@@ -134,22 +152,40 @@ class BlockingHost:
             raise
 
     def open_group(self, name: str, machine: StateMachine | FileStateMachine, **more: Any) -> BlockingGroup:
-        """Open a group, and wait for it; as `Host.open_group`. The state machine is called in the host's thread.
-        Raises RuntimeError in that thread.
+        """Open or create a group, and block until this node has restored its state.
+
+        Args:
+            name: The name of the group, which is the same on all members.
+            machine: A new state machine object. It is called in the host's thread.
+            **more: The arguments `founders`, `options` and `listener` of `Host.open_group`.
+
+        Returns:
+            A group that you can use from any thread.
+
+        Raises:
+            GroupError: The group cannot be opened, for example because it is already open.
+            ValueError: `machine` cannot read its snapshot, or the group's options conflict with the host's.
+            TypeError: `machine` or `listener` lacks a method, or has an `async` one.
+            RuntimeError: The call was made in the host's own thread.
         """
         return BlockingGroup(self, self._wait(self.host.open_group(name, machine, **more)))
 
     def drain(self, **more: Any) -> Future[list[str]]:
-        """As `Host.drain`."""
+        """Transfer the leadership of this node's groups to other voters. It takes the arguments of `Host.drain`."""
         return self.call(self.host.drain(**more))
 
     def end_drain(self) -> None:
-        """As `Host.end_drain`."""
+        """Undo `drain`, so that this node may lead groups again."""
         self._ask(self.host.end_drain)
 
     def close(self) -> None:
-        """Close all groups and stop the node; wait until this is done, except in the host's own thread. Raises as
-        `Host.close`. In a forked child it does nothing.
+        """Close all groups, stop the node, and block until that is done.
+
+        In the host's own thread, the call returns without waiting. In a forked child, it does nothing.
+
+        Raises:
+            LogError: The last writes to the log failed.
+            TimeoutError: Closing took longer than `HostOptions.close_seconds`.
         """
         if forks.is_inherited(self):
             return
@@ -245,7 +281,10 @@ class BlockingHost:
 
 
 class BlockingGroup:
-    """A group that can be used from any thread. In the host's own, nobody may wait for a future or a backup."""
+    """A group that you can use from any thread. `BlockingHost.open_group` returns it.
+
+    Code that runs in the host's own thread, such as a listener, must not wait for a future or a backup.
+    """
 
     def __init__(self, host: BlockingHost, group: Group) -> None:
         """Use `BlockingHost.open_group`."""
@@ -253,12 +292,39 @@ class BlockingGroup:
         self._host = host
 
     def propose(self, data: bytes, **more: Any) -> Future[bytes]:
-        """As `Group.propose`; returns a future, so that you can send several requests at a time."""
+        """Replicate a request. The call does not block, so you can have several requests in flight.
+
+        Args:
+            data: The request for the state machine.
+            **more: The arguments `client`, `term` and `forward` of `Group.propose`.
+
+        Returns:
+            A future for the state machine's reply. It raises the errors of `Group.propose`, such as `NotServedError` if
+            the request was refused or timed out.
+
+        Example:
+            ```python
+            reply = group.propose(b"5").result()
+            ```
+        """
         return self._host.call(self.group.propose(data, **more))
 
     def read(self, look: Callable[[], T], **more: Any) -> Future[T]:
-        """Wait as `Group.read` does, then call `look` and return a future of its result. `look` runs in the host's
-        thread, so the state does not change during the call.
+        """Call a function once the local state includes every write that was acknowledged before this call.
+
+        Args:
+            look: A function without arguments that reads your state machine. It runs in the host's thread, so the state
+                cannot change while it runs.
+            **more: The arguments `max_age` and `forward` of `Group.read`.
+
+        Returns:
+            A future for the result of `look`. It raises `NotServedError` if the read was refused or timed out, and
+            `RemovedError` if this node was removed from the group.
+
+        Example:
+            ```python
+            value = group.read(lambda: counter.value).result()
+            ```
         """
 
         async def read() -> T:
@@ -268,15 +334,19 @@ class BlockingGroup:
         return self._host.call(read())
 
     def change(self, **more: Any) -> Future[Members]:
-        """As `Group.change`."""
+        """Add or remove members, with the arguments of `Group.change`. Return a future for the new membership."""
         return self._host.call(self.group.change(**more))
 
     def campaign(self, **more: Any) -> Future[int]:
-        """As `Group.campaign`."""
+        """Start an election, with the arguments of `Group.campaign`. Return a future for the leader's id."""
         return self._host.call(self.group.campaign(**more))
 
     def backup(self, *, max_age: float = 0.0) -> Iterator[bytes]:
-        """As `Group.backup`; waits for each piece."""
+        """Yield a backup archive of the state in chunks of bytes, and block until each chunk is ready.
+
+        Args:
+            max_age: Accept a state that is up to this many seconds old. `math.inf` accepts any state.
+        """
         pieces = self.group.backup(max_age=max_age)
 
         async def take() -> bytes:
@@ -290,21 +360,21 @@ class BlockingGroup:
                 self._host.call(pieces.aclose())
 
     def announce(self, name: str, level: int = 1) -> None:
-        """As `Group.announce`."""
+        """Tell the other members that this node supports the feature `name` up to version `level`."""
         self._host._ask(lambda: self.group.announce(name, level))
 
     def supported(self, name: str) -> int:
-        """As `Group.supported`."""
+        """Return the version of the feature `name` that all members support, or 0 if one has not announced it."""
         return self._host._ask(lambda: self.group.supported(name))
 
     def require_version(self, version: int) -> Future[None]:
-        """As `Group.require_version`."""
+        """Return a future that raises `VersionError` if the state machine's active version is below `version`."""
         return self._host.call(self.group.require_version(version))
 
     def upgrade(self, to: int | None = None) -> Future[int]:
-        """As `Group.upgrade`."""
+        """Activate state machine version `to`, by default the newest. Return a future for the active version."""
         return self._host.call(self.group.upgrade(to))
 
     def status(self) -> GroupStatus:
-        """As `Group.status`."""
+        """Return this node's view of the group, including the leader and the applied index."""
         return self._host._ask(self.group.status)

@@ -22,8 +22,19 @@ _MOST: Final = 2**63 - 1
 
 @dataclass(frozen=True, slots=True)
 class Versions:
-    """The versions that this program's state machine knows. Give the machine an attribute `versions` with this, and an
-    attribute `version` with the one in force. Raises ValueError.
+    """The versions of a state machine that your code supports, for rolling upgrades.
+
+    Store this object in the state machine's attribute `versions`. Keep the active version in its attribute `version`.
+
+    Raises:
+        ValueError: The versions are not integers with `1 <= oldest <= newest`, or `prefix` is empty or not bytes.
+
+    Example:
+        ```python
+        class Counter:
+            versions = Versions(newest=2)
+            version = 1
+        ```
     """
 
     newest: int
@@ -45,8 +56,24 @@ class Versions:
         return self.prefix + to.to_bytes(max(1, (to.bit_length() + 7) // 8))
 
     def requested(self, data: bytes) -> int | None:
-        """For `apply`: return the version that `data` raises the state to, or None for any other request. It may be
-        lower than the one in force, which then stays. Raises NewerVersionError: let it pass, so that the node stops.
+        """Recognise the request that `Group.upgrade` proposes. Call this in `apply` for every request.
+
+        Args:
+            data: The bytes of the request.
+
+        Returns:
+            The version to activate, or `None` for an ordinary request. If it is lower than the active version, keep the
+            active one.
+
+        Raises:
+            NewerVersionError: This code does not support that version. Do not catch the error: the node must stop.
+
+        Example:
+            ```python
+            requested = self.versions.requested(request.data)
+            if requested is not None:
+                self.version = max(self.version, requested)
+            ```
         """
         if not data.startswith(self.prefix):
             return None
@@ -55,7 +82,23 @@ class Versions:
         return self.check(to, "an upgrade to") if to >= self.oldest and data == self.request(to) else None
 
     def check(self, version: int, what: str = "a snapshot of") -> int:
-        """For `install`: return `version`, that of a snapshot. Raises NewerVersionError if this program is older."""
+        """Check that this code supports the version of a snapshot. Call this in `install`.
+
+        Args:
+            version: The version that is stored in the snapshot.
+            what: The words that describe the checked object in the error message.
+
+        Returns:
+            `version`, unchanged.
+
+        Raises:
+            NewerVersionError: `version` is higher than `newest`.
+
+        Example:
+            ```python
+            self.version = self.versions.check(snapshot["version"])
+            ```
+        """
         if version > self.newest:
             word = self.name.rpartition(".")[2]
             raise NewerVersionError(

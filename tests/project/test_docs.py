@@ -27,25 +27,21 @@ from rafttest.record import RecordingNode
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
 BLOCK = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
-AFTER_HOST = ("members.md", "threads.md")
-"""Pages whose code goes on from that of host.md."""
-HOST_PAGES = ("host.md", *AFTER_HOST)
+ANY_BLOCK = re.compile(r'^```python(?: title="[^"]*")?\n(.*?)^```', re.MULTILINE | re.DOTALL)
+ONE_PROGRAM = ("differences.md", "other-libraries.md")
+"""Pages outside guide/ whose blocks continue each other."""
 TESTED_BY = re.compile(r"^<!-- tested by: (\S+) -->$", re.MULTILINE)
 """Marks a page whose code another test runs."""
 CODE = [
     (path.name, number, text)
     for path in sorted(DOCS.glob("*.md"))
-    if path.name not in (*HOST_PAGES, "service-parts.md", "tables.md") and not TESTED_BY.search(path.read_text())
+    if path.name not in (*ONE_PROGRAM, "service-parts.md", "tables.md") and not TESTED_BY.search(path.read_text())
     for number, text in enumerate(BLOCK.findall(path.read_text()))
 ]
 FOLLOWED = ("first-service", "own-loop", "backup", "fastapi")
-GUIDES = [*sorted((DOCS / "guide").glob("*.md")), *(DOCS / name for name in HOST_PAGES)]
+GUIDES = [*sorted((DOCS / "guide").glob("*.md")), *(DOCS / name for name in ONE_PROGRAM)]
 PROGRAMS = [path for path in GUIDES if path.stem not in FOLLOWED and not TESTED_BY.search(path.read_text())]
 """Pages whose blocks are one program. Tests of their own follow those that are left out."""
-
-
-def _whole_text(page: Path) -> str:
-    return ((DOCS / "host.md").read_text() if page.name in AFTER_HOST else "") + page.read_text()
 
 
 def _config() -> Config:
@@ -100,7 +96,7 @@ def test_the_code_of_a_guide_is_one_program(path: Path, tmp_path: Path, monkeypa
     ports = dict(zip(("9021", "9022"), free_ports(2), strict=True))
 
     async def program() -> None:
-        page = re.sub(r"(?<=127\.0\.0\.1:)(9021|9022)\b", lambda found: str(ports[found[1]]), _whole_text(path))
+        page = re.sub(r"(?<=127\.0\.0\.1:)(9021|9022)\b", lambda found: str(ports[found[1]]), path.read_text())
         for number, text in enumerate(BLOCK.findall(page)):
             code = compile(text, f"{path.name}, block {number}", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
             ended = eval(code, given)
@@ -115,23 +111,55 @@ MISTYPED = [
     *(b"", b" ", b"5x", b"-", b"--1", b"1.5", b"\xff", "a b \N{SUPERSCRIPT TWO}".encode(), b"9" * 5000, b"a", b"a 5x"),
     *(b"a " + b"9" * 20, b"a \xff", b"5", b"[1]", b"[[], 1]", b'["a", "b"', b"[" * 100_000),
 ]
+
+
+def _statements(page: Path) -> list[ast.stmt]:
+    """Return the top-level statements of the page's blocks, without excerpts that are indented."""
+    blocks = [text for text in ANY_BLOCK.findall(page.read_text()) if not text.startswith(" ")]
+    return [one for text in blocks for one in ast.parse(text).body]
+
+
+def _machines_in(page: Path) -> list[str]:
+    """Return the names of the page's state machines for a host, and of their subclasses."""
+    names: list[str] = []
+    for one in _statements(page):
+        if isinstance(one, ast.ClassDef):
+            applies = re.search(r"def (apply\(self, (?!entr|ready)|apply_request\()", ast.unparse(one))
+            if applies or any(ast.unparse(base) in names for base in one.bases):
+                names.append(one.name)
+    return names
+
+
 MACHINES = [
-    (path.stem, one.name)
-    for path in (ROOT / "README.md", *GUIDES)
-    for text in BLOCK.findall(path.read_text())
-    for one in ast.parse(text if "\nclass " in f"\n{text}" else "").body
-    if isinstance(one, ast.ClassDef) and re.search(r"def (apply|apply_request|add)\(", ast.unparse(one))
-    if path.stem != "first-service"  # its server checks the input, and test_first_service.py tries that
+    (path.relative_to(ROOT).as_posix(), name)
+    for path in (ROOT / "README.md", *sorted(DOCS.rglob("*.md")))
+    for name in _machines_in(path)
+    if (path.name, name) != ("upgrading.md", "Adapter")  # it only passes requests on
 ]
 
 
-def _defined_in(page: Path) -> dict[str, Any]:
-    """Run the imports and the classes of a page, and nothing else."""
+def _class_of(page: Path, name: str) -> Any:
+    """Run the definition of a class and the definitions that it uses, and nothing else of the page."""
+    definitions: list[tuple[set[str], ast.stmt]] = []
+    for one in _statements(page):
+        if isinstance(one, ast.ClassDef | ast.FunctionDef):
+            definitions.append(({one.name}, one))
+        elif isinstance(one, ast.Assign):
+            definitions.append((set(filter(str.isupper, map(ast.unparse, one.targets))), one))
+        elif isinstance(one, ast.Import | ast.ImportFrom):
+            if f'title="{getattr(one, "module", "")}.py"' not in page.read_text():
+                definitions.append(({alias.asname or alias.name.split(".")[0] for alias in one.names}, one))
+    assert _machines_in(page).count(name) == 1, "two state machines of one name: only the last would be tested"
+    needed = {name}
+    kept: list[ast.stmt] = []
+    while (found := [one for names, one in definitions if names & needed]) != kept:
+        kept = found
+        needed |= {node.id for one in kept for node in ast.walk(one) if isinstance(node, ast.Name)}
+    if "RocksStateMachine" in needed:
+        pytest.importorskip("rocksdict", reason="the extra rocksdb is not installed")
     given: dict[str, Any] = {}
-    for text in BLOCK.findall(_whole_text(page)):
-        kept = [one for one in ast.parse(text).body if isinstance(one, ast.Import | ast.ImportFrom | ast.ClassDef)]
-        exec(compile(ast.Module(list(kept), []), page.name, "exec"), given)
-    return given
+    exec(compile(ast.Module(kept, []), page.name, "exec"), given)
+    return given[name]
 
 
 @pytest.mark.slow
@@ -151,7 +179,7 @@ def test_a_state_machine_of_the_manual_survives_mistyped_requests(source: str, n
     if source.startswith("examples."):
         cls = getattr(importlib.import_module(source), name)
     else:
-        cls = _defined_in(ROOT / "README.md" if source == "README" else next(DOCS.rglob(f"{source}.md")))[name]
+        cls = _class_of(ROOT / source, name)
     is_durable = hasattr(cls, "apply_request")
     machine = cls(tmp_path / "state") if is_durable else cls()
     options = HostOptions(

@@ -58,8 +58,10 @@ class Reader:
         self.folder = folder
         self.base = free_base()
         text = re.sub(r"\b([89])00([0-3])\b", self._port, PAGE.read_text())
-        for name, program in re.findall(r"[Ss]ave this as\s`([\w.]+)`:\n\n```python\n(.*?)^```", text, re.M | re.S):
-            (folder / name).write_text(program)
+        files = re.findall(r'^```python title="(\S+)( \(continued\))?"\n(.*?)^```', text, re.M | re.S)
+        for name, is_continued, program in files:
+            with (folder / name).open("a" if is_continued else "w") as file:
+                file.write(program)
         self.commands = [block.splitlines() for block in re.findall(r"^```sh\n(.*?)^```", text, re.M | re.S)]
 
     def _port(self, found: re.Match[str]) -> str:
@@ -83,6 +85,18 @@ class Reader:
                     return answer
             time.sleep(0.1)
         raise AssertionError("node 1 does not answer")
+
+
+def test_a_single_node_keeps_its_count_between_runs(folder: Path) -> None:
+    reader = Reader(folder)
+    steps = re.findall(r"^\$ (.*)\n(.*\n)", PAGE.read_text(), re.M)
+    assert len(steps) == 2
+    with ExitStack() as terminals:
+        for command, expected in steps:
+            process = reader.start(command, terminals)
+            output, _ = process.communicate(timeout=120)
+            assert process.returncode == 0, output
+            assert expected in output.splitlines(keepends=True)
 
 
 def test_ten_thousand_increments_are_ten_thousand_although_the_leader_is_killed(folder: Path) -> None:

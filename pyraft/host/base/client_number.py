@@ -22,10 +22,24 @@ class _ClientNumber(NamedTuple):
 
 
 class ClientNumber(_ClientNumber):
-    """A client's own name for a request. `low`: the least number that it still wants a reply to.
+    """Identifies a request within a client session, so that a retry is applied only once.
 
-    All three come from outside, so they are checked here. Raises TypeError, ValueError. `_make` checks nothing: it is
-    for numbers that were read from 8 bytes each.
+    The constructor validates the numbers, because they usually come from a client. The inherited `_make` does not, and
+    is meant for numbers that were decoded from 8 bytes each.
+
+    Args:
+        session: The number that `Group.register_client` returned.
+        number: The number of the request within the session. A retry must use the same number.
+        low: The lowest request number whose reply the client still needs. The group deletes older replies.
+
+    Raises:
+        TypeError: An argument is not an `int`.
+        ValueError: An argument is not between 0 and 2^64 - 1.
+
+    Example:
+        ```python
+        reply = await group.propose(b"5", client=ClientNumber(session, 1))
+        ```
     """
 
     __slots__ = ()

@@ -71,10 +71,12 @@ Record = Write | GroupRecord | Admission | NodesRecord
 
 
 class LogStore(Protocol):
-    """An open store. All that it shows when it is opened is durable by then: a node answers others with it, without
-    another write, and a process that was killed may have left it unsynced.
+    """The interface of a log backend, which stores the logs of all groups on one node.
 
-    `rafttest.storage` checks one; docs/storage.md is the guide.
+    Opening a store must sync its contents to disk. A killed process may have left data unsynced, and the node relies on
+    that data in its answers to other nodes without writing it again.
+
+    Test your implementation with `rafttest.storage`, as docs/storage.md describes.
     """
 
     @property
@@ -98,20 +100,33 @@ class LogStore(Protocol):
         ...
 
     def load(self, group: int) -> WritableStorage:
-        """Return the log of `group` as it is in the store, checked; an empty one if nothing was written to it. Entries
-        may be there that the snapshot covers.
+        """Read and verify the log of one group.
 
-        The caller keeps what is returned up to date, each change once `commit` has made it durable. It may leave old
-        entries in the store, and read them back: in whatever thread calls it, also while a commit is under way. Then it
-        raises CompactedError for entries that were compacted there, though it has not heard of that yet.
+        The host keeps the returned object up to date, by repeating each change on it after `commit` has made the change
+        durable. The object may leave old entries on disk and read them on demand. Such reads must work in any thread,
+        even during a commit. They raise `CompactedError` for entries that the store has compacted, even if the object
+        has not been updated yet.
+
+        Args:
+            group: The number of the group.
+
+        Returns:
+            The log, which is empty if nothing was written to it. It may include entries that the snapshot covers.
         """
         ...
 
     def commit(self, records: Sequence[Record]) -> None:
-        """Write all of `records`, in order, or nothing; return once it is durable, if any of them asks for it.
+        """Write records atomically and in order. If any record asks for a sync, return only when all are durable.
 
-        Raises ValueError for what would break an invariant, OSError if the disk fails, and DataDirectoryError if a
-        file is lost or damaged: then nothing may be written any more, since a second sync may succeed without the data.
+        After a failure, the store must write nothing more, because a second sync can succeed although data was lost.
+
+        Args:
+            records: The changes to write.
+
+        Raises:
+            ValueError: A record would break an invariant of the log.
+            OSError: The disk has failed.
+            DataDirectoryError: A file is missing or damaged.
         """
         ...
 

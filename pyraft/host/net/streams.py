@@ -31,22 +31,29 @@ class StreamServer(Protocol):
 
 
 class Streams(Protocol):
-    """Opens and accepts ordered streams of bytes, as asyncio's `create_connection` and `create_server` do.
+    """The interface for a custom network between hosts. It opens and accepts ordered byte streams.
 
-    For each stream, call `protocol_factory()` and drive that protocol by asyncio's rules for transports, flow control
-    in both directions included; `run_stream` does so for anything that can be read and written. A stream that is not
-    read must not hold up another one: heartbeats have their own, beside those of snapshots.
+    The methods resemble asyncio's `create_connection` and `create_server`. For each stream, call `protocol_factory()`,
+    and drive the protocol as an asyncio transport would, with flow control in both directions. `run_stream` does this
+    for you, given a read and a write function. A stream that is not being read must not block other streams, because
+    heartbeats and snapshots travel on separate ones.
 
-    The transport's `get_extra_info("peer_names")` is the list of names that the other side has proved, or its
-    `get_extra_info("peercert")` has them as DNS names. If there are any, node N must have the name `node-N`. With
-    `HostOptions.tls` its `node_name` counts, and a stream without names is refused.
+    If you authenticate peers, the transport's `get_extra_info("peer_names")` must return the peer's verified names, or
+    its `get_extra_info("peercert")` must contain them as DNS names. Node N must then have the name `node-N`. If
+    `HostOptions.tls` is set, its `node_name` defines that name, and a stream without names is refused.
     """
 
     async def connect(self, address: str, protocol_factory: ProtocolFactory) -> None:
-        """Open a stream to `address` (`host:port`), and return after `connection_made`. It may be cancelled.
+        """Open a stream, and return after calling the protocol's `connection_made`. The host may cancel this call.
 
-        Raises OSError. Raise ConnectionRefusedError with an `errno` only if nobody listens there: the host then takes
-        that node for dead, and elects a new leader without waiting for a timeout.
+        Args:
+            address: The other node's address, as `host:port`.
+            protocol_factory: Creates the asyncio protocol for the stream.
+
+        Raises:
+            OSError: The stream cannot be opened.
+            ConnectionRefusedError: Raise this with an `errno` only if nothing listens at the address. The host then
+                considers that node dead, and elects a new leader without waiting for a timeout.
         """
         ...
 
@@ -78,12 +85,24 @@ async def run_stream(
     peername: str = "",
     peer_names: Sequence[str] | None = None,
 ) -> None:
-    """Be the transport of `protocol` until the stream has ended; then the caller closes what carried it.
+    """Act as the asyncio transport for a protocol, using your functions to read and write bytes.
 
-    `read` returns the next bytes, and b"" at the end. `write` sends at most 256 KiB, and waits while the other side
-    has no room. `write_eof` says that nothing more follows; give it if closing would drop what is still on its way.
-    An exception of any of them ends the stream, and is raised here unless it is an OSError. `connection_made` is called
-    before anything is awaited.
+    The call returns when the stream has ended; you then close the underlying connection. An exception in one of your
+    functions ends the stream, and is raised from this call unless it is an `OSError`.
+
+    Args:
+        protocol: The result of `protocol_factory()`. Its `connection_made` is called before anything is awaited.
+        read: Returns the next bytes, or `b""` at the end of the stream.
+        write: Sends the given bytes, at most 256 KiB. It must wait while the peer has no room for them.
+        write_eof: Tells the peer that no more data follows. Pass it if closing would drop data that is still in
+            transit.
+        peername: The peer's address.
+        peer_names: The peer's verified names, if you authenticate peers.
+
+    Example:
+        ```python
+        await run_stream(protocol_factory(), read, write, peer_names=["node-2"])
+        ```
     """
     transport = _Relay(protocol, {"peername": peername, "peer_names": peer_names})
     protocol.connection_made(transport)
