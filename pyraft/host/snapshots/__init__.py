@@ -4,7 +4,5 @@
                           └─> blocks ─> another node: files ─> named by its log ─> its state
 
 The log and the core hold a reference of a few bytes (`manifest.Reference`); the files lie in a place of their own
-(`store`), each snapshot in a directory that is never changed. Read in this order: `manifest`, `files`,
-`file_writer`, `block_file`, `partial`, `store`, `saved` (the host's part), `capture`, `making`, `begun`, `loading`,
-`inline`, `archive`; how they travel: `pyraft.host.net.transfer`.
+(`store`), each snapshot in a directory that is never changed.
 """
