@@ -3,7 +3,7 @@
     raftexample [serve] --id 1 --cluster http://127.0.0.1:9021,... --port 9121      one node
     raftexample local -n 3                  a cluster on this machine
     raftexample ctl put colour green        reads, writes and administration
-    raftexample convert DIRECTORY ...       data directories of format 1, for this version
+    raftexample convert DIRECTORY ...       convert data directories from storage format 1
     raftexample chaos --minutes 1           a cluster under faults, with every answer checked
 
 Each has --help. docs/raftexample.md is the guide.

@@ -42,10 +42,10 @@ def main(arguments: list[str]) -> int:
         type=argument(typed_path),
         default=Path("raftexample-local"),
         metavar="D",
-        help="for all nodes (default: %(default)s)",
+        help="directory for the data of all nodes (default: %(default)s)",
     )
     parser.add_argument(
-        "--secure", action="store_true", help="with TLS and tokens, which are created in the data directory"
+        "--secure", action="store_true", help="use TLS certificates and tokens, which are created in the data directory"
     )
     options, rest = parser.parse_known_args(arguments)
     if not 1 <= options.nodes <= MOST_NODES:

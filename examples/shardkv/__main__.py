@@ -1,12 +1,12 @@
 """A sharded key-value store.
 
     shardkv local --hosts 3 --groups 4      a cluster on this machine
-    shardkv ctl status                      everything else, from the shell
-    shardkv backup FILE                     all pairs of a running store; `verify` checks the file
-    shardkv restore FILE --id 1 ...         the directory of one founder of a new store
-    shardkv chaos --seconds 60              proof that nothing is lost when nodes die and slots move
-    shardkv load                            writes a second: one group, and all of them
-    shardkv fill                            1 GiB on three nodes: memory, a restart, a group that joins
+    shardkv ctl status                      reads, writes and administration
+    shardkv backup FILE                     back up a running store; `verify` checks the file
+    shardkv restore FILE --id 1 ...         restore the directory of one initial member of a new store
+    shardkv chaos --seconds 60              check that nothing is lost when nodes die and slots move
+    shardkv load                            measure the write throughput of one group and of all groups
+    shardkv fill                            write 1 GiB to three nodes; check memory use and restart time
     shardkv serve --id 1 ...                one node
 
 Each takes --help.

@@ -56,18 +56,28 @@ def _parser() -> ArgumentParser:
         one.add_argument("file", type=path)
         return one
 
-    backup = command("backup", _backup, "Write all pairs of a running store to a file here.")
+    backup = command("backup", _backup, "Write all keys and values of a running store to a local file.")
     add, default = backup.add_argument, os.environ.get("SHARDKV_SERVERS", SERVERS)
     add("--servers", type=typed_list, default=default, help="HOST:PORT of nodes (SHARDKV_SERVERS, or %(default)s)")
-    add("--seconds", type=float, default=60.0, help="how long a slot may be served by nobody (%(default)s)")
+    add("--seconds", type=float, default=60.0, help="fail if a slot is unavailable for this long (%(default)s)")
     certificates.add_arguments(backup)
     command("verify", _verify, "Read a backup, and check that it is complete.")
-    add = command("restore", _restore, "Create the data directory of one founder of a new store.").add_argument
-    add("--id", type=int, required=True, help="the founder's")
-    add("--cluster", type=argument(typed_members), default=CLUSTER, help="ID=HOST:PORT of all founders (%(default)s)")
-    add("--servers", type=typed_list, default=SERVERS, help="where each serves clients, in that order (%(default)s)")
-    add("--data-dir", type=path, help="an empty one (shardkv-1 for node 1, and so on)")
-    add("--log", type=argument(typed_choice, LOGS), metavar="|".join(LOGS), help="(that of the first start)")
+    add = command("restore", _restore, "Create the data directory of one initial member of a new store.").add_argument
+    add("--id", type=int, required=True, help="the id of the node to restore")
+    add(
+        "--cluster",
+        type=argument(typed_members),
+        default=CLUSTER,
+        help="ID=HOST:PORT of all initial members (%(default)s)",
+    )
+    add("--servers", type=typed_list, default=SERVERS, help="client addresses, in the order of --cluster (%(default)s)")
+    add("--data-dir", type=path, help="an empty data directory (shardkv-1 for node 1, and so on)")
+    add(
+        "--log",
+        type=argument(typed_choice, LOGS),
+        metavar="|".join(LOGS),
+        help="the log backend (by default chosen when the node first starts)",
+    )
     return parser
 
 

@@ -15,15 +15,15 @@ def add_arguments(parser: ArgumentParser) -> None:
         "--tls-ca",
         type=argument(typed_path),
         metavar="FILE",
-        help="speak TLS with those whose certificates this authority has signed",
+        help="use TLS, and trust certificates signed by this CA",
     )
     add(
         "--tls-cert",
         type=argument(typed_path),
         metavar="FILE",
-        help="own certificate; that of node 1 is for node-1, and so on",
+        help="the certificate to present; node N needs the name node-N",
     )
-    add("--tls-key", type=argument(typed_path), metavar="FILE", help="its key")
+    add("--tls-key", type=argument(typed_path), metavar="FILE", help="the private key of --tls-cert")
 
 
 def read(given: Namespace) -> TlsFiles | None:

@@ -1,4 +1,4 @@
-"""`shardkv chaos`: move slots and kill nodes while clients count.
+"""`shardkv chaos`: move slots and kill nodes while clients increment counters.
 
 Each client adds 1 to counters, one request after the other. So every addition that is lost, done twice or seen too
 early changes a sum:
@@ -76,22 +76,22 @@ def main(arguments: list[str]) -> int:
     """Run a cluster under faults and judge what its clients saw; return the status to exit with."""
     parser = ArgumentParser(prog="shardkv chaos", description=__doc__.partition("\n")[0])
     add = parser.add_argument
-    add("--seconds", type=float, default=60.0, help="how long (%(default)s)")
-    add("--clients", type=int, default=8, help="each with one request at a time (%(default)s)")
+    add("--seconds", type=float, default=60.0, help="duration of the test (%(default)s)")
+    add("--clients", type=int, default=8, help="number of clients, each with one request at a time (%(default)s)")
     add("--hosts", type=int, default=3)
     add("--groups", type=int, default=4)
     add("--kill-every", type=float, default=10.0, help="seconds between kills; 0 for none (%(default)s)")
     add("--move-every", type=float, default=0.2, help="seconds between moves of a slot (%(default)s)")
-    add("--seed", type=int, default=1, help="of what is moved and killed, not of the timing")
+    add("--seed", type=int, default=1, help="seed for choosing moves and kills; timing still varies")
     add("--port", type=int, default=8401)
     add("--peer-port", type=int, default=9401)
     add(
         "--data-dir",
         type=argument(typed_path),
         default=Path("shardkv-chaos"),
-        help="its nodes are deleted first (%(default)s)",
+        help="working directory; node data in it is deleted first (%(default)s)",
     )
-    add("--replace", action="store_true", help="instead of kills: replace all founders, one after the other")
+    add("--replace", action="store_true", help="replace all initial members in turn instead of killing nodes")
     settings.add_kinds(parser)
     given = parser.parse_args(arguments)
     if given.hosts < 1 or given.groups < 2:

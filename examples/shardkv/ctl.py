@@ -1,4 +1,4 @@
-"""`shardkv ctl`: ask the store for something, or change where slots are."""
+"""`shardkv ctl`: read and write keys, and administer groups and slots."""
 
 from __future__ import annotations
 
@@ -56,13 +56,13 @@ def _parser() -> ArgumentParser:
     parser = ArgumentParser(prog="shardkv ctl", description=__doc__)
     default = os.environ.get("SHARDKV_SERVERS", SERVERS)
     parser.add_argument("--servers", default=default, help="HOST:PORT of nodes (SHARDKV_SERVERS, or %(default)s)")
-    parser.add_argument("--seconds", type=float, default=30.0, help="how long to try (%(default)s)")
+    parser.add_argument("--seconds", type=float, default=30.0, help="timeout in seconds (%(default)s)")
     certificates.add_arguments(parser)
     add = parser.add_subparsers(dest="command", required=True).add_parser
-    status = add("status", help="nodes, groups, leaders, moves")
+    status = add("status", help="show the nodes, groups, leaders and moves")
     status.add_argument("--check", action="store_true", help="exit with 1 if a node, a group or a slot has a problem")
-    add("groups", help="all groups")
-    add("slots", help="who has which slots")
+    add("groups", help="list all groups")
+    add("slots", help="show which group owns which slots")
     changes = ArgumentParser(add_help=False)
     changes.add_argument(
         "--version", type=_version, default=0, help="refuse the change unless the map has this version"
@@ -70,26 +70,28 @@ def _parser() -> ArgumentParser:
     change = partial(add, parents=[changes])
     join = change("join", help="add groups, and give them their share of the slots")
     join.add_argument("groups", nargs="+", type=_nodes, metavar="NODE,NODE,NODE", help="the members of a group")
-    members = change("members", help="give a group these members: new ones learn first, others leave for good")
-    members.add_argument("group", type=_group, help="its number, or meta")
+    members = change("members", help="set a group's members; new ones start as learners, removed ones cannot return")
+    members.add_argument("group", type=_group, help="the group's number, or meta")
     members.add_argument("nodes", type=_nodes, metavar="NODE,NODE,NODE")
     replace = change("replace", help="let a new node take the place of an old one in all its groups, and wait for that")
     replace.add_argument("old", type=int)
     replace.add_argument("new", type=int)
-    change("leave", help="have a group give its slots away, and end").add_argument("group", type=int)
+    change("leave", help="move a group's slots away, and remove the group").add_argument("group", type=int)
     move = change("move", help="move slots to a group")
     move.add_argument("slots", type=typed_text, metavar="SLOT[-SLOT]")
     move.add_argument("group", type=int)
     change("cancel", help="undo the move of a slot").add_argument("slot", type=int)
-    change("rebalance", help="give each group about as many slots")
-    wait = add("wait", help="wait until no slot is on its way, and each group has its members")
-    wait.add_argument("--timeout", type=float, default=math.inf, metavar="SECONDS", help="then exit with 1 (no limit)")
+    change("rebalance", help="spread the slots evenly across the groups")
+    wait = add("wait", help="wait until all slot moves and membership changes have finished")
+    wait.add_argument(
+        "--timeout", type=float, default=math.inf, metavar="SECONDS", help="exit with 1 after this long (no limit)"
+    )
     for name in ("get", "del", "put", "add", "append"):
         command = add(name, help=f"{name.upper()} of one key")
         command.add_argument("key", type=os.fsencode)
         if name in ("put", "add", "append"):
             command.add_argument("value", type=os.fsencode)
-    add("scan", help="print all pairs whose keys have a prefix").add_argument(
+    add("scan", help="print the keys with a prefix, and their values").add_argument(
         "prefix", type=os.fsencode, nargs="?", default=b""
     )
     return parser

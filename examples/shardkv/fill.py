@@ -36,19 +36,19 @@ def main(arguments: list[str]) -> int:
     """Fill a cluster and judge it; return the status to exit with."""
     parser = ArgumentParser(prog="shardkv fill", description=__doc__.partition("\n")[0])
     add, size = parser.add_argument, argument(settings.size)
-    add("--bytes", type=size, default="1GiB", help="of all values (%(default)s)")
-    add("--value-bytes", type=size, default="4KiB", help="of each (%(default)s)")
-    add("--clients", type=int, default=256, help="each with one request at a time (%(default)s)")
+    add("--bytes", type=size, default="1GiB", help="total size of all values (%(default)s)")
+    add("--value-bytes", type=size, default="4KiB", help="size of each value (%(default)s)")
+    add("--clients", type=int, default=256, help="number of clients, each with one request at a time (%(default)s)")
     add("--groups", type=int, default=4)
-    add("--most-memory", type=size, default="400MiB", help="that a node may use (%(default)s)")
-    add("--most-seconds", type=float, default=10.0, help="until a killed node serves again (%(default)s)")
+    add("--most-memory", type=size, default="400MiB", help="maximum memory that a node may use (%(default)s)")
+    add("--most-seconds", type=float, default=10.0, help="maximum time until a killed node serves again (%(default)s)")
     add("--port", type=int, default=8601)
     add("--peer-port", type=int, default=9601)
     add(
         "--data-dir",
         type=argument(typed_path),
         default=Path("shardkv-fill"),
-        help="its nodes are deleted, before and after",
+        help="working directory; node data in it is deleted before and after the test",
     )
     settings.add_kinds(parser)
     given = parser.parse_args(arguments)

@@ -37,9 +37,9 @@ def main(arguments: list[str]) -> int:
     """Measure; return the status to exit with."""
     parser = ArgumentParser(prog="shardkv load", description=__doc__.partition("\n")[0])
     add = parser.add_argument
-    add("--seconds", type=float, default=3.0, help="of each measurement (%(default)s)")
+    add("--seconds", type=float, default=3.0, help="duration of each measurement (%(default)s)")
     add("--rounds", type=int, default=5)
-    add("--clients", type=int, default=1024, help="each with one request at a time (%(default)s)")
+    add("--clients", type=int, default=1024, help="number of clients, each with one request at a time (%(default)s)")
     add("--hosts", type=int, default=3)
     add("--groups", type=int, default=4)
     add("--port", type=int, default=8501)
@@ -48,10 +48,10 @@ def main(arguments: list[str]) -> int:
         "--data-dir",
         type=argument(typed_path),
         default=Path("shardkv-load"),
-        help="its nodes are deleted first (%(default)s)",
+        help="working directory; node data in it is deleted first (%(default)s)",
     )
     settings.add_kinds(parser)
-    add("--against-memory", action="store_true", help="compare --state with pairs in memory, in two clusters")
+    add("--against-memory", action="store_true", help="compare --state with state in memory, in two clusters")
     given = parser.parse_args(arguments)
     if given.hosts < 1 or given.groups < 2 or given.rounds < 1:
         parser.error("expected 1 host, 2 groups and 1 round at least")

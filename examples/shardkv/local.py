@@ -26,10 +26,12 @@ _PAGE_PORT: Final = 8300
 def main(arguments: list[str]) -> int:
     """Run a cluster until a signal comes, or all of its nodes have ended; return the status to exit with."""
     parser = ArgumentParser(prog="shardkv local", description=__doc__)
-    parser.add_argument("--hosts", type=int, default=3, help="processes (%(default)s)")
+    parser.add_argument("--hosts", type=int, default=3, help="number of nodes (%(default)s)")
     parser.add_argument("--groups", type=int, default=4, help="shard groups of a new cluster (%(default)s)")
-    parser.add_argument("--port", type=int, default=8301, help="of node 1 for clients; the next have the next ones")
-    parser.add_argument("--peer-port", type=int, default=9301, help="of node 1 for the other nodes, likewise")
+    parser.add_argument("--port", type=int, default=8301, help="client port of node 1; other nodes use the next ports")
+    parser.add_argument(
+        "--peer-port", type=int, default=9301, help="peer port of node 1; other nodes use the next ports"
+    )
     parser.add_argument("--http", type=int, help=f"port of a page with the map; 0 for none ({_PAGE_PORT})")
     parser.add_argument("--data-dir", type=argument(typed_path), default=Path("shardkv-local"))
     settings.add_kinds(parser)

@@ -60,12 +60,12 @@ def main(arguments: list[str]) -> int:
 def _parser() -> ArgumentParser:
     parser = ArgumentParser(prog="shardkv serve", description=__doc__)
     add = parser.add_argument
-    add("--id", type=int, required=True, help="this node's, for ever")
+    add("--id", type=int, required=True, help="this node's permanent id")
     add(
         "--cluster",
         type=argument(typed_members),
         default=CLUSTER,
-        help="ID=HOST:PORT of the founders, also after they were replaced (%(default)s)",
+        help="ID=HOST:PORT of the initial members, even after they were replaced (%(default)s)",
     )
     add("--servers", type=typed_list, default=SERVERS, help="HOST:PORT where some nodes serve clients (%(default)s)")
     add("--listen", type=typed_text, help="HOST:PORT for clients of this node (127.0.0.1:8301 for node 1, and so on)")
@@ -73,39 +73,49 @@ def _parser() -> ArgumentParser:
         "--advertise",
         type=typed_text,
         default="",
-        help="HOST:PORT for the other nodes, if this one is no founder and joins",
+        help="HOST:PORT for the other nodes, if this node is not an initial member",
     )
     add(
         "--http",
         type=typed_text,
         default="",
         metavar="HOST:PORT",
-        help="show the map of slots there, and figures for Prometheus",
+        help="serve a web page with the map of slots, and Prometheus metrics",
     )
     add(
         "--grpc",
         type=typed_text,
         default="",
         metavar="HOST:PORT",
-        help="serve gRPC there too (rpc/eraftkv.proto; needs grpcio)",
+        help="also serve gRPC at this address (rpc/eraftkv.proto; needs grpcio)",
     )
     add(
         "--admin",
         type=typed_text,
         default="",
         metavar="HOST:PORT",
-        help="for `pyraft status`, health and the dashboard",
+        help="admin port for `pyraft status`, health checks and the dashboard",
     )
-    add("--admin-tokens", type=argument(typed_path), metavar="FILE", help="who may use it; needed beyond loopback")
-    add("--connections", type=int, default=MAX_CONNECTIONS, help="the most that clients may have; each needs a file")
-    add("--grpc-tls", action="store_true", help="serve gRPC with the certificates of --tls-*, and demand one")
-    add("--grpc-cert", type=argument(typed_path), metavar="FILE", help="with --grpc-key: serve it with this one")
+    add("--admin-tokens", type=argument(typed_path), metavar="FILE", help="tokens for --admin; needed beyond loopback")
+    add(
+        "--connections",
+        type=int,
+        default=MAX_CONNECTIONS,
+        help="maximum client connections; each needs a file descriptor",
+    )
+    add("--grpc-tls", action="store_true", help="serve gRPC with the --tls-* files, and require client certificates")
+    add(
+        "--grpc-cert",
+        type=argument(typed_path),
+        metavar="FILE",
+        help="a separate certificate for gRPC; needs --grpc-key",
+    )
     add("--grpc-key", type=argument(typed_path), metavar="FILE")
     add(
         "--grpc-ca",
         type=argument(typed_path),
         metavar="FILE",
-        help="take only clients with a certificate of this authority",
+        help="admit only gRPC clients with a certificate from this CA",
     )
     settings.add_arguments(parser)
     certificates.add_arguments(parser)

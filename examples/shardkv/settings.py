@@ -34,9 +34,9 @@ def size(text: str) -> int:
 def add_kinds(parser: ArgumentParser) -> None:
     """Add the flags that commands with several nodes pass on to them (`kinds`)."""
     for flag, names, default, text in (
-        ("--state", KINDS, KINDS[0], "where new replicas keep their pairs (%(default)s)"),
-        ("--log", LOGS, None, f"the kind of log (that of the data directory; {LOGS[0]} in a new one)"),
-        ("--streams", STREAMS, STREAMS[0], "the connections between nodes; the same on all (%(default)s)"),
+        ("--state", KINDS, KINDS[0], "where new replicas keep their key-value data (%(default)s)"),
+        ("--log", LOGS, None, f"the log backend (that of the data directory; {LOGS[0]} in a new one)"),
+        ("--streams", STREAMS, STREAMS[0], "the transport between nodes; must be the same on all (%(default)s)"),
     ):
         parser.add_argument(
             flag, type=argument(typed_choice, names), default=default, metavar="|".join(names), help=text
@@ -53,20 +53,43 @@ def add_arguments(parser: ArgumentParser) -> None:
     """Add all of them to the command line of `serve`."""
     add_kinds(parser)
     add, sized = parser.add_argument_group("paths, timings and limits").add_argument, argument(size)
-    add("--data-dir", type=argument(typed_path), help="for logs and snapshots (shardkv-1 for node 1, and so on)")
-    add("--state-dir", type=argument(typed_path), help="for the pairs, in node-ID there (shards in --data-dir)")
-    add("--tick-seconds", type=float, default=0.1, help="between two heartbeats (%(default)s)")
-    add("--election-ticks", type=int, default=10, help="without a leader before an election (%(default)s)")
-    add("--no-balance", action="store_true", help="leave the leaders where they are elected; the same on all nodes")
-    add("--request-seconds", type=float, default=5.0, help="for which this node tries a request (%(default)s)")
+    add(
+        "--data-dir",
+        type=argument(typed_path),
+        help="directory for logs and snapshots (shardkv-1 for node 1, and so on)",
+    )
+    add(
+        "--state-dir",
+        type=argument(typed_path),
+        help="keep key-value data in STATE_DIR/node-ID (otherwise in DATA_DIR/shards)",
+    )
+    add("--tick-seconds", type=float, default=0.1, help="heartbeat interval in seconds (%(default)s)")
+    add("--election-ticks", type=int, default=10, help="ticks without a leader before an election (%(default)s)")
+    add("--no-balance", action="store_true", help="do not spread leaders across nodes; set it on all nodes or none")
+    add("--request-seconds", type=float, default=5.0, help="request timeout in seconds (%(default)s)")
     entries = _LONG_LOG.snapshot_entries  # the library's own default, which a large state in memory may exceed
-    add("--snapshot-entries", type=int, default=entries, help="the log is shortened after so many (%(default)s)")
-    add("--snapshot-bytes", type=sized, help="or after so many bytes (64MiB; 16MiB with a log in sqlite)")
-    add("--catch-up-entries", type=int, default=5_000, help="stay in it, for a member that was down (%(default)s)")
-    add("--catch-up-bytes", type=sized, help="but no more than so many bytes (32MiB; 4MiB in sqlite)")
+    add("--snapshot-entries", type=int, default=entries, help="log entries between snapshots (%(default)s)")
+    add("--snapshot-bytes", type=sized, help="log bytes between snapshots (64MiB; 16MiB with --log sqlite)")
+    add(
+        "--catch-up-entries",
+        type=int,
+        default=5_000,
+        help="log entries kept after a snapshot for members that are behind (%(default)s)",
+    )
+    add("--catch-up-bytes", type=sized, help="maximum log bytes kept after a snapshot (32MiB; 4MiB with --log sqlite)")
     add("--snapshot-rate", type=sized, default="0", help="bytes a second for sending snapshots; 0: no limit")
-    add("--min-free-bytes", type=sized, default="256MiB", help="with less on a disk, writes are refused (%(default)s)")
-    add("--max-group-bytes", type=sized, default="0", help="also if a group has more; 0: no limit, or 48MiB in memory")
+    add(
+        "--min-free-bytes",
+        type=sized,
+        default="256MiB",
+        help="refuse writes below this much free disk space (%(default)s)",
+    )
+    add(
+        "--max-group-bytes",
+        type=sized,
+        default="0",
+        help="refuse writes to a group larger than this; 0 means no limit on disk, and 48MiB in memory",
+    )
 
 
 def read(given: Namespace) -> tuple[HostOptions, GroupOptions, StateOptions]:

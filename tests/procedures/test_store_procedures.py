@@ -156,12 +156,13 @@ def back_up_and_restore(terminal, writer):
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(int(os.environ.get("STORE_SEEDS", "1"))))
 def test_no_section_loses_a_write(seed, tmp_path):
-    start, *sections, recovery = (blocks(text, "sh") for text in re.split(r"^## ", section(PAGE), flags=re.MULTILINE))
+    texts = re.split(r"^## ", section(PAGE), flags=re.MULTILINE)
+    start, *sections, recovery = filter(None, (blocks(text, "sh") for text in texts))
     with closing(Terminal(tmp_path, Random(seed))) as terminal:
         terminal.type("".join(start).replace("$STORE ctl status", "until $STORE ctl status; do sleep 1; done"))
         writer = Writer(terminal)
         back_up_and_restore(terminal, writer)
-        for typed in filter(None, sections):
+        for typed in sections:
             with writer:
                 let_one_lag(terminal, writer)
                 for block in typed:

@@ -253,24 +253,26 @@ def parse(arguments: Sequence[str] | None = None) -> argparse.Namespace:
         prog="raftexample chaos",
         description="Causes faults of all kinds in a cluster of real processes, and checks all that it answers.",
     )
-    parser.add_argument("--kills", type=int, default=50, help="end after so many (default: 50)")
-    parser.add_argument("--minutes", type=float, help="end after so long instead, however many nodes were killed")
+    parser.add_argument("--kills", type=int, default=50, help="stop after this many kills (default: 50)")
+    parser.add_argument("--minutes", type=float, help="stop after this many minutes, ignoring --kills")
     parser.add_argument(
         "--faults",
         type=lambda text: typed_list(text.lower()),
         default=list(KINDS),
         metavar="KIND,...",
-        help=f"of {', '.join(KINDS)} (default: all)",
+        help=f"faults to inject, from {', '.join(KINDS)} (default: all)",
     )
-    parser.add_argument("--seed", type=int, help="of the choices that are made here; the rest is up to the machine")
-    parser.add_argument("--nodes", type=int, default=3, help="how many at the beginning (default: 3)")
-    parser.add_argument("--tick-ms", type=int, default=50, help="elections take 10 to 20 of these (default: 50)")
+    parser.add_argument("--seed", type=int, help="seed for the test's random choices; timing still varies")
+    parser.add_argument("--nodes", type=int, default=3, help="initial number of nodes (default: 3)")
+    parser.add_argument(
+        "--tick-ms", type=int, default=50, help="tick in milliseconds; elections take 10 to 20 ticks (default: 50)"
+    )
     parser.add_argument(
         "--log",
         type=argument(typed_choice, LOGS),
         default="segments",
         metavar="KIND",
-        help="as raftexample has it (default: segments)",
+        help="the nodes' log backend (default: segments)",
     )
     parser.add_argument(
         "--directory", type=argument(typed_path), help="where to keep the nodes' files (default: a new one in /tmp)"
@@ -279,7 +281,7 @@ def parse(arguments: Sequence[str] | None = None) -> argparse.Namespace:
         "--picture",
         type=argument(typed_path),
         metavar="FILE",
-        help="where to draw the run, as SVG (default: among the nodes' files)",
+        help="where to write the SVG timeline (default: among the nodes' files)",
     )
     parser.add_argument(
         "--serves-seconds",

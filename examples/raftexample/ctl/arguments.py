@@ -71,7 +71,7 @@ def _common_options() -> dict[str, dict[str, Any]]:
             "type": float,
             "default": 20.0,
             "metavar": "S",
-            "help": "seconds until it gives up (default: %(default)s)",
+            "help": "timeout in seconds (default: %(default)s)",
         },
         "--token-file": {
             "type": _token,
@@ -83,7 +83,7 @@ def _common_options() -> dict[str, dict[str, Any]]:
             "type": argument(_path),
             "metavar": "FILE",
             "default": os.environ.get("RAFTEXAMPLE_CA_FILE", ""),
-            "help": "the authority of the nodes' certificates (default: $RAFTEXAMPLE_CA_FILE, or those of the system)",
+            "help": "CA that signed the nodes' certificates (default: $RAFTEXAMPLE_CA_FILE, or the system's CAs)",
         },
     }
 
@@ -95,7 +95,7 @@ def _add_keys(command: AddCommand) -> None:
     get = command("get", "print a value")
     get.add_argument("key", type=os.fsencode)
     get.add_argument(
-        "--max-age", type=float, default=0.0, metavar="S", help="accept a value that is up to so many seconds old"
+        "--max-age", type=float, default=0.0, metavar="S", help="accept a value that is up to S seconds old"
     )
     delete = command("del", "delete a key", "delete")
     delete.add_argument("key", type=os.fsencode)
@@ -116,9 +116,9 @@ def _add_keys(command: AddCommand) -> None:
     watch.add_argument(
         "--from", dest="since", type=int, metavar="REVISION", help="the first revision (default: the next one)"
     )
-    watch.add_argument("--count", type=_positive, metavar="N", help="stop after so many revisions")
+    watch.add_argument("--count", type=_positive, metavar="N", help="stop after N revisions")
     command("backup", "write all keys to a file").add_argument("file", type=argument(typed_path))
-    restore = command("restore", "check such a file, and write its keys")
+    restore = command("restore", "check a backup file, and write its keys to the store")
     restore.add_argument("file", type=argument(typed_path))
     restore.add_argument(
         "--reuse-revisions",
@@ -144,7 +144,9 @@ def _add_members(command: AddCommand) -> None:
     for one in (add, remove, replace):
         one.add_argument("--version", type=int, metavar="N", help="only if the version of the members is still N")
     for one in (remove, replace):
-        one.add_argument("--force", action="store_true", help="even if the remaining members are no quorum now")
+        one.add_argument(
+            "--force", action="store_true", help="proceed even if no quorum of the remaining voters is reachable"
+        )
     transfer = command("transfer", "make another member the leader")
     transfer.add_argument(
         "id", type=int, nargs="?", default=0, help="the new leader (default: the one with the longest log)"
@@ -159,8 +161,8 @@ def _add_local(command: AddCommand) -> None:
     recover = command("recover", "let a stopped node continue alone after a quorum is lost for good")
     recover.add_argument("directory", type=argument(typed_path), help="the data directory of the node")
     recover.add_argument("--yes", action="store_true", help="do it; without this, only print what may be lost")
-    certs = command("certs", "create an authority, certificates and tokens for a first test")
-    certs.add_argument("directory", type=argument(typed_path), help="where the files go; it must have none of them")
+    certs = command("certs", "create a CA, certificates and tokens for a first test")
+    certs.add_argument("directory", type=argument(typed_path), help="output directory; the files must not exist yet")
     certs.add_argument("--nodes", type=_positive, default=3, metavar="N", help="for nodes 1 to N (default: 3)")
     certs.add_argument(
         "--hosts",
@@ -168,7 +170,9 @@ def _add_local(command: AddCommand) -> None:
         metavar="NAME,...",
         help="names and addresses by which clients reach nodes, besides localhost",
     )
-    certs.add_argument("--days", type=_positive, default=365, metavar="D", help="they end after so long (default: 365)")
+    certs.add_argument(
+        "--days", type=_positive, default=365, metavar="D", help="days until the certificates expire (default: 365)"
+    )
 
 
 def _url(text: str) -> str:

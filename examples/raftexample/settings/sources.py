@@ -147,8 +147,8 @@ def _parser() -> argparse.ArgumentParser:
         prog="raftexample serve",
         usage="%(prog)s [OPTION ...]",
         description="One node of a replicated key-value store.",
-        epilog=f"Each option may also stand in the environment, as {PREFIX}DATA_DIR for --data-dir, or in the file of "
-        '--config, as data-dir = "...". The command line counts before the environment, and that before the file.',
+        epilog=f"Each option can also be set in the environment, as {PREFIX}DATA_DIR for --data-dir, or in the file of "
+        '--config, as data-dir = "...". Flags override the environment, which overrides the file.',
         allow_abbrev=False,
     )
     parser.add_argument("--version", action=_Version, nargs=0, help="print the version")

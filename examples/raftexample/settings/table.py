@@ -47,7 +47,7 @@ class Settings:
         metadata=_about(
             founders,
             "ADDRESS,...",
-            "addresses of the first nodes for each other, as http://host:port with ids from 1, or as id=host:port; the "
+            "peer addresses of the initial members, as http://host:port with ids from 1, or as id=host:port; the "
             f"same on all of them. Used only while the data directory is new (default: {DEFAULT_CLUSTER})",
         ),
     )
@@ -71,7 +71,7 @@ class Settings:
         metadata=_about(
             choice(*LOGS),
             "KIND",
-            f"the kind of log: {', '.join(LOGS)} (default: that of the data directory; {LOGS[0]} in a new one)",
+            f"the log backend: {', '.join(LOGS)} (default: that of the data directory; {LOGS[0]} in a new one)",
         ),
     )
 
@@ -97,18 +97,18 @@ class Settings:
         metadata=_about(
             number(1, 1 << 20),
             "N",
-            "connections of clients at the same time; the default is half of the files that it may open, 2,048 at most",
+            "maximum client connections; the default is half of the limit on open files, at most 2,048",
         ),
     )
 
     cert_file: Path | None = field(
         default=None, metadata=_about(typed_path, "FILE", "this node's certificate for clients, which then use https")
     )
-    key_file: Path | None = field(default=None, metadata=_about(typed_path, "FILE", "its private key"))
+    key_file: Path | None = field(default=None, metadata=_about(typed_path, "FILE", "the private key of --cert-file"))
     trusted_ca_file: Path | None = field(
         default=None,
         metadata=_about(
-            typed_path, "FILE", "authority of the other nodes' certificates for clients (default: those of the system)"
+            typed_path, "FILE", "CA that signed the other nodes' HTTPS certificates (default: the system's CAs)"
         ),
     )
     tokens_file: Path | None = field(
@@ -118,17 +118,19 @@ class Settings:
     stream_trusted_ca_file: Path | None = field(
         default=None,
         metadata=_about(
-            typed_path, "FILE", "programs at --stream-port need a certificate of this authority, and may read and write"
+            typed_path, "FILE", "clients of --stream-port need a certificate from this CA, and may read and write"
         ),
     )
     peer_cert_file: Path | None = field(
         default=None,
-        metadata=_about(typed_path, "FILE", "this node's certificate for other nodes; it names the node: node-N"),
+        metadata=_about(typed_path, "FILE", "this node's certificate for other nodes; it must have the name node-N"),
     )
-    peer_key_file: Path | None = field(default=None, metadata=_about(typed_path, "FILE", "its private key"))
+    peer_key_file: Path | None = field(
+        default=None, metadata=_about(typed_path, "FILE", "the private key of --peer-cert-file")
+    )
     peer_trusted_ca_file: Path | None = field(
         default=None,
-        metadata=_about(typed_path, "FILE", "authority that has signed the nodes' certificates, and no others"),
+        metadata=_about(typed_path, "FILE", "CA that signed the nodes' peer certificates; it must sign no others"),
     )
     insecure: bool = field(
         default=False,
@@ -166,7 +168,7 @@ class Settings:
             flag,
             "",
             "as in etcd's raftexample: POST /N and DELETE /N act on members, a query is a part of the key, and a "
-            "removed node ends",
+            "removed node exits",
         ),
     )
     record: Path | None = field(

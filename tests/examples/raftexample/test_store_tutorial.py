@@ -1,0 +1,105 @@
+"""Type the `console` blocks of the store's tutorial and guide into one shell, with real nodes on free ports."""
+
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from pyraft.processes import free_ports
+
+DOCS = Path(__file__).parents[3] / "docs"
+PORTS = [f"9{kind}2{node}" for kind in "012" for node in "123"]
+SECONDS = 120
+STEP = re.compile(r"^\$ (.*\n(?: .*\n)*)((?:[^$].*\n)*)", re.MULTILINE)
+"""A command with its indented continuation lines, and its output."""
+
+pytestmark = [pytest.mark.long, pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")]
+
+
+class Terminal:
+    """One bash, and the real values that stand for those of a page."""
+
+    def __init__(self, directory):
+        self.values = dict(zip(PORTS, map(str, free_ports(len(PORTS))), strict=True))
+        self._directory = directory
+        self._shell = subprocess.Popen(
+            ["bash"],
+            cwd=directory,
+            env={
+                **{name: value for name, value in os.environ.items() if not name.startswith("RAFTEXAMPLE_")},
+                "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
+                "no_proxy": "127.0.0.1",
+            },
+            stdin=subprocess.PIPE,
+            text=True,
+            start_new_session=True,
+        )
+
+    def fill(self, text):
+        return re.sub(r"\b\d{4}\b", lambda found: self.values.get(found[0], found[0]), text)
+
+    def type(self, command):
+        """Return the exit code of a command, and its output followed by the complaints of `ctl`."""
+        command = self.fill(command).replace(" ctl ", " ctl --timeout 60 ")
+        code, output, errors = (self._directory / name for name in ("code", "output", "errors"))
+        code.write_text("")
+        self._shell.stdin.write(f"{{\n{command}\n}} </dev/null >output 2>errors\necho $? >code\n")
+        self._shell.stdin.flush()
+        deadline = time.monotonic() + SECONDS
+        while not code.read_text():
+            assert time.monotonic() < deadline, command
+            time.sleep(0.02)
+        print(command, errors.read_text())
+        complaints = re.findall(r"^ctl: .*\n", errors.read_text(), re.MULTILINE)
+        return int(code.read_text()), output.read_text() + "".join(complaints)
+
+    def wait_for_all_nodes(self):
+        """Give the slowest node the time that a reader needs to type."""
+        self.type("until raftexample ctl status; do sleep 0.2; done")
+
+    def close(self):
+        os.killpg(self._shell.pid, signal.SIGKILL)  # the shell, and the nodes that it has started
+        self._shell.communicate()
+
+
+def stable(output):
+    """Return what is the same in every run: there is one leader, but not always the same, and indexes vary."""
+    rows = re.sub(r"(?:leader|follower) +(http\S+)(?: +\S+){5}", r"\1", output)
+    return output.count(" leader "), [line.split() for line in rows.splitlines()]
+
+
+def follow(page, terminal):
+    steps = STEP.findall("".join(re.findall(r"^```console\n(.*?)^```", page, re.MULTILINE | re.DOTALL)))
+    assert len(steps) == page.count("\n$ ") > 0
+    for command, expected in steps:
+        code, output = terminal.type(command)
+        if "/-/sessions" in command:
+            terminal.values[re.search(r"\d+", expected)[0]] = re.search(r"\d+", output)[0]
+        assert code == int(command.endswith("# fails\n")), command + output
+        assert stable(output) == stable(terminal.fill(expected)), command + output
+        if command.startswith("export RAFTEXAMPLE_ENDPOINTS="):
+            terminal.wait_for_all_nodes()
+
+
+def test_the_tutorial_prints_what_it_shows(tmp_path):
+    with closing(Terminal(tmp_path)) as terminal:
+        follow((DOCS / "guide" / "key-value-store.md").read_text(), terminal)
+
+
+def test_the_requests_of_the_guide_print_what_it_shows(tmp_path):
+    page = (DOCS / "raftexample.md").read_text()
+    ((name, program),) = re.findall(r'^```python title="(\S+)"\n(.*?)^```', page, re.MULTILINE | re.DOTALL)
+    cluster = ",".join(f"http://127.0.0.1:902{node}" for node in "123")
+    with closing(Terminal(tmp_path)) as terminal:
+        (tmp_path / name).write_text(terminal.fill(program))
+        for node in "123":
+            ports = f"--port 912{node} --stream-port 922{node}"
+            terminal.type(f"raftexample serve --id {node} --cluster {cluster} {ports} 2>{node}.log &")
+        follow(page, terminal)
