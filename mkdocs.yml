@@ -52,66 +52,53 @@ validation:
 nav:
   - Start:
       - Overview: index.md
-      - Installing: install.md
-      - Troubleshooting: troubleshooting.md
-  - A service:
-      - In FastAPI and Flask: guide/fastapi.md
-      - Tables and transactions: tables.md
-      - Keys, locks and jobs: service-parts.md
-      - Nodes, clients and commands: service.md
-      - Deploying: deploying.md
-      - One secret: secret.md
-  - The host:
-      - Your first host: guide/first-service.md
-      - Requests, reads and clients: host.md
-      - Members and leaders: members.md
-      - Logs and snapshots: logs.md
-      - Large and durable state: guide/state.md
-      - Threads and forks: threads.md
-      - Slowness and overload: slowness.md
-      - A network of your own: streams.md
-  - The core:
+      - Installation: install.md
+      - Concepts: concepts.md
+  - Tutorials:
       - Your own loop: guide/own-loop.md
+      - The key-value store: guide/key-value-store.md
+      - Testing with traces: guide/testing-with-traces.md
+      - A FastAPI service: guide/fastapi.md
+      - Your first host: guide/first-service.md
+  - Core:
       - The Ready contract: ready.md
+      - Reads: reads.md
+      - Membership: membership.md
+      - Snapshots: snapshots.md
       - Storage: storage.md
       - Transport: transport.md
-      - Questions: questions.md
-  - Operating:
-      - The admin port: admin.md
-      - Procedures: operating.md
-      - Back up and restore: guide/backup.md
-      - Metrics: metrics.md
+      - Threads, trio and asyncio: event-loops.md
+  - Service:
+      - Tables and transactions: tables.md
+      - Changing a model: changing-a-model.md
+      - Keys and watches: keys.md
+      - Locks: locks.md
+      - Jobs: jobs.md
+      - Nodes and clients: clients.md
+      - Commands and versions: commands.md
+      - Testing a service: testing-a-service.md
+  - Host:
+      - State machines: state-machines.md
+      - Requests and clients: host.md
+      - Members and leaders: members.md
+      - Threads and forks: threads.md
+      - Custom networks and logs: streams.md
+  - Operations:
+      - Deploying: deploying.md
+      - Security: security.md
+      - Monitoring: admin.md
+      - Maintenance, backup and recovery: operating.md
+      - Troubleshooting: troubleshooting.md
       - Upgrading: upgrading.md
-      - Converting directories of 0.1: converting.md
-      - Files and values that you give: input.md
-  - The stores:
-      - raftexample: raftexample.md
-      - Running the store: running-the-store.md
-      - Operating the store: operating-the-store.md
-      - shardkv: shardkv.md
-      - Backups of shardkv: shardkv-backup.md
   - Testing:
       - Overview: testing.md
       - Traces: traces.md
-      - The simulator: simulator.md
-      - Simulated hosts: host-simulator.md
-      - Laws: laws.md
       - Recordings: recording.md
-      - The viewer: viewer.md
-  - Coming from:
-      - etcd's raft: guide/from-etcd.md
-      - Differences from etcd: differences.md
-      - Mixing with Go: interop.md
-      - braft: guide/from-braft.md
-      - JRaft: guide/from-jraft.md
-      - floyd: guide/from-floyd.md
-      - eraft: guide/from-eraft.md
-  - How it is made:
-      - Design: design.md
-      - Decisions: decisions/index.md
-      - Performance: performance.md
-      - Protocols and stored formats: wire.md
-      - Glossary: glossary.md
+      - Simulators: simulator.md
+  - Example stores:
+      - raftexample: raftexample.md
+      - Operating raftexample: operating-the-store.md
+      - shardkv: shardkv.md
   - API:
       - Public import paths: api/index.md
       - pyraft: api/pyraft.md
@@ -123,5 +110,26 @@ nav:
       - Tools for commands and tests: api/tools.md
       - raftpb: api/raftpb.md
       - rafttest: api/rafttest.md
+  - Reference:
+      - Command lines: reference/command-lines.md
+      - Settings: reference/settings.md
+      - Exceptions: reference/exceptions.md
+      - Metrics: metrics.md
+      - Trace commands: reference/trace-commands.md
+      - Invariants: laws.md
+      - Protocols and stored formats: wire.md
+  - Limits and rare cases:
+      - Core: reference/core.md
+      - Service: reference/service.md
+      - Host: reference/host.md
+      - Operations: reference/operations.md
+      - Simulators and recordings: reference/simulators.md
+      - Example stores: reference/stores.md
+  - Background:
+      - Design: design.md
+      - Decisions: decisions/index.md
+      - Performance: performance.md
+      - Coming from etcd: differences.md
+      - Coming from other libraries: other-libraries.md
 not_in_nav: |
   decisions/0*.md

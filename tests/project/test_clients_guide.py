@@ -1,4 +1,4 @@
-"""docs/guide/clients.md: its node as a process, and its workers beside it, on a port that is free here."""
+"""docs/clients.md: its node as a process, and its workers beside it, on a port that is free here."""
 
 import sys
 import time
@@ -18,7 +18,7 @@ def test_both_workers_reach_the_node_and_its_leader_runs_the_task(tmp_path, monk
     monkeypatch.setenv("PYRAFT_LISTEN", "127.0.0.1:0")
     monkeypatch.setenv("PYRAFT_CLIENT_LISTEN", address)
     monkeypatch.setenv("PYRAFT_ADDRESSES", address)
-    blocks = FENCE.findall((DOCS / "guide" / "clients.md").read_text().replace(LOCAL_CLIENTS, address))
+    blocks = FENCE.findall((DOCS / "clients.md").read_text().replace(LOCAL_CLIENTS, address))
     for _, name, _, text in blocks:
         if name:
             with (tmp_path / name).open("a") as file:

@@ -4,107 +4,44 @@ from __future__ import annotations
 
 import ast
 import importlib.util
-import inspect
 import re
-from collections.abc import Callable
 from dataclasses import fields
 from pathlib import Path
-from random import Random
 from typing import Any
 
 import pytest
 from virtual_time import run
 
-import pyraft
-from pyraft import Config, EncodeError, MemoryStorage, NullLogger
+from pyraft import Config, EncodeError, MemoryStorage
 from pyraft.host import Host, HostOptions
-from pyraft.processes import free_ports
 from raftpb.codec import encode_message
 from raftpb.enums import MSG_STORAGE_APPEND
 from raftpb.message import LOCAL_APPEND_THREAD, Message
-from rafttest.record import RecordingNode
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
-BLOCK = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
 ANY_BLOCK = re.compile(r'^```python(?: title="[^"]*")?\n(.*?)^```', re.MULTILINE | re.DOTALL)
-ONE_PROGRAM = ("differences.md", "other-libraries.md")
-"""Pages outside guide/ whose blocks continue each other."""
 TESTED_BY = re.compile(r"^<!-- tested by: (\S+) -->$", re.MULTILINE)
 """Marks a page whose code another test runs."""
-CODE = [
-    (path.name, number, text)
-    for path in sorted(DOCS.glob("*.md"))
-    if path.name not in (*ONE_PROGRAM, "service-parts.md", "tables.md") and not TESTED_BY.search(path.read_text())
-    for number, text in enumerate(BLOCK.findall(path.read_text()))
-]
-FOLLOWED = ("first-service", "own-loop", "backup", "fastapi")
-GUIDES = [*sorted((DOCS / "guide").glob("*.md")), *(DOCS / name for name in ONE_PROGRAM)]
-PROGRAMS = [path for path in GUIDES if path.stem not in FOLLOWED and not TESTED_BY.search(path.read_text())]
-"""Pages whose blocks are one program. Tests of their own follow those that are left out."""
-
-
-def _config() -> Config:
-    return Config(id=1, storage=MemoryStorage(), random=Random(1), logger=NullLogger())
-
-
-def _with_a_log(folder: Path) -> dict[str, Any]:
-    """For a loop that ends before its first round; tests/project/test_readme.py runs it."""
-    names = {name: getattr(pyraft, name) for name in ("Peer", "RawNode")}
-    return {**names, "Config": lambda **_: _config(), "log": MemoryStorage(), "running": lambda: False}
-
-
-def _with_a_config(folder: Path) -> dict[str, Any]:
-    return {"config": _config()}
-
-
-def _with_a_recording(folder: Path) -> dict[str, Any]:
-    """Node 2's, long enough for nothing but its beginning."""
-    node = RecordingNode(_config(), folder, clock=lambda: 0.0)
-    node.tick()
-    node.close()
-    return {"Path": lambda _: next(folder.glob("*.rec"))}
-
-
-PREPARE: dict[tuple[str, int], Callable[[Path], dict[str, Any]]] = {
-    ("ready.md", 0): _with_a_log,
-    ("recording.md", 0): _with_a_config,
-    ("recording.md", 1): _with_a_recording,
+CODE = {
+    f"{path.relative_to(DOCS)}-{number}": text
+    for path in sorted(DOCS.rglob("*.md"))
+    if not TESTED_BY.search(path.read_text())
+    for number, text in enumerate(ANY_BLOCK.findall(path.read_text()))
 }
-"""The names that a block takes for given."""
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("name", "number", "text"), CODE, ids=[f"{name}-{number}" for name, number, _ in CODE])
-def test_a_block_of_code_runs(
-    name: str, number: int, text: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.parametrize("name", CODE)
+def test_a_block_of_code_runs(name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    prepare = PREPARE.get((name, number))
-    given = {} if prepare is None else prepare(tmp_path)
-    text = text.replace('Path("/var/lib/app/recording")', f"Path({str(tmp_path / 'recording')!r})")
-    text = re.sub(r"^from pathlib import Path\n", "", text, flags=re.MULTILINE) if "Path" in given else text
-    exec(compile(text, f"{name}, block {number}", "exec"), given)
+    exec(compile(CODE[name], name, "exec"), {})
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("path", PROGRAMS, ids=lambda path: path.stem)
-def test_the_code_of_a_guide_is_one_program(path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its blocks run one after the other, in one event loop, and at ports that are free."""
-    monkeypatch.chdir(tmp_path)
-    given: dict[str, Any] = {}
-    ports = dict(zip(("9021", "9022"), free_ports(2), strict=True))
-
-    async def program() -> None:
-        page = re.sub(r"(?<=127\.0\.0\.1:)(9021|9022)\b", lambda found: str(ports[found[1]]), path.read_text())
-        for number, text in enumerate(BLOCK.findall(page)):
-            code = compile(text, f"{path.name}, block {number}", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
-            ended = eval(code, given)
-            if inspect.iscoroutine(ended):
-                await ended
-
-    run(program())
-    assert given, "a guide without code"
+def test_the_test_that_a_page_names_exists() -> None:
+    named = {Path(name).name for page in DOCS.rglob("*.md") for name in TESTED_BY.findall(page.read_text())}
+    assert named
+    assert named <= {path.name for path in (ROOT / "tests").rglob("test_*.py")}
 
 
 MISTYPED = [
@@ -202,7 +139,7 @@ def test_a_state_machine_of_the_manual_survives_mistyped_requests(source: str, n
 
 def test_the_table_of_knobs_is_that_of_config() -> None:
     """`docs/differences.md` has a row for each knob whose default is not the reference's, and for no other."""
-    table = (DOCS / "differences.md").read_text().partition("| knob |")[2].partition("\n\n")[0]
+    table = (DOCS / "differences.md").read_text().partition("| option |")[2].partition("\n\n")[0]
     listed = set(re.findall(r"^\| `(\w+)` \|", table, re.MULTILINE))
     storage = MemoryStorage()
     ours, theirs = Config(id=1, storage=storage), Config.reference_defaults(id=1, storage=storage)

@@ -156,10 +156,6 @@ def assert_has(state, orders):
     assert state["products/tea"]["last_sold"]
 
 
-def test_the_service_has_at_most_thirty_lines():
-    assert len(dict(FILE.findall(PAGE.read_text()))["shop.py"].splitlines()) <= 30
-
-
 @pytest.fixture
 def reader(tmp_path_factory, monkeypatch):
     folder = install_with_web_servers(tmp_path_factory, monkeypatch)

@@ -1,4 +1,4 @@
-"""What does not mix, as docs/interop.md says, shown by a few nodes of both libraries."""
+"""What does not mix, as docs/differences.md says, shown by a few nodes of both libraries."""
 
 from __future__ import annotations
 

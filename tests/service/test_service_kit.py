@@ -189,7 +189,7 @@ def test_the_plugin_disturbs_no_other_project(tmp_path):
 
 @pytest.mark.long
 def test_the_test_in_the_manual_passes(tmp_path):
-    page = (Path(__file__).parents[2] / "docs" / "guide" / "testing-a-service.md").read_text()
+    page = (Path(__file__).parents[2] / "docs" / "testing-a-service.md").read_text()
     blocks = re.findall(r"^```python \S+\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
     (tmp_path / "shop.py").write_text(next(block for block in blocks if "app = Service(Shop)" in block))
     assert "1 passed" in (said := run_pytest(tmp_path, blocks[1])), said

@@ -27,7 +27,7 @@ class ClientNumber(_ClientNumber):
     The constructor validates the numbers, because they usually come from a client. The inherited `_make` does not, and
     is meant for numbers that were decoded from 8 bytes each.
 
-    Args:
+    Attributes:
         session: The number that `Group.register_client` returned.
         number: The number of the request within the session. A retry must use the same number.
         low: The lowest request number whose reply the client still needs. The group deletes older replies.

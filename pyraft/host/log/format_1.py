@@ -14,7 +14,7 @@ CONVERSION_FILE: Final = "conversion.json"
 
 WAY_OUT: Final = (
     "If it is raftexample's, stop all nodes and run `raftexample convert DIRECTORY ...` with the data directories of "
-    "all of them: that keeps every key and changes no old file. For another application see docs/converting.md"
+    "all of them: that keeps every key and changes no old file. For another application see docs/upgrading.md"
 )
 
 
