@@ -142,7 +142,7 @@ def split_pem(text: str, name: str) -> tuple[bytes, bytes, bytes]:
     certificates = [block for block in blocks if block.startswith(b"-----BEGIN CERTIFICATE-")]
     keys = [block for block in blocks if block.endswith(b"PRIVATE KEY-----\n")]
     if len(certificates) < 2 or len(keys) != 1:
-        raise _refusal(name, "expected a certificate, one key, and the certificate of an authority; is it cut off?")
+        raise _refusal(name, "expected a certificate, one key, and the certificate of a CA; is it cut off?")
     return certificates[0], keys[0], b"".join(certificates[1:])
 
 

@@ -37,7 +37,7 @@ _recent_ports: Final[deque[int]] = deque(maxlen=2000)
 
 
 class NodeDiedError(Exception):
-    """A node ended without having been asked to; the text has the end of its log."""
+    """A node's process exited unexpectedly. The message includes the end of its log."""
 
 
 class Process(Protocol):

@@ -27,7 +27,7 @@ class RaftError(Exception):
 
 
 class StepError(RaftError):
-    """A message was refused. Who acts: the transport (count it, drop it). The node is unchanged and goes on."""
+    """A message was refused. The node is unchanged and keeps running, so count the message and drop it."""
 
 
 class InvalidReason(Enum):
@@ -47,7 +47,7 @@ class InvalidReason(Enum):
 
 
 class InvalidMessageError(StepError):
-    """The message contradicts itself, its address or what its sender can know; `reason` tells which."""
+    """The message is inconsistent, wrongly addressed, or claims what its sender cannot know. `reason` says which."""
 
     def __init__(self, reason: InvalidReason, detail: str) -> None:
         super().__init__(f"{reason.value}: {detail}")
@@ -59,7 +59,7 @@ class InvalidMessageError(StepError):
 
 
 class DecodeError(InvalidMessageError, ValueError):
-    """Bytes that do not encode the value asked for: cut short, over-long, too deep, an unknown enum number."""
+    """The bytes cannot be decoded: they are truncated, too long, nested too deeply, or have an unknown enum value."""
 
     def __init__(self, detail: str) -> None:
         super().__init__(InvalidReason.MALFORMED, detail)
@@ -69,7 +69,7 @@ class DecodeError(InvalidMessageError, ValueError):
 
 
 class EncodeError(RaftError, ValueError):
-    """A value that the wire format cannot carry: a number below 0 or above 2^63 - 1. Who acts: the programmer."""
+    """A number is outside the range of the wire format, 0 to 2^63 - 1. Correct the value."""
 
 
 def with_cause(error: BaseException, cause: BaseException | None) -> BaseException:

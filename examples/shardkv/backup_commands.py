@@ -106,13 +106,13 @@ def _verify(given: Namespace) -> str:
 def _restore(given: Namespace) -> str:
     founders, directory = given.cluster, given.data_dir or Path(f"shardkv-{given.id}")
     if given.id not in founders:
-        raise ValueError(f"node {given.id} is not among the founders {sorted(founders)}")
+        raise ValueError(f"node {given.id} is not among the initial members {sorted(founders)}")
     if len({*given.servers}) != len(founders) or len(given.servers) != len(founders):
         raise ValueError(f"expected {len(founders)} different addresses in --servers, one for each node of --cluster")
     options = HostOptions(cluster="shardkv", node=given.id, founders=founders, data_dir=directory, log=given.log or "")
     new = restore(given.file, options, dict(zip(founders, given.servers, strict=True)), progress=_progress("restored"))
     own = ", ".join(["meta", *(str(number) for number, group in new.groups.items() if given.id in group.nodes)])
-    return f"restored the groups {own} in {directory}; do the same for each founder, then start them"
+    return f"restored the groups {own} in {directory}; do the same for each initial member, then start them"
 
 
 def _progress(verb: str) -> Progress:

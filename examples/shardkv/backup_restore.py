@@ -70,7 +70,7 @@ def restore(
 def _new_map(old: ClusterMap, founders: Mapping[int, str], servers: Mapping[int, str]) -> ClusterMap:
     """Return the map in which the moves of `old` have ended, and its groups are on the founders."""
     if servers.keys() != founders.keys():
-        raise ValueError(f"expected an address for clients for each of the founders {sorted(founders)}")
+        raise ValueError(f"expected an address for clients for each of the initial members {sorted(founders)}")
     owners, staying = old.homes(), sorted(old.staying())
     for slot, home in balance.give_homes(owners, staying).items():
         owners[slot] = home

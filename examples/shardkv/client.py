@@ -39,7 +39,7 @@ class KeyValueError(Exception):
 
 
 class NoSpaceError(KeyValueError):
-    """The leader has refused a write, because its disk or the group is full. Who acts: the operator."""
+    """The leader refused a write because its disk or the group is full. Free some space, then retry."""
 
 
 @dataclass(eq=False)

@@ -304,7 +304,7 @@ def show_status(found: ClusterMap, seen: Survey) -> str:
         lines.append(
             f"{_name(number):>5}  {slots:>5}  {seen.leader(number) or 'none':>6}  "
             f"{replica.level if replica else '?':>5}  {printable(replica.kind) if replica else '?':<7}  {size:>12}  "
-            f"{_members(group) if group else 'the founders'}"
+            f"{_members(group) if group else 'the initial members'}"
         )
     lines += map(printable, [*seen.group_problems(found), *seen.open_ports()])
     return "\n".join([*lines, f"{len(found.moves)} of {len(found.owners)} slots are on their way"])

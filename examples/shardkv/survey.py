@@ -170,7 +170,7 @@ class Survey:
             found[id] = own if any(problem.bars_serving for problem in own) else found.get(id, []) + own
         for id, problems in sorted(found.items()):
             for problem in problems:
-                yield f"{_WORDING.get(problem.code, 'node {} is not fit').format(id)}: {problem.text}"
+                yield f"{_WORDING.get(problem.code, 'node {} is unhealthy').format(id)}: {problem.text}"
 
     def _running(self, group: int) -> int:
         """Return the slots that a group serves, as bits. An earlier release does not say, and is believed to."""

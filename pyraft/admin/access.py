@@ -20,7 +20,7 @@ from raftpb.errors import reduce_error
 
 
 class AccessRefusedError(Exception):
-    """The request is not to be answered. `status`: the one of HTTP."""
+    """Access to an admin endpoint was refused. `status` is the HTTP status to respond with."""
 
     def __init__(self, status: HTTPStatus, reason: str) -> None:
         super().__init__(reason)

@@ -174,7 +174,7 @@ class Operations:
         if 2 * (len(voters) - 1 - len(unfit)) > len(voters):
             return ""
         id, reason = next(iter(unfit.items()))
-        return f"group {group.name} needs it, since node {id} is not fit: {reason}"
+        return f"group {group.name} needs it, since node {id} is unhealthy: {reason}"
 
     async def end_drain(self, _: web.Request, query: Query) -> web.Response:
         """Let this node lead again."""
@@ -199,7 +199,7 @@ class Operations:
         versions, before = group.version_status(), group.level_status()
         to = query.to or None
         if versions and to and to < versions.current:
-            raise ChangeRefusedError(f"version {versions.current} is in force, and a group cannot go back")
+            raise ChangeRefusedError(f"version {versions.current} is active, and a group cannot go back")
         if versions and not to and _newest(versions) > versions.newest:  # this node is the one that lags
             to = _newest(versions)
         version = await group.upgrade(to)
@@ -212,7 +212,7 @@ class Operations:
         lacking = levels.lacking(newest) if not to and newest > levels.current else []
         if lacking and not raised:
             raise ChangeRefusedError(
-                f"members {lacking} have not announced level {newest}, so level {levels.current} stays in force: start "
+                f"members {lacking} have not announced level {newest}, so level {levels.current} stays active: start "
                 "them with the new release of pyraft, or remove them, and run `pyraft upgrade` again"
             )
         return answer_json(Upgraded(version, levels.current, raised, lacking))

@@ -136,9 +136,9 @@ def _one_group(nodes: list[NodeSummary], group: GroupSummary) -> list[str]:
     leader = f"node {group.leader} leads" if group.leader else "no leader"
     about = f"group {group.name}: {leader}, term {group.term}, commit {group.commit}, members' version {group.version}"
     if group.code:
-        about += f", version {group.code.current} in force"
+        about += f", version {group.code.current} active"
     if group.level:
-        about += f", level {group.level.current} in force"
+        about += f", level {group.level.current} active"
     if group.priorities:
         about += ", priorities " + " ".join(f"{id}={one}" for id, one in sorted(group.priorities.items()))
     return [*table(head, rows), "", about]

@@ -267,9 +267,9 @@ async def _upgrade(client: AdminClient, group: GroupSummary, options: Namespace)
     raised = done.raised
     if raised is None:
         raised = ["version"] if group.code is None or group.code.current != done.version else []
-    text = f"version {done.version} is in force" + ("" if "version" in raised else " already")
+    text = f"version {done.version} is " + ("active" if "version" in raised else "already active")
     if done.level is not None and not options.to:
-        how = "is in force" if "level" in raised else "stays in force" if done.lacking else "is in force already"
+        how = "is active" if "level" in raised else "stays active" if done.lacking else "is already active"
         text += f"; level {done.level} {how}"
     if done.lacking:
         text += (

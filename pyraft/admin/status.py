@@ -24,7 +24,7 @@ _WORDING: Final = {
     "failed": "node {node} has failed: {text}",
     "stopped": "stopped on node {node}: {text}",
     "no_leader": "node {node} knows no leader",
-    "unfit": "node {node} is not fit: {text}",
+    "unfit": "node {node} is unhealthy: {text}",
     "waiting": "node {node} waits: {text}",
     "snapshot": "the last snapshot on node {node}: {text}",
     "differs": "the state on node {node} {text}",
@@ -299,7 +299,7 @@ def _hints(groups: list[GroupSummary]) -> Iterator[str]:
             found[possible].append(group.name)
     for level, names in found.items():
         yield (
-            f"{name_groups(names)}: all members support level {level}; `pyraft upgrade` puts it into force, and then "
+            f"{name_groups(names)}: all members support level {level}; `pyraft upgrade` activates it, and then "
             "no node can go back to an older release"
         )
 

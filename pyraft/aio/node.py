@@ -72,11 +72,11 @@ def start_node(config: Config, peers: Sequence[Peer]) -> Node:
     node = RawNode(config)
     if not peers:
         raise MisuseError(
-            "start_node() founds a cluster and needs its peers; use join_node() to join one that runs, "
+            "start_node() bootstraps a cluster and needs its peers; use join_node() to join one that runs, "
             "restart_node() to go on from what the Storage holds"
         )
     if not _is_new(node):
-        raise MisuseError("start_node() founds a cluster, but this Storage is in use already; use restart_node()")
+        raise MisuseError("start_node() bootstraps a cluster, but this Storage is in use already; use restart_node()")
     node.bootstrap(peers)
     return Node(config, node)
 
@@ -105,8 +105,8 @@ def restart_node(config: Config) -> Node:
     node = RawNode(config)
     if _is_new(node):
         raise MisuseError(
-            "restart_node() found an empty Storage; use start_node() to found a cluster, join_node() to join one that "
-            "runs. A node that has lost its disk joins under a new id: under the old one it could vote twice"
+            "restart_node() found an empty Storage; use start_node() to bootstrap a cluster, join_node() to join one "
+            "that runs. A node that has lost its disk joins under a new id: under the old one it could vote twice"
         )
     return Node(config, node)
 

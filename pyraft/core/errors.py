@@ -53,7 +53,7 @@ __all__ = [
 
 
 class ConfigError(RaftError, ValueError):
-    """A configuration that cannot work; `field` names the knob. Who acts: the programmer."""
+    """The configuration is invalid. Correct the option that `field` names."""
 
     def __init__(self, field: str, detail: str) -> None:
         super().__init__(f"Config.{field}: {detail}")
@@ -76,7 +76,7 @@ class LocalMessageError(StepError):
 
 
 class PeerNotFoundError(StepError):
-    """A response from a node that is not a member, for instance one just removed (etcd ErrStepPeerNotFound)."""
+    """A response came from a non-member, such as a node that was just removed (etcd ErrStepPeerNotFound)."""
 
     def __init__(self, message: Message) -> None:
         super().__init__(f"{message.type} from {message.from_}, which is not a member here")
@@ -99,7 +99,7 @@ class DropReason(Enum):
 
 
 class ProposalDroppedError(RaftError):
-    """The proposal never entered the log, so it may be made again (etcd ErrProposalDropped). Who acts: the client."""
+    """The proposal never entered the log, so you can safely retry it (etcd ErrProposalDropped)."""
 
     def __init__(self, reason: DropReason) -> None:
         super().__init__(f"proposal dropped: {reason.value}")
@@ -110,8 +110,9 @@ class ProposalDroppedError(RaftError):
 
 
 class ForwardedProposalDroppedError(ProposalDroppedError, StepError):
-    """A proposal that another node forwarded here was dropped. Who acts: the transport counts it; the proposer learns
-    nothing, since the protocol has no answer for it, and needs a time-out.
+    """A proposal that another node forwarded here was dropped.
+
+    The transport should count it and continue. The protocol cannot notify the proposer, which needs a timeout.
     """
 
 
@@ -125,7 +126,7 @@ class ReadDropReason(Enum):
 
 
 class ReadDroppedError(RaftError):
-    """The read request was dropped on this node. Who acts: the client, who may ask again."""
+    """The read request was dropped on this node. You can retry it."""
 
     def __init__(self, reason: ReadDropReason) -> None:
         super().__init__(f"read dropped: {reason.value}")
@@ -136,17 +137,22 @@ class ReadDroppedError(RaftError):
 
 
 class ConfChangeError(RaftError, ValueError):
-    """A membership change that is impossible in this configuration; nothing has changed. Who acts: the application,
-    which decides before it applies an entry whether it accepts the change.
+    """The membership change is impossible in the current configuration. Nothing was changed.
+
+    Your application must decide whether it accepts a change before it applies the entry.
     """
 
 
 class MisuseError(RaftError):
-    """A method was called at the wrong time, such as `ready()` twice without `advance()`. Who acts: the programmer."""
+    """A method was called at the wrong time, such as `ready()` twice without `advance()`. Correct the caller."""
 
 
 class StorageError(RaftError):
-    """A Storage cannot do what it was asked. Any but the four kinds below stops the node. Who acts: the operator."""
+    """A storage operation failed.
+
+    The node stops, unless the error is a `CompactedError`, `UnavailableError`, `SnapshotOutOfDateError` or
+    `SnapshotUnavailableError`. Fix the cause before you restart it.
+    """
 
 
 class CompactedError(StorageError):
@@ -164,7 +170,7 @@ class UnavailableError(StorageError):
 
 
 class SnapshotOutOfDateError(StorageError):
-    """The snapshot is not newer than the one there is (etcd ErrSnapOutOfDate)."""
+    """The snapshot is not newer than the stored one (etcd ErrSnapOutOfDate)."""
 
     def __init__(self, detail: str = "a snapshot at or above the requested index is already there") -> None:
         super().__init__(detail)
@@ -178,8 +184,9 @@ class SnapshotUnavailableError(StorageError):
 
 
 class NodeFailedError(RaftError):
-    """The node has stopped for good because of `cause`: an InvariantError or an exception of the Storage. Who acts: the
-    operator; remove the cause, then create a new node from the data on disk.
+    """The node has stopped permanently. `cause` is an `InvariantError` or an exception from the storage.
+
+    Fix the cause, then create a new node from the data on disk.
     """
 
     def __init__(self, cause: BaseException) -> None:
@@ -191,6 +198,7 @@ class NodeFailedError(RaftError):
 
 
 class InvariantError(RaftError):
-    """An invariant of Raft is broken: by a bug, or by a disk that lost or changed durable data. The node has stopped
-    for good; every later call raises NodeFailedError. Who acts: the operator; please report it.
+    """A Raft invariant was violated, because of a bug or because a disk lost or changed durable data.
+
+    The node has stopped permanently, and every later call raises `NodeFailedError`. Please report this error.
     """

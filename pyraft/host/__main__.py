@@ -42,7 +42,7 @@ _LEAVES = "this node is of a new cluster, which refuses all other old nodes (wit
 _STAYS = "the other survivors are no members of these groups any more, and stay in their other groups"
 _LISTED = (
     "this directory must start at an address that PYRAFT_FOUNDERS lists, so move it there if it was a learner's: the "
-    "empty replicas look for it nowhere else, and may found a new cluster without its data"
+    "empty replicas look for it nowhere else, and may bootstrap a new cluster without its data"
 )
 _BACKUP = "the backup file of one group, or a directory written by `backup --all`"
 _DIRECTORY = "the data directory of a stopped node"
@@ -241,7 +241,7 @@ def _restore(options: Namespace) -> int:
     else:
         _say(f"restored {_describe(restore(options.backup, directory, **new))}")
     if isinstance(founders, dict):
-        _say(f"do the same for each founder; then start node {node} with {directory}, as a founder")
+        _say(f"do the same for each initial member; then start node {node} with {directory}, as an initial member")
     else:
         _say(f"start {node} with {directory}, and all other replicas with empty directories")
     return 0

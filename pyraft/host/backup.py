@@ -213,7 +213,7 @@ def restore_all(
     backups = _verify_set(source, unlisted, lambda done, total: progress(done, 2 * total))
     for backup in backups.values():
         if keep_voters and (lacking := sorted({*backup.voters} - options.founders.keys())):
-            raise ValueError(f"group {backup.group} had the voter {lacking[0]}, which is not among the founders")
+            raise ValueError(f"group {backup.group} had the voter {lacking[0]}, which is not among the initial members")
     with closing(NewDirectory(directory, cluster=cluster, node=options.node, is_kind_chosen=bool(log))) as new:
         snapshots, digests = {}, []
         for path, backup in backups.items():
@@ -239,7 +239,7 @@ def _options_of(cluster: str, node: int | str, founders: Mapping[int, str] | Seq
         founders = {node: address}
     addresses = {id: normalize_address(address) for id, address in sorted(founders.items())}
     if isinstance(node, str) or node not in addresses:
-        raise ValueError(f"node {node} is not among the founders {sorted(addresses)}")
+        raise ValueError(f"node {node} is not among the initial members {sorted(addresses)}")
     options = HostOptions(cluster=cluster, node=node, founders=addresses, log=log)
     find_kind(choose_kind(None, options.log))
     return options
@@ -251,13 +251,13 @@ def _founding_replica(node: int | str, listed: Sequence[str]) -> str:
         raise TypeError(f"founders is {listed!r:.60}; expected a dict of addresses by id, or a list of them")
     addresses = sorted(map(normalize_address, listed))
     if not addresses:
-        raise ValueError("the list of founders is empty")
+        raise ValueError("the list of initial members is empty")
     first = addresses[0]
     if not isinstance(node, str):
         raise ValueError(f"expected ID=HOST:PORT for node {node}; in a list without ids, the node is {first}")
     address = normalize_address(node)
     if address not in addresses:
-        raise ValueError(f"{address} is not among the founders {', '.join(addresses)}")
+        raise ValueError(f"{address} is not among the initial members {', '.join(addresses)}")
     if address != first:  # two restored replicas would be two clusters
         raise ValueError(f"only {first} is restored; start {address} with an empty directory, and it gets the data")
     return first

@@ -92,10 +92,12 @@ def write_groups(
     """
     addresses = {id: normalize_address(address) for id, address in sorted(options.founders.items())}
     if options.data_dir is None or options.node not in addresses:
-        raise ValueError("expected the options of a founder with a data directory")
+        raise ValueError("expected the options of an initial member with a data directory")
     for name, (_, voters) in groups.items():
         if not voters or not addresses.keys() >= {*voters}:
-            raise ValueError(f"expected some of the founders as the voters of group {name}, got {sorted(voters)}")
+            raise ValueError(
+                f"expected some of the initial members as the voters of group {name}, got {sorted(voters)}"
+            )
     own = {name: group for name, group in groups.items() if options.node in group[1]}
     kind = find_kind(choose_kind(None, options.log))
     open_log = partial(kind.open, cluster=options.cluster, cluster_id=cluster_id, node=options.node)

@@ -141,7 +141,10 @@ class ApplyError(Exception):
 
 
 class FailedRequestError(Exception):
-    """Raised by a `CanSkip`: a request has raised `error`, after the ones before it have given `replies`."""
+    """A state machine that implements `CanSkip` raises this when a request of a batch fails.
+
+    `error` is the request's exception, and `replies` holds the replies to the requests before it.
+    """
 
     def __init__(self, replies: list[bytes], error: Exception) -> None:
         super().__init__(f"a request has raised {type(error).__name__}: {error}")

@@ -258,7 +258,7 @@ class Host:
         known = self._store.identity.cluster_id
         if founded and known != founded:
             logger.warning(
-                "the founders in the options would found cluster %s; %s belongs to %s already, and that counts",
+                "the founders in the options would bootstrap cluster %s; %s belongs to %s already, and that counts",
                 founded[:8],
                 self._store.place,
                 known[:8],
@@ -442,7 +442,9 @@ class Host:
             storage = await self._log.load(number)
         founding = None
         if storage.initial_state()[0].is_empty():
-            wanted = {as_int("a founder", id) for id in (self.options.founders if founders is None else founders)}
+            wanted = {
+                as_int("an initial member", id) for id in (self.options.founders if founders is None else founders)
+            }
             founding = founders_here(name, wanted, record, self._nodes)
         if record is None:
             cluster = self._nodes.identity.cluster_id

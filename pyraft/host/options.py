@@ -152,10 +152,10 @@ class HostOptions:
         if self.log != "" and self.log not in DATA:
             raise ValueError(f"log is {self.log!r}; expected one of {', '.join(DATA)}")
         if self.founders and self.join:
-            raise ValueError("founders and join are both given; a node founds a cluster, or joins one")
+            raise ValueError("founders and join are both given; a node bootstraps a cluster, or joins one")
         if self.founders and self.node not in self.founders:
             raise ValueError(
-                f"node {self.node} is not among the founders {sorted(self.founders)}; to join later, use join"
+                f"node {self.node} is not among the initial members {sorted(self.founders)}; to join later, use join"
             )
         if not _SHORTEST_TICK_SECONDS <= self.tick_seconds <= 60:
             raise ValueError(f"tick_seconds is {self.tick_seconds}; expected a time from a microsecond to a minute")
@@ -164,9 +164,9 @@ class HostOptions:
         addresses = {id: normalize_address(address) for id, address in self.founders.items()}
         for id, address in addresses.items():
             if not 0 < id <= MAX_ID:
-                raise ValueError(f"founder {id}: expected an id from 1 to 2^63 - 1")
+                raise ValueError(f"initial member {id}: expected an id from 1 to 2^63 - 1")
             if other := next((one for one, taken in addresses.items() if taken == address and one < id), None):
-                raise ValueError(f"founders {other} and {id} have the same address {address}")
+                raise ValueError(f"initial members {other} and {id} have the same address {address}")
         if not self.own_address():
             raise ValueError("no address for this node: give founders, advertise or listen")
         if self.tls is not None:

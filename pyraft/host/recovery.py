@@ -141,7 +141,7 @@ def show(directory: StrPath) -> str:
         identity = view.contents.identity
         lines = [
             f"{place_of(directory)}",
-            f"cluster {identity.cluster!r}, id {identity.cluster_id or 'none: no member has let it in yet'}",
+            f"cluster {identity.cluster!r}, id {identity.cluster_id or 'none: no member has admitted it yet'}",
             f"node {identity.node}, started {identity.incarnation} times",
         ]
         table = _table(identity, view.contents.nodes)
@@ -209,7 +209,7 @@ def _table(identity: Identity, text: str) -> NodeTable:
     """Return the table of nodes that a stopped node has kept; it meets nobody here."""
 
     async def admit(_: str) -> None:
-        raise AssertionError("a stopped node is let in by nobody")
+        raise AssertionError("a stopped node cannot be admitted")
 
     table = NodeTable(identity, nonce=1, admit=admit)
     table.decode(text)

@@ -111,7 +111,7 @@ def _choose(name: str, found: Sequence[_Survivor]) -> Choice:
     if len({one.replay.record.founding for one in current}) != 1:
         places = ", ".join(str(one.directory) for one in found)
         raise ValueError(
-            f"{places} hold more than one group named {name}: it was recovered, or founded by different members; "
+            f"{places} hold more than one group named {name}: it was recovered, or bootstrapped by different members; "
             "leave out the directories of nodes that are not members any more"
         )
 

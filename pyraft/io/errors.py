@@ -4,8 +4,8 @@ from pyraft import StorageError
 
 
 class StorageLockedError(StorageError):
-    """Another SqliteStorage has the file open. Who acts: the operator, who gives each node its own file."""
+    """Another `SqliteStorage` has the file open. Give each node its own file."""
 
 
 class StorageDamagedError(StorageError):
-    """The file has lost or changed data. Who acts: the operator, who replaces the member by one with a new id."""
+    """Data in the file was lost or changed. Replace the member with one that has a new id."""

@@ -302,7 +302,9 @@ class Node(AsyncParts):
         end = self._loop.time() + _FOUNDING_SECONDS
         while self._is_founding and self.level < level:
             if self._loop.time() > end:
-                raise NotServedError("the cluster is new, and waits for its last founder", may_still_happen=False)
+                raise NotServedError(
+                    "the cluster is new, and waits for its last initial member", may_still_happen=False
+                )
             await asyncio.sleep(self.settings.tick_seconds)
             await self._look_up_version()
 
@@ -493,9 +495,9 @@ class Node(AsyncParts):
             if self.host.cluster_id != cluster_id(options.cluster, options.founders):
                 raise SettingsError(
                     f"{options.data_dir} belongs to a cluster of node {self.id} alone, so the nodes {strangers} of "
-                    "PYRAFT_FOUNDERS would found a second one. To keep the data, start this node with PYRAFT_LISTEN in "
-                    "place of PYRAFT_FOUNDERS, and the others with PYRAFT_JOIN and empty directories. To begin without "
-                    "it, choose another PYRAFT_DATA_DIR"
+                    "PYRAFT_FOUNDERS would bootstrap a second one. To keep the data, start this node with "
+                    "PYRAFT_LISTEN in place of PYRAFT_FOUNDERS, and the others with PYRAFT_JOIN and empty "
+                    "directories. To begin without it, choose another PYRAFT_DATA_DIR"
                 )
 
     async def _serve_admin(self) -> None:

@@ -77,7 +77,7 @@ class Port:
         if not (self._is_ready() and self._gate.is_logged):
             raise NotServedError(NOT_SERVING, may_still_happen=False)
         if self._is_early(request):
-            raise NotServedError("the cluster is new, and waits for its last founder", may_still_happen=False)
+            raise NotServedError("the cluster is new, and waits for its last initial member", may_still_happen=False)
         method = self._method_of(request)
         if method.is_query or method.is_internal:
             raise RequestRefusedError("argument", f"{method.title} is no command for clients")

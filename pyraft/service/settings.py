@@ -190,7 +190,7 @@ class Settings:
             problem = f"PYRAFT_DATA_DIR is set but empty, so the data is in {options.data_dir.absolute()}"
             remedy = "name a directory on the replica's volume, or unset it"
         elif self.new_cluster and "NEW_CLUSTER" in blank:
-            problem = "PYRAFT_NEW_CLUSTER is set but empty, so empty directories may found a new cluster"
+            problem = "PYRAFT_NEW_CLUSTER is set but empty, so empty directories may bootstrap a new cluster"
             remedy = "write yes or no"
         else:
             return
@@ -262,7 +262,7 @@ class Settings:
         if self.node != 1 and not (self.founders or self.join):
             raise SettingsError(
                 f"PYRAFT_NODE is {self.node}, but neither PYRAFT_FOUNDERS nor PYRAFT_JOIN says of which cluster; only "
-                "node 1 founds one alone without them"
+                "node 1 bootstraps one alone without them"
             )
         own = self.advertise or founders.get(self.node) or self.listen or LOCAL_NODE
         usual_dir = f"pyraft-data-{self.node}" if founders or join else "pyraft-data"

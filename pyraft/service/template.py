@@ -92,7 +92,7 @@ class Template:
             self._answers = await host.ask_to_join()
             is_founder = self._may_found and host.address == self._listed[0]
             if not self._answers and is_founder and clock() >= earliest and await host.found():
-                logger.info("all listed replicas are empty: this one has founded a new cluster")
+                logger.info("all listed replicas are empty: this one has bootstrapped a new cluster")
             elif not host.cluster_id:
                 await asyncio.sleep(_ASK_TICKS * tick)
         while True:

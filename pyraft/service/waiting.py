@@ -72,12 +72,12 @@ def why_not_ready(host: Host, group: Group, standing: Standing) -> str:
     if not standing.has_role and (reason := group.driver.fitness.why_stuck()):
         return f"this replica cannot catch up: {reason}"
     if host.node not in members.ids and has_leader:
-        return f"this replica was let in, and is receiving the state from node {group.leader}"
+        return f"this replica was admitted, and is receiving the state from node {group.leader}"
     if host.node not in members.ids:
         return (
-            f"this replica was let in, and waits for the leader's log at {host.address}: check that "
+            f"this replica was admitted, and waits for the leader's log at {host.address}: check that "
             "PYRAFT_ADVERTISE leads to it. Only if every listed replica goes on saying "
-            "this, or that it is empty, and none had data: the founder's volume was lost, so empty all volumes"
+            "this, or that it is empty, and none had data: the initial member's volume was lost, so empty all volumes"
         )
     if foreign := why_foreign(host, group, standing.listed):
         return foreign
@@ -107,7 +107,7 @@ def _why_outside(standing: Standing) -> str:
         answers = "; ".join(f"{address}: {answer}" for address, answer in standing.answers.items())
         return (
             f"this replica is empty, and waits for {answers}. Start those that are down, and correct the others: "
-            "a quorum of members adds it, and a new cluster is founded only when all of PYRAFT_FOUNDERS answer "
+            "a quorum of members adds it, and a new cluster is bootstrapped only when all of PYRAFT_FOUNDERS answer "
             "that they are empty. If a member runs, its log and its /-/ready say why it does not add this replica"
         )
     if not standing.may_found:
@@ -115,7 +115,7 @@ def _why_outside(standing: Standing) -> str:
             "all listed replicas are empty, and PYRAFT_NEW_CLUSTER forbids a new cluster: mount their volumes, "
             "restore a backup, or unset it to begin without data"
         )
-    return f"all listed replicas are empty; this one waits for {standing.listed[0]} to found the cluster"
+    return f"all listed replicas are empty; this one waits for {standing.listed[0]} to bootstrap the cluster"
 
 
 def _away(host: Host, members: Members) -> str:

@@ -26,7 +26,7 @@ WORKER: Final = "RAFTTEST_REPLAYS"
 
 
 class DeterminismError(AssertionError):
-    """Two processes that have applied the same requests differ."""
+    """Two processes applied the same requests with different results. Make the state machine deterministic."""
 
 
 class NotImportableError(TypeError):

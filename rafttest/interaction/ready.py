@@ -26,7 +26,7 @@ MAX_PASSES: Final = 10_000
 
 
 class RestlessError(Exception):
-    """`stabilize` found something to do in every one of `MAX_PASSES` passes."""
+    """`stabilize` gave up, because the cluster still had work to do after `MAX_PASSES` passes."""
 
 
 def process_ready(cluster: InteractionCluster, command: Command) -> None:

@@ -125,11 +125,11 @@ _KINDS: Final = frozenset(RecordKind)
 
 
 class RecordingError(Exception):
-    """A recording that cannot be read. Who acts: whoever has it; the text names the file, the place and the fault."""
+    """A recording cannot be read. The message names the file, the position and the problem."""
 
 
 class BadValueError(RecordingError):
-    """Bytes that are not the value expected there."""
+    """Bytes in a recording do not encode the value that is expected at that position."""
 
 
 class DamagedRecordingError(RecordingError):

@@ -59,7 +59,7 @@ class CrashReport:
 
 
 class CrashError(BrokenLawError):
-    """A power failure that a store does not survive; `story` says what was written, and which part of it was lost."""
+    """The store did not survive a simulated power failure. `story` says what was written and what was lost."""
 
     def __init__(self, law: str, problem: str, story: str) -> None:
         super().__init__(law, f"{problem}\n{story}")

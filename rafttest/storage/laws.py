@@ -39,7 +39,7 @@ CRASH_LAWS: Final = frozenset({"errors", "opening", "going on"})
 
 
 class BrokenLawError(AssertionError):
-    """A storage does not do what it must. `law` is a key of READ_LAWS or LOG_LAWS."""
+    """The storage violated an invariant. `law` names it, and is a key of `READ_LAWS` or `LOG_LAWS`."""
 
     def __init__(self, law: str, problem: str) -> None:
         super().__init__(f"{law}: {problem}")

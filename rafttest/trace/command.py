@@ -29,7 +29,7 @@ _FALSE: Final = frozenset(("0", "f", "F", "FALSE", "false", "False"))
 
 
 class CommandError(ValueError):
-    """A command that cannot be run: unknown, malformed, or about a node that does not exist. Who acts: its author."""
+    """A trace command is unknown, is malformed, or names a node that does not exist. Correct the command."""
 
 
 class CommandRefusedError(Exception):

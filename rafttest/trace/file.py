@@ -32,7 +32,7 @@ MAX_FILE_SIZE: Final = 64 << 20
 
 
 class MalformedTraceError(ValueError):
-    """A file that is not a trace, or a command that cannot be run. Prints as `path:line: what is wrong`."""
+    """The file is not a trace, or one of its commands cannot be run. The message is `path:line: what is wrong`."""
 
     def __init__(self, path: str, line: int, detail: str) -> None:
         detail = printable(detail, 500)

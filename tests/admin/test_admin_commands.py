@@ -181,7 +181,7 @@ def test_a_drain_fails_while_a_group_of_three_cannot_do_without_the_node(tmp_pat
             await nodes.hosts[3].close_group("main")
             done = await nodes.at(1, "drain", "--timeout=4")
             assert done.code != 0
-            assert "must not be stopped yet: group main needs it, since node 3 is not fit" in done.err
+            assert "must not be stopped yet: group main needs it, since node 3 is unhealthy" in done.err
 
     run(scenario())
 
@@ -209,10 +209,10 @@ def test_an_upgrade_waits_for_the_node_that_is_asked_too(tmp_path):
             await nodes.hosts[1].close_group("main")
             await nodes.hosts[1].open_group("main", Versioned(2), options=QUICK)
             await until(lambda: nodes.group(1).supported("version") == 2)
-            assert (await nodes.at(1, "upgrade")).out == "group main: version 2 is in force\n"
-            assert (await nodes.at(1, "upgrade", 2)).out == "group main: version 2 is in force already\n"
+            assert (await nodes.at(1, "upgrade")).out == "group main: version 2 is active\n"
+            assert (await nodes.at(1, "upgrade", 2)).out == "group main: version 2 is already active\n"
             assert "cannot go back" in (await nodes.at(2, "upgrade", 1)).err
-            assert "version 2 in force" in (await nodes.at(2, "status")).out
+            assert "version 2 active" in (await nodes.at(2, "status")).out
 
     run(scenario())
 

@@ -215,8 +215,8 @@ def test_status_says_once_what_a_node_that_is_not_fit_waits_for(tmp_path):
             return "\n".join(summarize({"url": replace(state, groups=[group], problems=None)}, [1], {}).problems)
 
         assert problems() == ""
-        assert problems(unfit={1: "for node 3"}) == "group main: node 1 is not fit: for node 3"
-        assert problems(unfit={1: "behind"}).endswith("not fit: behind\ngroup main: node 1 waits: for node 3")
+        assert problems(unfit={1: "for node 3"}) == "group main: node 1 is unhealthy: for node 3"
+        assert problems(unfit={1: "behind"}).endswith("unhealthy: behind\ngroup main: node 1 waits: for node 3")
         assert "node 1 waits: for node 3" in problems(unfit={1: "for node 3"}, leader=0)
 
     run(scenario())

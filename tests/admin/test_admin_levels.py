@@ -75,20 +75,20 @@ def test_the_level_is_raised_once_all_members_have_it(tmp_path):
             await deploy(nodes, 2, {1: 1, 2: 2})
             done = await nodes.at(1, "upgrade")
             assert done.code == 0
-            assert "version 2 is in force; level 1 stays in force; members [1] lack" in done.out
+            assert "version 2 is active; level 1 stays active; members [1] lack" in done.out
 
             await deploy(nodes, 2, {1: 2, 2: 2})
-            assert (await nodes.at(1, "upgrade", 2)).out == "group main: version 2 is in force already\n"
+            assert (await nodes.at(1, "upgrade", 2)).out == "group main: version 2 is already active\n"
             done = await nodes.at(1, "status", "--check")
             assert done.code == 0
-            assert "level 1 in force" in done.out
+            assert "level 1 active" in done.out
             assert "no problems\nhint: group main: all members support level 2" in done.out
             (result,) = (await nodes.at(2, "upgrade", "--json")).json["results"]
             expected = {"outcome": "done", "version": 2, "level": 2, "raised": ["level"], "lacking": []}
             assert result == {"group": "main", **expected}
-            assert (await nodes.at(1, "upgrade")).out.endswith("; level 2 is in force already\n")
+            assert (await nodes.at(1, "upgrade")).out.endswith("; level 2 is already active\n")
             said = (await nodes.at(1, "status")).out
-            assert ("level 2 in force" in said, "hint" in said) == (True, False)
+            assert ("level 2 active" in said, "hint" in said) == (True, False)
             async with AdminClient(nodes.servers[1].address) as client:
                 assert await client.upgrade_with_report() == Upgraded(2, 2, [], [])
 

@@ -87,7 +87,7 @@ def test_a_drain_does_not_count_on_a_member_that_differs():
             await hosts.on(id, Operations(hosts.hosts[id], "").drain(None, Query(seconds=2)))
 
         await found(hosts, "aab")
-        with pytest.raises(NotServedError, match="node 3 is not fit: its state differs from that on 1, 2"):
+        with pytest.raises(NotServedError, match="node 3 is unhealthy: its state differs from that on 1, 2"):
             await drain(2)
         await drain(3)
 
@@ -167,7 +167,7 @@ def test_a_follower_that_has_lost_entries_says_so():
         await hosts.start(3, "main")
         await asyncio.sleep(5)
         assert "it has lost entries that it had acknowledged" in await why_not_ready(hosts, 3)
-        assert "node 3 is not fit: it has lost entries" in "".join(await check(hosts))
+        assert "node 3 is unhealthy: it has lost entries" in "".join(await check(hosts))
         await hosts.on(1, hosts.group(1).transfer(2))  # A new leader finds out anew where each log ends.
         await hosts.until(lambda: not group_problems(hosts.group(3)))
         hosts.group(3).driver._driven.pause_applying()
@@ -256,7 +256,7 @@ def test_a_drain_does_not_count_on_learners():
             assert await hosts.serves(id)
         hosts.kill(3)
         await asyncio.sleep(3)
-        with pytest.raises(NotServedError, match="needs it, since node 3 is not fit"):
+        with pytest.raises(NotServedError, match="needs it, since node 3 is unhealthy"):
             await hosts.on(2, Operations(hosts.hosts[2], "").drain(None, Query(seconds=2)))
 
     play(scenario)

@@ -183,4 +183,4 @@ def test_a_node_that_cannot_start_says_why_in_a_line(module: str) -> None:
     done = subprocess.run(command, check=False, capture_output=True, text=True)
     name = module.partition(".")[2]
     assert (done.returncode, done.stderr.count("\n")) == (1, 1)
-    assert done.stderr.startswith(f"{name}: node 9 is not among the founders")
+    assert done.stderr.startswith(f"{name}: node 9 is not among the initial members")

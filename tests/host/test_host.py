@@ -130,7 +130,7 @@ def test_a_group_begins_with_a_node_that_is_in_no_other(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path, spare=1, limits=Limits(refused_retry_seconds=TICK)) as nodes:
             await nodes.start(4)
-            for id, problem in ((1, "the address of node 4 is not known"), (4, "no member has let this node in")):
+            for id, problem in ((1, "the address of node 4 is not known"), (4, "no member has admitted this node")):
                 with pytest.raises(GroupError, match=problem):
                     await nodes.open_group(id, "late", founders=[1, 4])
             with pytest.raises(ValueError, match="the id of a node"):

@@ -90,10 +90,10 @@ def _other_name(nodes: Cluster, _: list[str]) -> dict[str, Any]:
 @pytest.mark.parametrize(
     ("prepare", "reason"),
     [
-        pytest.param(_shorter, "compare the lists of founding members", id="a shorter list"),
-        pytest.param(_longer, "compare the lists of founding members", id="a longer list"),
-        pytest.param(_other_order, "compare the lists of founding members", id="another order"),
-        pytest.param(_by_itself, "compare the lists of founding members", id="a cluster of its own"),
+        pytest.param(_shorter, "compare the lists of initial members", id="a shorter list"),
+        pytest.param(_longer, "compare the lists of initial members", id="a longer list"),
+        pytest.param(_other_order, "compare the lists of initial members", id="another order"),
+        pytest.param(_by_itself, "compare the lists of initial members", id="a cluster of its own"),
         pytest.param(_other_name, "correct the name of the cluster", id="another name"),
     ],
 )

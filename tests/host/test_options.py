@@ -53,12 +53,19 @@ REFUSED = [
     pytest.param(FOUNDER, {"cluster": ""}, "expected a name of 1 to 100", id="no name"),
     pytest.param(FOUNDER, {"cluster": "a\nb"}, "printable", id="a name of two lines"),
     pytest.param(LISTENING, {"cluster": "\u20ac" * 100}, "^cluster .*; expected", id="a name of too many bytes"),
-    pytest.param(FOUNDER, {"join": ["d:1"]}, "founds a cluster, or joins one", id="founder and joiner"),
-    pytest.param(FOUNDER, {"node": 4}, "node 4 is not among the founders .* use join", id="a founder who is none"),
-    pytest.param(FOUNDER, {"log": "paper"}, "log is 'paper'; expected one of sqlite, segments, rocksdb", id="no log"),
-    pytest.param(FOUNDER, {"founders": {1: "a:1", 0: "b:1"}}, "founder 0: expected an id", id="a founder without id"),
+    pytest.param(FOUNDER, {"join": ["d:1"]}, "bootstraps a cluster, or joins one", id="founder and joiner"),
     pytest.param(
-        FOUNDER, {"founders": {1: "a:1", 2: "A:1"}}, "founders 1 and 2 have the same address a:1", id="two in one"
+        FOUNDER, {"node": 4}, "node 4 is not among the initial members .* use join", id="a founder who is none"
+    ),
+    pytest.param(FOUNDER, {"log": "paper"}, "log is 'paper'; expected one of sqlite, segments, rocksdb", id="no log"),
+    pytest.param(
+        FOUNDER, {"founders": {1: "a:1", 0: "b:1"}}, "initial member 0: expected an id", id="a founder without id"
+    ),
+    pytest.param(
+        FOUNDER,
+        {"founders": {1: "a:1", 2: "A:1"}},
+        "initial members 1 and 2 have the same address a:1",
+        id="two in one",
     ),
     pytest.param(FOUNDER, {"founders": {1: "a"}}, "expected an address host:port, got 'a'", id="no port"),
     pytest.param(FOUNDER, {"founders": {1: "0.0.0.0:1"}}, "that other nodes can reach", id="a founder everywhere"),

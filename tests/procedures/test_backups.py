@@ -107,15 +107,15 @@ def test_a_blocking_group(tmp_path):
 @pytest.mark.parametrize(
     ("arguments", "reason"),
     [
-        (["--name", "new", "--node", "2", "1=a:1"], "node 2 is not among the founders"),
+        (["--name", "new", "--node", "2", "1=a:1"], "node 2 is not among the initial members"),
         (["--name", "", "--node", "1", "1=a:1"], "expected a name"),
         (["--name", "new", "--node", "1", "1=a:1", "2=A:1"], "the same address"),
         (["--name", "new", "--node", "1", "1=a:1", "1=b:1"], "two addresses"),
         (["--name", "new", "--node", "1", "a:1"], "expected ID=HOST:PORT"),
         (["--name", "new", "--node", "1", "1=a:1", "0=b:1"], "expected the id of a node"),
-        (["--name", "new", "--node", "c:1", "a:1,b:1"], "c:1 is not among the founders"),
+        (["--name", "new", "--node", "c:1", "a:1,b:1"], "c:1 is not among the initial members"),
         (["--name", "new", "--node", "b:1", "b:1,a:1"], "only a:1 is restored"),
-        (["--name", "new", "--node", "a:1", "1=a:1"], "node a:1 is not among the founders"),
+        (["--name", "new", "--node", "a:1", "1=a:1"], "node a:1 is not among the initial members"),
         (["--name", "new", "--node", "a:1", "a:1,2=b:1"], "expected ID=HOST:PORT"),
         (FOUNDER, "is damaged"),
     ],

@@ -94,7 +94,7 @@ def test_its_directories_and_its_backup_open(tmp_path, how):
         assert nodes.show(TODAY) == before
         (group,) = asyncio.run(nodes.status()).groups
         assert (group.priorities, group.level.current) == ({1: 1, 2: 2}, 1)
-        assert "level 3 is in force" in nodes.pyraft(TODAY, 1, "upgrade")
+        assert "level 3 is active" in nodes.pyraft(TODAY, 1, "upgrade")
         nodes.pyraft(TODAY, 1, "snapshot")
         asyncio.run(nodes.end(how, 1, 2))
         nodes.run(TODAY, 1, 2)
@@ -209,7 +209,7 @@ async def upgrade(nodes, load):
         await load.goes_on()
 
     await load.goes_on()
-    assert "version 1 is in force already\n" in nodes.pyraft(TODAY, 1, "upgrade")
+    assert "version 1 is already active\n" in nodes.pyraft(TODAY, 1, "upgrade")
     await restart(1, "stop", TODAY)  # a snapshot from old to new
     assert [node.release for node in (await nodes.status(2)).nodes] == [__version__, "0.3", "0.3"]
     await lead(1)
@@ -230,9 +230,9 @@ async def upgrade(nodes, load):
     assert (status.groups[0].level.current, len(status.hints)) == (1, 1)
     await load.goes_on()
 
-    assert "level 3 is in force\n" in nodes.pyraft(TODAY, 3, "upgrade")
+    assert "level 3 is active\n" in nodes.pyraft(TODAY, 3, "upgrade")
     await load.goes_on()
-    assert "level 3 is in force already\n" in nodes.pyraft(TODAY, 1, "upgrade")
+    assert "level 3 is already active\n" in nodes.pyraft(TODAY, 1, "upgrade")
     assert nodes.alarms() == []
 
     await nodes.end("stop", 3)

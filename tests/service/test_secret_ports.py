@@ -159,7 +159,7 @@ def test_without_the_secret_there_is_only_health_and_readiness(tmp_path, caplog)
                 async with AsyncClient(None, settings.client_listen, tls=tls, seconds=0.3) as client:
                     with pytest.raises(NotServedError):
                         await client.kv.get("key")
-            for tls, words in ((None, "does not speak TLS"), (stranger.for_node(2), "not one of this cluster's")):
+            for tls, words in ((None, "does not speak TLS"), (stranger.for_node(2), "not from this cluster's")):
                 caplog.clear()
                 place = {"data_dir": tmp_path / words, "listen": free_addresses(1)[0], "join": [settings.listen]}
                 async with Service(settings=Settings(node=2, tls=tls, **place)):

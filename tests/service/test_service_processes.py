@@ -96,7 +96,7 @@ def test_a_single_node_grows_by_joiners_and_not_by_founders(tmp_path):
         async with Service(Shop, settings=alone) as first:
             await settled(first)
             await first.call(Shop.add, "tea")
-        with pytest.raises(SettingsError, match=r"nodes \[2, 3\] of PYRAFT_FOUNDERS would found a second"):
+        with pytest.raises(SettingsError, match=r"nodes \[2, 3\] of PYRAFT_FOUNDERS would bootstrap a second"):
             await Service(Shop, settings=founder).start()
         joiner = replace(alone, node=2, data_dir=tmp_path / "2", listen=two, join=[one])
         async with Service(Shop, settings=alone) as first, Service(Shop, settings=joiner) as second:

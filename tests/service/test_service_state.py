@@ -293,7 +293,7 @@ def test_settings_come_from_the_environment(tmp_path, caplog):
         ({"NODE": "2"}, "PYRAFT_NODE is 2, but neither PYRAFT_FOUNDERS nor PYRAFT_JOIN"),
         ({"FOUNDERS": "1=a:1,b:1"}, "PYRAFT_FOUNDERS: expected ID=HOST:PORT"),
         ({"FOUNDERS": "1=a:1,2=b:1"}, "set PYRAFT_NODE"),
-        ({"FOUNDERS": "1=a:1", "NODE": "3"}, "not among the founders"),
+        ({"FOUNDERS": "1=a:1", "NODE": "3"}, "not among the initial members"),
         ({"JOIN": "a:1", "NODE": "4"}, "set PYRAFT_LISTEN"),
         ({"JOIN": "a:1", "LISTEN": "b:1"}, "set PYRAFT_NODE"),
         ({"TICK_SECONDS": "nan"}, "tick_seconds"),

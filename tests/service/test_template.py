@@ -186,7 +186,7 @@ async def test_the_founders_volume_is_lost_while_founding():
     await asyncio.sleep(10)
     let_in = [one for one in cluster if one.node.host.cluster_id]
     assert cluster[1] not in let_in
-    await check_waits(let_in[0], "the founder's volume was lost", "empty all volumes")
+    await check_waits(let_in[0], "the initial member's volume was lost", "empty all volumes")
     for one in cluster:
         one.empty()
     await cluster.start()

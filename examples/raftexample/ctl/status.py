@@ -99,7 +99,7 @@ def _own_problems(state: State) -> Iterator[str]:
         found = [("unfit", state.get("why_unfit")), ("snapshot", state.get("snapshot_problem"))]
         if state.get("differing"):
             found.append(("differs", f"its state differs from that on {', '.join(state['differing'])}"))
-    return (f"{_WORDING.get(code, 'is not fit')}: {text}" for code, text in found if text)
+    return (f"{_WORDING.get(code, 'is unhealthy')}: {text}" for code, text in found if text)
 
 
 def _role(state: State) -> str:

@@ -36,7 +36,7 @@ def complete(settings: Settings) -> Settings:
     """Fill in what follows from other settings. Raises ValueError if they do not go together."""
     if settings.join and settings.cluster:
         raise ValueError(
-            "--cluster is for nodes that found a cluster, --join for those that join one; give one of them"
+            "--cluster is for nodes that bootstrap a cluster, --join for those that join one; give one of them"
         )
     if settings.join and not (settings.listen or settings.advertise):
         raise ValueError("--join needs --listen, the address at which the other nodes will reach this one")

@@ -12,7 +12,7 @@ from pyraft.user_input import printable, quoted, typed_choice, typed_list, typed
 
 EXPECTED_MEMBER: Final = (
     "expected the address of any member of the running cluster, for instance http://127.0.0.1:9021; this node's own is "
-    "--listen, and --cluster is for the nodes that found a cluster"
+    "--listen, and --cluster is for the nodes that bootstrap a cluster"
 )
 
 

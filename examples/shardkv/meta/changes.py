@@ -13,7 +13,7 @@ from .cluster_map import ClusterMap, Move, ShardGroup
 
 
 class RefusedError(Exception):
-    """The map does not allow the change, with the reason. Who acts: the operator."""
+    """The shard map does not allow the change. The message says why."""
 
 
 def announce(old: ClusterMap, node: int, address: str, peer: str, level: int = 0) -> ClusterMap:

@@ -29,7 +29,7 @@ class Groups(Protocol):
 
 
 class MoveError(Exception):
-    """A group has given an impossible answer. Who acts: the developer; the move waits."""
+    """A group gave an impossible answer, so the move waits. This is a bug: please report it."""
 
 
 _STEPS: Final = {

@@ -61,7 +61,7 @@ def why_unusable(certificate: bytes, authority: bytes = b"") -> str:
         return f"gRPC cannot use the key of this certificate, such as Ed25519 or P-521; {way_out}"
     has_authority = not authority or any(kind in authorities for kind in (_RSA, _P256, _P384, _P521, _ED25519))
     if not has_authority or any(_ED448 in one for one in chain):
-        return f"gRPC cannot use the key of the authority that has signed this certificate; {way_out}"
+        return f"gRPC cannot use the key of the CA that has signed this certificate; {way_out}"
     return ""
 
 

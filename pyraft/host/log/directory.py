@@ -67,9 +67,9 @@ MEMBER_IS_LOST: Final = (
 
 
 class DataDirectoryError(Exception):
-    """A data directory must not be used: `path` names the file, `problem` what is wrong, `way_out` what to do.
+    """The data directory cannot be used. Nothing was sent to other nodes.
 
-    Who acts: the operator. Nothing was sent to anybody.
+    `path` names the file, `problem` says what is wrong, and `way_out` says what to do.
     """
 
     def __init__(self, path: Path, problem: str, way_out: str) -> None:
@@ -299,7 +299,9 @@ def kind_of(path: Path) -> str:
     except (OSError, UnicodeDecodeError) as error:
         raise DataDirectoryError(file, f"cannot be read: {error}", "Check the disk and the permissions") from error
     if kind not in DATA:
-        raise DataDirectoryError(file, f"names {kind!r}, no kind of log", f"Write one of {', '.join(DATA)} into it")
+        raise DataDirectoryError(
+            file, f"names {kind!r}, which is not a log backend", f"Write one of {', '.join(DATA)} into it"
+        )
     return kind
 
 

@@ -25,8 +25,8 @@ def check_owner(path: Path, contents: Contents, asked: Identity) -> None:
     if contents.groups and not found.cluster_id and asked.cluster_id:
         raise DataDirectoryError(
             path,
-            "belongs to a node that waits to be let into a cluster, but founders were given now",
-            "Start the node as a joiner, or delete the directory to found a cluster",
+            "belongs to a node that waits to be admitted to a cluster, but founders were given now",
+            "Start the node as a joiner, or delete the directory to bootstrap a cluster",
         )
 
 

@@ -37,7 +37,7 @@ async def introduce(addresses: list[str], shared: Collaborators, is_done: Callab
     """
     answers: dict[str, str] = {}
     silent = list(addresses)
-    trouble = "not let into the cluster by the node at"
+    trouble = "not admitted to the cluster by the node at"
     if shared.nodes.identity.cluster_id:
         trouble = "looking for members that have moved: none at"
         await _pause(shared)

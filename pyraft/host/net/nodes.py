@@ -307,7 +307,7 @@ class NodeTable:
             text = f"expected node {hello.node.id} to say where it listens, got {hello.node.address[:60]!a}"
             raise PeerRefusedError(Refusal.MALFORMED, text)
         if heard.id not in self._nodes and len(self._nodes) >= MAX_NODES and not self._removed:
-            text = f"node {self._me.id} knows {MAX_NODES} nodes, the most it can: node {heard.id} is not let in"
+            text = f"node {self._me.id} knows {MAX_NODES} nodes, the most it can: node {heard.id} is not admitted"
             raise PeerRefusedError(Refusal.BUSY, text)
         return heard
 
@@ -336,8 +336,8 @@ class NodeTable:
             raise PeerRefusedError(Refusal.OTHER_NAME, text)
         if not hello.cluster_id and not mine.cluster_id and me != other:
             if self._admission is not None:
-                raise PeerRefusedError(Refusal.BUSY, f"node {me} is being let into a cluster")
-            text = f"{self._me.address} is no member either: nodes {low} and {high} both wait to be let in by one"
+                raise PeerRefusedError(Refusal.BUSY, f"node {me} is being admitted to a cluster")
+            text = f"{self._me.address} is no member either: nodes {low} and {high} both wait to be admitted by one"
             raise PeerRefusedError(Refusal.WAITING, text)
         if hello.cluster_id and mine.cluster_id and hello.cluster_id != mine.cluster_id:
             both = f"nodes {low} and {high} are of two clusters that are both named {mine.cluster!a}"
@@ -350,7 +350,7 @@ class NodeTable:
                 )
             raise PeerRefusedError(
                 Refusal.OTHER_CLUSTER,
-                f"{both}: compare the lists of founding members they were started with; if one of the two was meant to "
+                f"{both}: compare the lists of initial members they were started with; if one of the two was meant to "
                 "join, empty its directory and start it as a joiner; after a restore or recovery, stop the old one",
             )
 
@@ -388,7 +388,7 @@ class NodeTable:
                 text += ", unless this is the replica that replaces it"
             raise PeerRefusedError(Refusal.WRONG_NODE, text)
         if not hello.to and not self.identity.cluster_id:
-            text = f"node {other.id} looked for a member at {me.address}, where node {me.id} waits to be let in"
+            text = f"node {other.id} looked for a member at {me.address}, where node {me.id} waits to be admitted"
             raise PeerRefusedError(Refusal.NO_MEMBER, text)
         if self.is_refused(other.id):
             raise removed(other.id)
@@ -420,14 +420,14 @@ class NodeTable:
         try:
             await admit(cluster_id)
             self.identity = replace(self.identity, cluster_id=cluster_id)
-            logger.info("let into cluster %s", ascii(self.identity.cluster))
+            logger.info("admitted to cluster %s", ascii(self.identity.cluster))
         except PeerRefusedError:
             raise
         except Exception as error:
             asyncio.get_running_loop().call_exception_handler(
-                {"message": "the host could not take note that a member has let it in", "exception": error}
+                {"message": "the host could not take note that a member has admitted it", "exception": error}
             )
-            text = f"node {self._me.id} could not take note that it was let in: see its log"
+            text = f"node {self._me.id} could not take note that it was admitted: see its log"
             raise PeerRefusedError(Refusal.BUSY, text) from None
         finally:
             self._admission = None
@@ -527,7 +527,7 @@ def _judge_history(known: Node, other: Node) -> None:
             Refusal.OTHER_DIRECTORY,
             f"node {other.id} comes with another data directory than before, an emptied or a second directory under a "
             "used id: remove the node and add it under a new id, or start it with the directory that it had; if the "
-            "whole cluster was founded anew, empty the directories of all its nodes",
+            "whole cluster was bootstrapped again, empty the directories of all its nodes",
         )
     if other.incarnation < known.incarnation:
         raise PeerRefusedError(

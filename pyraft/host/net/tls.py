@@ -97,8 +97,8 @@ def check_tls(tls: object) -> None:
 def explain(error: OSError, uses_tls: bool) -> OSError:
     """Return the failure of a handshake in words that say what to do, if `error` is one that TLS may have caused."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        text = f"its certificate is not one of this cluster's authority ({error.verify_message})"
-        text += ": compare the secret, credential or authority of both sides"
+        text = f"its certificate is not from this cluster's CA ({error.verify_message})"
+        text += ": compare the secret, credential or CA of both sides"
     elif isinstance(error, ssl.SSLError) and error.reason in _NO_TLS:
         text = "it does not speak TLS, and this node does"
     elif isinstance(error, ssl.SSLError) and error.reason == "PEER_DID_NOT_RETURN_A_CERTIFICATE":

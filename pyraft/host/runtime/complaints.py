@@ -111,8 +111,10 @@ class Complaints:
         members = group.members
         if group.id not in members.ids:
             if group.basic_status().is_member:
-                return "this node has not applied the founding of the group yet; its disk or processor is overloaded"
-            return "this node waits to be let in; add it at a member of the group. An id that was removed cannot return"
+                return "this node has not applied the group's initial membership yet; its disk or CPU is overloaded"
+            return (
+                "this node waits to be admitted; add it at a member of the group. An id that was removed cannot return"
+            )
         peers = self._peers()
         away = []
         for id in sorted(members.voters - {group.id}):

@@ -26,7 +26,7 @@ def founders_here(
     if nodes.me.id not in founders:
         return None
     if not cluster:  # the others would found another group
-        raise GroupError(f"group {name}: no member has let this node into the cluster yet")
+        raise GroupError(f"group {name}: no member has admitted this node to the cluster yet")
     if record is not None and record.founding != founding_number(cluster, name, founders):
         return None
     for id in filter(nodes.is_removed, founders):  # from other groups

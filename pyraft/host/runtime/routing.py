@@ -89,8 +89,8 @@ class Routing:
         own = self.founding_of(group)
         if founding and own and founding != own:
             raise GroupNotHereError(
-                f"group {here.name} of node {self._node} was founded by other members than that of node {sender}: give "
-                "all founders the same list; if it was recovered, only new members can join it"
+                f"group {here.name} of node {self._node} was bootstrapped by other members than that of node {sender}: "
+                "give all initial members the same list; if it was recovered, only new members can join it"
             )
         if founding and not own:
             self._adopt(here, founding)

@@ -42,7 +42,7 @@ class Slowness:
         """Time passed: so many ticks at once."""
         if (ticks - 1) * self._tick_seconds >= _SECONDS:
             why = "something blocks it, or the processor is overloaded"
-            self._log.warn(0, f"the event loop was held up for more than {_SECONDS:g} s, and sent no heartbeats: {why}")
+            self._log.warn(0, f"the event loop was blocked for more than {_SECONDS:g} s, and sent no heartbeats: {why}")
         arriving = self._arriving(_PAUSE_TICKS * self._tick_seconds)
         self.congested = sorted(id for id, seconds in arriving.items() if seconds >= self._tick_seconds)
         for id in self.congested:

@@ -28,7 +28,7 @@ _MALFORMED: Final = (tarfile.TarError, ValueError, OverflowError, RecursionError
 
 
 class ArchiveError(Exception):
-    """A file is no archive, or damaged. Who acts: the operator, with another backup."""
+    """The file is damaged or is not a backup archive. Use another backup."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -58,7 +58,7 @@ _NAME: Final = re.compile(r"(incoming-)?([0-9]+)-[0-9]+-[0-9a-f]{32}", re.ASCII)
 
 
 class SnapshotDamagedError(Exception):
-    """A snapshot is missing, or not as it was written. Who acts: the host asks another member for one."""
+    """A snapshot is missing or damaged. The host asks another member for a new one."""
 
 
 class SnapshotStore:

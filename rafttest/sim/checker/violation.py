@@ -6,7 +6,7 @@ from pyraft.core.deprecated import renamed_attribute
 
 
 class Violation(Exception):  # noqa: N818
-    """Broken law: `law` is its name (S1, L1, ...), `detail` says what happened."""
+    """The simulation violated an invariant. `law` is its name (S1, L1, ...), and `detail` says what happened."""
 
     invariant = renamed_attribute("Violation.invariant", "law")
 

@@ -18,7 +18,7 @@ from rafttest.sim.context import describe
 
 
 class ScheduleError(ValueError):
-    """Step of a schedule that cannot happen now. Who acts: the author of the schedule."""
+    """A step of the schedule is not possible in the current state. Correct the schedule."""
 
 
 @dataclass(frozen=True, slots=True)

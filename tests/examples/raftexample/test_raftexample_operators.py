@@ -72,7 +72,7 @@ def test_a_founder_with_another_list_stays_out_and_says_why(tmp_path: Path) -> N
                 cluster.start(id, founding(cluster, id, urls))
             async with Scenario.of(cluster) as at:
                 cluster.start(3, founding(cluster, 3, [urls[0], "http://127.0.0.1:9", urls[2]]))
-                while any("compare the lists of founding members" not in cluster.tail(id) for id in (1, 3)):
+                while any("compare the lists of initial members" not in cluster.tail(id) for id in (1, 3)):
                     await asyncio.sleep(0.05)
                 await at.client.put(1, "key", b"value")
                 await at.until(3, lambda _: True)  # it says that before it serves clients

@@ -145,7 +145,7 @@ async def is_let_in(cluster: StoreCluster, folder: Path, who: Who, caplog: pytes
     store = Store()
     async with await Host.open(as_node_2) as host:
         await host.open_group(node_module.GROUP, store)
-        while "not let into the cluster by the node at" not in caplog.text:
+        while "not admitted to the cluster by the node at" not in caplog.text:
             if store.get(b"key") is not None:
                 return True
             await asyncio.sleep(0.01)

@@ -179,7 +179,7 @@ P256, P384, P521 = (f"ec -pkeyopt ec_paramgen_curve:P-{bits}" for bits in (256, 
     [
         (P256, "ed25519", "the key of this certificate"),
         (P256, P521, "the key of this certificate"),
-        ("ed448", P256, "the key of the authority"),
+        ("ed448", P256, "the key of the CA"),
         ("ed25519", P384, ""),
         (P521, "rsa:2048", ""),
     ],

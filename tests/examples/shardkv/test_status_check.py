@@ -35,14 +35,14 @@ def test_a_slot_counts_as_served_at_its_owner_or_its_receiver() -> None:
 
 
 def test_a_member_is_judged_by_itself_and_by_its_leader() -> None:
-    assert problems(WELL, replace(WELL, unfit={2: "own"})) == ["group 1: node 2 is not fit: own"]
-    assert problems(replace(WELL, unfit={2: "seen"})) == ["group 1: node 2 is not fit: seen"]
+    assert problems(WELL, replace(WELL, unfit={2: "own"})) == ["group 1: node 2 is unhealthy: own"]
+    assert problems(replace(WELL, unfit={2: "seen"})) == ["group 1: node 2 is unhealthy: seen"]
     assert problems(WELL, replace(WELL, snapshot_problem="full")) == ["group 1: the last snapshot on node 2: full"]
 
 
 def test_the_problems_that_a_member_lists_are_filtered() -> None:
     listed = [Problem("later", "new", bars_serving=False), Problem("harmless", "no matter", bars_stopping=False)]
-    assert problems(WELL, replace(WELL, problems=listed)) == ["group 1: node 2 is not fit: new"]
+    assert problems(WELL, replace(WELL, problems=listed)) == ["group 1: node 2 is unhealthy: new"]
 
 
 def test_the_report_of_an_earlier_release_is_read() -> None:
@@ -72,7 +72,7 @@ def test_the_check_fails_with_the_reason(
                 await asyncio.sleep(0.02)
             with monkeypatch.context() as patch:
                 patch.setattr(Group, "why_unfit", lambda *_: "it replays")
-                await fails_with("group 1: node 1 is not fit: it replays")
+                await fails_with("group 1: node 1 is unhealthy: it replays")
             with monkeypatch.context() as patch:
                 status = Group.status
                 patch.setattr(Group, "status", lambda group: replace(status(group), snapshot_problem="no space"))

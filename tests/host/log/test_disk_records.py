@@ -111,7 +111,7 @@ def test_a_directory_that_has_done_nothing_takes_the_founders_that_are_said_now(
 def test_a_joiner_that_waits_does_not_found_a_cluster(tmp_path: Path) -> None:
     with closing(open_log(tmp_path, cluster_id="")) as log:
         log.commit([GroupRecord(1, "group 1", 0)])
-    with pytest.raises(DataDirectoryError, match="waits to be let into a cluster"):
+    with pytest.raises(DataDirectoryError, match="waits to be admitted to a cluster"):
         open_log(tmp_path, cluster_id="other")
     with closing(open_log(tmp_path, cluster_id="")) as log:
         assert log.identity == identity(2, ""), "the refused start is not counted"

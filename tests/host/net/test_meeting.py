@@ -64,7 +64,7 @@ MISTAKES = {
     "founded with another list": Mistake(
         called=identity(2, cluster_id="e" * 32),
         code=Refusal.OTHER_CLUSTER,
-        says="nodes 1 and 2 are of two clusters that are both named 'c': compare the lists of founding members",
+        says="nodes 1 and 2 are of two clusters that are both named 'c': compare the lists of initial members",
     ),
     "addresses in the wrong order": Mistake(
         called=identity(3), code=Refusal.WRONG_NODE, says="node 1 looked for node 2 at 127.0.0.1:"
@@ -106,7 +106,7 @@ MISTAKES = {
         caller=identity(1, cluster_id=""),
         called=identity(2, cluster_id=""),
         code=Refusal.WAITING,
-        says="is no member either: nodes 1 and 2 both wait to be let in",
+        says="is no member either: nodes 1 and 2 both wait to be admitted",
     ),
 }
 
@@ -268,7 +268,7 @@ class TestJoining:
                 assert joiner.admitted == [FOUNDED]
 
         run(test())
-        answers = [record.getMessage() for record in caplog.records if "not let into" in record.getMessage()]
+        answers = [record.getMessage() for record in caplog.records if "not admitted to" in record.getMessage()]
         assert len(answers) == 3, "one for each address, however often it is tried"
 
     def test_two_members_at_once_let_a_joiner_in_once(self) -> None:

@@ -52,7 +52,7 @@ def test_a_certificate_of_another_authority_is_refused(
         async with running(one, two):
             one.meet(2, two.address)  # one sees the wrong certificate of two
             two.meet(1, one.address)  # two shows it
-            await until(lambda: "its certificate is not one of this cluster's authority" in one.problem(2))
+            await until(lambda: "its certificate is not from this cluster's CA" in one.problem(2))
             await until(lambda: "it may not trust the certificate of this node" in two.problem(1))
             await asyncio.sleep(0.5)  # several attempts
             assert not one.connected(2)
@@ -62,7 +62,7 @@ def test_a_certificate_of_another_authority_is_refused(
     run(test())
     texts = [record.getMessage() for record in caplog.records]
     assert len(texts) == len(set(texts)), "each is said once"
-    assert any("came to nothing" in text and "its certificate is not one of" in text for text in texts)
+    assert any("came to nothing" in text and "its certificate is not from" in text for text in texts)
     assert all(record.exc_info is None for record in caplog.records)
 
 

@@ -50,7 +50,7 @@ class Elections:
         leadership, state = replica.leadership, replica.state
         if replica.id not in state.members.voters and not replica.node.basic_status().is_member:
             raise ChangeRefusedError(CampaignRefusal.NOT_A_VOTER.value)
-        end, reason = clock() + seconds, "the founding of the group is not applied yet"
+        end, reason = clock() + seconds, "the group's initial membership is not applied yet"
         await replica.life.until(lambda: replica.id in state.members.ids, leadership.changed, seconds, reason)
         if (refusal := self.campaign()) not in (None, CampaignRefusal.ALREADY_LEADER):
             raise ChangeRefusedError(refusal.value)
