@@ -47,9 +47,16 @@ BUDGET: Final = 1_000_000
 
 @dataclass(frozen=True, slots=True)
 class Operation(Generic[C, R]):
-    """One operation of one client. `begin` and `end` are times of a clock that all clients share, in any unit. If the
-    `end` of one operation is the `begin` of another, they count as overlapping. `end` is infinite if no answer came;
-    then `result` has no meaning.
+    """One call that a client made, with its result and its start and end times.
+
+    All clients must take their times from the same clock, in any unit. If one operation ends exactly when another
+    begins, the two count as overlapping.
+
+    Attributes:
+        call: The client's request, such as a `Put` or a `Get`.
+        result: The answer that the client received. It has no meaning if no answer came.
+        begin: The time at which the client made the call.
+        end: The time at which the answer came, or infinity if no answer came.
     """
 
     call: C
@@ -62,7 +69,7 @@ class Operation(Generic[C, R]):
             raise ValueError(f"{self.call!r} ends at {self.end}, before it begins at {self.begin}")
 
     def is_open(self) -> bool:
-        """True if no answer came."""
+        """Return True if the client never received an answer to this operation."""
         return self.end == math.inf
 
 
@@ -70,15 +77,25 @@ class Model(Protocol[C_contra, R_contra, S]):
     """The behaviour of one key when operations do not overlap."""
 
     def init(self) -> S:
-        """The state before the first operation."""
+        """Return the state of a key before the first operation on that key."""
         ...
 
     def step(self, state: S, call: C_contra, result: R_contra | None, is_open: bool) -> tuple[bool, S]:
-        """Whether `call` may give `result` in `state`, and the state after it. `is_open`: the answer is not known."""
+        """Apply one call to the state of a key, and check the result that the client saw.
+
+        Args:
+            state: The state of the key before the call.
+            call: The client's request.
+            result: The answer that the client received.
+            is_open: True if the client received no answer. In that case, ignore `result`.
+
+        Returns:
+            A tuple of two values: whether the call can give this result, and the state of the key after the call.
+        """
         ...
 
     def key(self, call: C_contra) -> Hashable:
-        """What `call` is about; calls with different keys do not meet."""
+        """Return the key that `call` operates on. Calls with different keys must not affect each other."""
         ...
 
 
@@ -204,7 +221,7 @@ class _Search(Generic[C, R, S]):
 
 @dataclass(frozen=True, slots=True)
 class Put:
-    """Give `key` the value `value`; answered by None."""
+    """A call in the `KeyValue` model that sets `key` to `value`. The result of the call is None."""
 
     key: Hashable
     value: Hashable
@@ -212,24 +229,42 @@ class Put:
 
 @dataclass(frozen=True, slots=True)
 class Get:
-    """Read `key`; answered by its value, None before the first Put."""
+    """A call in the `KeyValue` model that reads `key`.
+
+    The result of the call is the key's value, or None if no `Put` has set the key yet.
+    """
 
     key: Hashable
 
 
 class KeyValue:
-    """The model of a map. A Get returns the latest value that was put there."""
+    """A model of a key-value store, for checking linearizability with `check`.
+
+    A `Get` must return the value of the latest `Put` for the same key.
+    """
 
     def init(self) -> Hashable:
-        """Nothing was put yet."""
+        """Return None, which is the value of a key before the first `Put`."""
         return None
 
     def step(self, state: Hashable, call: Put | Get, result: Hashable, is_open: bool) -> tuple[bool, Hashable]:
-        """A Put always succeeds; a Get gives what is there."""
+        """Apply a `Put` or `Get` to one key, and check the result that the client saw.
+
+        A `Put` is always valid. A `Get` is valid if it returned the key's current value, or was never answered.
+
+        Args:
+            state: The value of the key before the call.
+            call: The client's request.
+            result: The answer that the client received.
+            is_open: True if the client received no answer.
+
+        Returns:
+            A tuple of two values: whether the result is valid, and the value of the key after the call.
+        """
         if isinstance(call, Put):
             return True, call.value
         return is_open or state == result, state
 
     def key(self, call: Put | Get) -> Hashable:
-        """The key of either."""
+        """Return the key that the given `Put` writes or the given `Get` reads."""
         return call.key

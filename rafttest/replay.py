@@ -27,18 +27,34 @@ from rafttest.trace.file import Directive, MalformedTraceError, Trace, read_trac
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What one command of a trace did. `crashed`: the core failed, and `actual` ends with its last words."""
+    """The result of running one command of a trace.
+
+    Attributes:
+        directive: The command and its expected output, as written in the trace.
+        actual: The output that the command produced.
+        crashed: True if the Raft core failed. In that case, `actual` ends with the error message.
+    """
 
     directive: Directive
     actual: str
     crashed: bool = False
 
     def matches(self) -> bool:
-        """True if everything that counts is as expected."""
+        """Return True if the command produced its expected output and the Raft core did not crash.
+
+        The comparison ignores log lines and trailing spaces.
+        """
         return not self.crashed and significant_lines(self.directive.expected) == significant_lines(self.actual)
 
     def report(self, path: str) -> list[str]:
-        """The place and the command, and how its output differs, as the lines of a unified diff."""
+        """Describe how the command's output differs from the expected output.
+
+        Args:
+            path: The name of the trace file to show in the report.
+
+        Returns:
+            The lines of the report. The first has the file name, line number and command. The rest are a unified diff.
+        """
         head = f"{visible(path)}:{self.directive.line}: {visible(self.directive.text)}"
         return [head, *unified_diff(self.directive.expected, self.actual)]
 

@@ -30,11 +30,11 @@ class ConfigurationEnv(Environment):
         self.last_index = 0
 
     def shapes(self) -> Mapping[str, Shape]:
-        """See the module."""
+        """Return the available commands by name, with the arguments that each accepts."""
         return COMMANDS
 
     def run(self, command: Command) -> None:
-        """Change the configuration and show it."""
+        """Apply a trace command's membership change, and output the new configuration and each member's progress."""
         try:
             COMMANDS[command.name].handler(self, command)
         except ConfChangeError as error:

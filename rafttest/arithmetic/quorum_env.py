@@ -52,11 +52,11 @@ class QuorumEnv(Environment):
         self.arithmetic = arithmetic
 
     def shapes(self) -> Mapping[str, Shape]:
-        """See the module."""
+        """Return the available commands by name, with the arguments that each accepts."""
         return COMMANDS
 
     def run(self, command: Command) -> None:
-        """Answer one question."""
+        """Run the quorum calculation that a trace command asks for, and output the result."""
         COMMANDS[command.name].handler(self, command)
 
 

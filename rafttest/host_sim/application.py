@@ -74,7 +74,12 @@ class Application(ABC):
         return b""
 
     def answer(self, machine: Any, query: bytes) -> bytes:
-        """Answer a query from the state of `machine`, without changing it."""
+        """Return the answer to a simulated client's read-only query.
+
+        Args:
+            machine: The state machine to read, as created by `make_machine`. Do not change its state.
+            query: A query that `make_query` returned.
+        """
         return b""
 
     def judge(self, calls: Sequence[Call]) -> str:
@@ -157,29 +162,40 @@ def _shown(state: tuple[int, ...], is_list: bool) -> bytes:
 
 
 class Ledger(Application):
-    """Growing lists and sums. The linearizability checker checks their history."""
+    """The simulator's default application, whose clients append numbers to lists and add numbers to sums.
+
+    At the end of a run, it checks that the results that the clients saw are linearizable.
+    """
 
     budget: Final = 20_000
 
     def make_machine(self) -> StateMachine:
-        """As Application."""
+        """Return a new state machine that has no lists or sums yet."""
         return _LedgerMachine()
 
     def make_request(self, random: Random, number: int) -> bytes:
-        """As Application."""
+        """Return a request that adds `number` to a randomly chosen list or sum."""
         return b"%s %d" % (random.choice(_KEYS), number)
 
     def make_query(self, random: Random) -> bytes:
-        """As Application."""
+        """Return a query that reads a randomly chosen list or sum."""
         return random.choice(_KEYS)
 
     def answer(self, machine: Any, query: bytes) -> bytes:
-        """As Application."""
+        """Return the list or sum that `query` names, read from the state machine and encoded as JSON."""
         kind, key = query.decode().split()
         return json.dumps(machine.lists.get(key, []) if kind == "list" else machine.sums.get(key, 0)).encode()
 
     def judge(self, calls: Sequence[Call]) -> str:
-        """As Application."""
+        """Check that the results that the clients saw are linearizable.
+
+        Args:
+            calls: All requests and queries of the run.
+
+        Returns:
+            An error message if the results are not linearizable. The string is empty if they are linearizable, or if
+            the check cannot decide within `budget` steps for a key.
+        """
         history = [
             Operation(call, call.reply, call.begin, call.end)
             for call in calls

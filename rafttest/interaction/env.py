@@ -88,7 +88,10 @@ class InteractionEnv(Environment):
         return COMMANDS
 
     def run(self, command: Command) -> None:
-        """Call the command's function."""
+        """Run an already parsed trace command on the cluster.
+
+        To pass a command as text and get its output, use `handle` instead.
+        """
         COMMANDS[command.name].handler(self.cluster, command)
 
 

@@ -41,7 +41,18 @@ class MixedResult:
 
 
 def run(process: GoProcess, seed: int) -> MixedResult:
-    """Play `seed`. Raises GoProcessError if the program fails."""
+    """Simulate a cluster that mixes pyraft and etcd/raft nodes, and check its invariants under random events.
+
+    Args:
+        process: The Go process that runs the etcd/raft nodes.
+        seed: The seed for all random choices.
+
+    Returns:
+        The result of the run, which includes the violated invariant if there is one.
+
+    Raises:
+        GoProcessError: The Go process has failed.
+    """
     random = Random(seed)
     group, broken = _drawn(process, random), ""
     try:

@@ -26,8 +26,9 @@ REPORT_LAWS: Final[Mapping[str, str]] = {
     "P31": "A report blocks a writer for little longer than one attempt of the report takes, even if keys in its "
     "range expire.",
     "P32": "When the reports have ended, writers commit as often as before.",
-    "P33": "A page of keys that a transaction reads includes the transaction's own writes. The page is full if more "
-    "keys follow, and its `more` and `last` fields are correct.",
+    "P33": "A page of keys that a transaction reads includes the transaction's own writes. The page has fewer keys "
+    "than the requested `limit` only if no more keys follow. Its `more` field says whether more keys follow, and its "
+    "`last` field says where to continue.",
 }
 """Those of the third cluster, in which reports run beside writers (`reports`)."""
 

@@ -114,7 +114,10 @@ class RecordingNode:
         return self._journal.stopped
 
     def note(self, text: str) -> None:
-        """Write a line of text into the recording. The replay shows it at the same place."""
+        """Add a line of your own text to the recording.
+
+        A replay shows the text after the last call that was recorded before it.
+        """
         self._journal.note(text)
 
     def flush(self) -> None:
@@ -139,11 +142,17 @@ class RecordingNode:
         return answer
 
     def has_ready(self) -> bool:
-        """Return True if `ready` has work to return. This call changes nothing and is not recorded."""
+        """Return True if the node has work for you to fetch with `ready()`.
+
+        This call changes nothing and is not recorded.
+        """
         return self._raw.has_ready()
 
     def ready(self) -> Ready:
-        """Return the next batch of work, after flushing the recording to the operating system."""
+        """Return the node's next `Ready`, which holds the state to save, messages to send and entries to apply.
+
+        This call also flushes the recording to the operating system.
+        """
         made = self._record(calls.READY, self._raw.ready)
         self._journal.flush()
         return made
@@ -210,13 +219,19 @@ class RecordingNode:
         self._record(calls.BOOTSTRAP, self._raw.bootstrap, tuple(peers))
 
     def status(self) -> Status:
-        """Return the node's full status. The call is recorded only if the core reads and caches a stored value."""
+        """Return the node's Raft status. On a leader, the status includes the replication progress of each follower.
+
+        This call appears in the recording only if it makes the node read and cache a value from its storage.
+        """
         status = self._raw.status()
         self._journal.looked()
         return status
 
     def basic_status(self) -> BasicStatus:
-        """Return the status without follower progress. The call is recorded only if it reads the storage."""
+        """Return the node's Raft status, without the replication progress of the followers.
+
+        This call appears in the recording only if it makes the node read from its storage.
+        """
         status = self._raw.basic_status()
         self._journal.looked()
         return status

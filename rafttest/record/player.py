@@ -42,7 +42,13 @@ class Opening:
 
 @dataclass(frozen=True, slots=True)
 class Input:
-    """One recorded input. `number`: its place in this life, from 1; `offset`: in the file; `answers`: for people."""
+    """One recorded call to a node, with its arguments and its output.
+
+    Attributes:
+        number: The position of the call in its process run, counted from 1.
+        offset: The position of the call's record in the file.
+        answers: Human-readable descriptions of what the node asked for during the call, such as values from storage.
+    """
 
     number: int
     offset: int
@@ -57,7 +63,10 @@ class Input:
         return self.call.describe(self.arguments)
 
     def run(self, node: RawNode) -> bytes:
-        """Deprecated: make the call on `node`, and return its output in the form of `output`."""
+        """Repeat this recorded call on `node`, and return the result, encoded like the `output` attribute.
+
+        This method is deprecated. Use `Player.play`, or `Input.call` and `Input.arguments`, instead.
+        """
         warn("Input.run", "Player.play, or Input.call and Input.arguments")
         return self.call.encode_output(getattr(node, self.call.name)(*self.arguments))
 
@@ -189,7 +198,7 @@ class Player:
         return None
 
     def is_at_end(self) -> bool:
-        """True if every record has been taken."""
+        """Return True if every record of the segment has been replayed."""
         return self._position == len(self.segment.records)
 
     def _take(self, record: Record) -> Difference | None:
@@ -234,13 +243,13 @@ class Player:
     # -- to be overridden by a class that watches; they change nothing
 
     def taking(self, one: Input) -> None:
-        """Called before an input is run."""
+        """Override this method to observe each recorded input just before the input is replayed."""
 
     def stepping(self, m: Message) -> None:
-        """Called before a message of the network is stepped."""
+        """Override this method to observe each message from a peer just before the replayed node receives it."""
 
     def handed_out(self, made: Ready) -> None:
-        """Called with each Ready."""
+        """Override this method to observe each `Ready` that the replayed node returns."""
 
     def _play(self, one: Input) -> Difference | None:
         self.taking(one)
@@ -259,7 +268,15 @@ class Player:
         return None
 
     def state_differs(self, following: Opening) -> list[str]:
-        """The names of the state's fields that are not as the next segment begins; empty if all are."""
+        """Compare the replayed node's state with the state at the start of the next segment.
+
+        Args:
+            following: The `opening` attribute of the next segment's `Player`.
+
+        Returns:
+            The names of the fields that differ, or an empty list if the states match. If the node cannot export its
+            state, the list contains the error message instead.
+        """
         try:
             mine = encode_state(self.node.export_state())
         except Exception as error:  # a node that has failed, and a recording that goes on

@@ -186,7 +186,7 @@ class ClusterNode(AsyncParts):
 
     @property
     def is_up(self) -> bool:
-        """True from its start until it is killed or stopped."""
+        """True if the node has started and has not been killed or stopped since."""
         return self._node is not None
 
     @property
@@ -202,7 +202,10 @@ class ClusterNode(AsyncParts):
 
     @property
     def failure(self) -> BaseException | None:
-        """The error that has stopped its node, if any. It fails the test unless the node is killed or restarted."""
+        """The error that has stopped this node, or None.
+
+        Such an error fails the test, unless you kill or restart the node.
+        """
         return self._node.host.failure.result() if self._node is not None and self._node.host.failure.done() else None
 
     # -- calls
@@ -491,7 +494,11 @@ class Cluster:
         return node
 
     async def remove(self, node: int | ClusterNode) -> None:
-        """Remove a node from the members, and kill it."""
+        """Remove a node from the cluster's membership, and then kill the node's simulated process.
+
+        Args:
+            node: The node or its id.
+        """
         gone, leader = self._find(node), await self.leader()
         asked = leader if leader is not gone else next(iter(await self.followers()), leader)
         await asked.run(asked.node.group.change(remove=[gone.id]))
@@ -545,7 +552,14 @@ class Cluster:
             await self.until(lambda: len({one.group.status().applied for one in self._serving()}) <= 1, _SETTLE_SECONDS)
 
     def check(self) -> None:
-        """Raise AssertionError if a node has failed, the replay differs, or members have had different states."""
+        """Check that no node has failed, that the commands are deterministic, and that the nodes agree on the state.
+
+        The determinism check, `check_replay`, is skipped if you started the cluster with `replay=False`.
+
+        Raises:
+            AssertionError: A node has stopped with an error, replays of the log give different results, or two nodes
+                have had different states after the same commands.
+        """
         for one in self:
             if one.failure is not None:
                 raise AssertionError(f"node {one.id} has failed: {one.failure!r}") from one.failure

@@ -17,7 +17,10 @@ from rafttest.service.cluster import Cluster, ClusterNode, _Loop
 
 
 class Replica(ClusterNode):
-    """A machine with a fixed `number` and address. Its `id` is that of the volume that is mounted."""
+    """A simulated machine whose data volume you can replace, as you can for a container.
+
+    The machine's `number` and address never change. Its node id, `id`, comes from the volume that is mounted.
+    """
 
     def __init__(self, cluster: Replicas, service: Service, settings: Settings, number: int) -> None:
         super().__init__(cluster, service, settings, number)
@@ -30,27 +33,27 @@ class Replica(ClusterNode):
 
     @property
     def volume(self) -> VirtualDisk:
-        """The volume that is mounted; its `node` is its id."""
+        """The simulated disk that is mounted on this replica. The disk's `node` attribute is the node id."""
         return self._vm.disk
 
     @property
     def cluster_id(self) -> str:
-        """The cluster of the volume that is mounted; empty if none has let it in."""
+        """The cluster id on the mounted volume, or an empty string if no cluster has admitted the node yet."""
         return self.volume.identity.cluster_id
 
     @property
     def is_listed(self) -> bool:
-        """True if its own list names it."""
+        """True if this replica's advertised address is among the addresses that its own settings list."""
         return self.settings.advertise in self.settings.listed
 
     def empty(self) -> VirtualDisk:
-        """Kill it, and mount an empty volume. Return the one that it had."""
+        """Kill the replica's process, mount a new, empty volume, and return the previous volume."""
         loop, number = self._loop, self._loop.random.getrandbits(61)
         make_log = partial(MemoryLog, cluster=self.settings.cluster, cluster_id="", node=0, random=lambda _: number)
         return self.mount(VirtualDisk(drawn_id(1 + number), loop.random, loop.spend, make_log))
 
     def mount(self, volume: VirtualDisk) -> VirtualDisk:
-        """Kill it, and mount `volume`. Return the one that it had."""
+        """Kill the replica's process, mount `volume`, and return the previous volume."""
         self.kill()
         before = self._vm.disk
         self._vm.disk = volume
@@ -59,7 +62,7 @@ class Replica(ClusterNode):
         return before
 
     async def is_ready(self) -> bool:
-        """Return what `/-/ready` would say."""
+        """Return True if the readiness probe, `/-/ready`, would report this replica as ready."""
         if not self.is_up or self._vm.is_paused or self.node.why_not_ready:
             return False
         try:

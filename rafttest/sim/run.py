@@ -41,10 +41,18 @@ class SimResult:
 def run(
     seed: int, keeps_all: bool = False, observer: Observer | None = None, options: Options | None = None
 ) -> SimResult:
-    """Run a seed: faults first, then the liveness phase. The run stops at the first violation.
+    """Simulate a cluster of Raft cores under random faults, then check that the cluster makes progress again.
 
-    `keeps_all`: `last_events` has the whole trace. `observer` gets all events. `options`: used instead of those of the
-    seed, for example to leave some out.
+    The run stops at the first violation of an invariant.
+
+    Args:
+        seed: The seed for all random choices.
+        keeps_all: If True, the result's `last_events` contains every event of the run.
+        observer: An object that is notified of each event.
+        options: Settings and faults to use instead of those generated from the seed, for example to leave some out.
+
+    Returns:
+        The result of the run. A violation raises no exception, so check the result's `violation`.
     """
     sim = Simulation(draw(seed) if options is None else options)
     sim.keeps_all = keeps_all

@@ -12,9 +12,18 @@ class WrittenStorage(Storage, Protocol):
     """A Storage with the two calls by which an application writes to it. Write an adapter class that has them."""
 
     def save(self, ready: Ready, /) -> None:
-        """Write the snapshot of `ready`, which replaces the log, then its entries and its hard state."""
+        """Write the snapshot, the entries and the hard state of a `Ready` to the storage, in that order.
+
+        If the `Ready` has a snapshot, that snapshot replaces the whole log.
+        """
         ...
 
     def keep_snapshot(self, index: int, conf_state: ConfState, data: bytes, /) -> None:
-        """Keep a snapshot of the application at the applied `index`. Entries up to this index may then be deleted."""
+        """Store a snapshot of the application's state. The storage may then delete the entries up to `index`.
+
+        Args:
+            index: The index of the last log entry that is applied to the state.
+            conf_state: The cluster's members at that index.
+            data: The application's encoded state.
+        """
         ...

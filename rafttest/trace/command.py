@@ -53,27 +53,39 @@ class Command:
     input: str = ""
 
     def words(self) -> list[str]:
-        """The arguments without a value, in order."""
+        """Return the command's arguments that have no `=value` part, in the order written."""
         return [argument.key for argument in self.arguments if not argument.values]
 
     def values(self, key: str) -> list[str]:
-        """All values given for `key`, in order."""
+        """Return all values of the command's arguments named `key`, in the order written."""
         return [value for argument in self.arguments if argument.key == key for value in argument.values]
 
     def value(self, key: str) -> str | None:
-        """The one value given for `key`; None if there is none. Raises CommandError if there are several."""
+        """Return the value of the argument named `key`, or None if no value is given.
+
+        Raises:
+            CommandError: The argument has several values.
+        """
         values = self.values(key)
         if len(values) > 1:
             raise CommandError(f"{key} takes one value, not {len(values)}")
         return values[0] if values else None
 
     def number(self, key: str, default: int) -> int:
-        """The number given for `key`. Raises CommandError if it is none."""
+        """Return the argument named `key` as an integer, or `default` if no value is given.
+
+        Raises:
+            CommandError: The value is not a single number.
+        """
         text = self.value(key)
         return default if text is None else to_number(text)
 
     def flag(self, key: str) -> bool:
-        """The truth value given for `key`; False if there is none. Raises CommandError if it is neither."""
+        """Return the argument named `key` as a boolean, or False if no value is given.
+
+        Raises:
+            CommandError: The value is not a single boolean.
+        """
         text = self.value(key)
         return False if text is None else to_bool(text)
 

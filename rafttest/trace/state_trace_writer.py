@@ -42,7 +42,7 @@ class StateTraceWriter:
         self.events = 0
 
     def trace_event(self, event: TraceEvent, /) -> None:
-        """Write one line. Raises what the stream raises, which stops the node."""
+        """Write `event` to the stream as one line of JSON. An error from the stream propagates and stops the node."""
         stamp = _FIRST + self.events
         self.events += 1
         self.stream.write(f'{{"level":"debug","ts":{stamp},"msg":"trace","tag":"trace","event":{event.to_json()}}}\n')
