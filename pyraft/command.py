@@ -42,7 +42,11 @@ def what_is_missing(error: ModuleNotFoundError, extra: str = "") -> str:
 
 
 def run_command(name: str, main: Callable[[list[str]], int]) -> int:
-    """Call `main` with the command line. If an extra or POSIX is missing, say so in one line and return 2."""
+    """Call `main` with the command-line arguments, and return its exit code.
+
+    If the command needs an optional dependency or a POSIX module that is missing, print a one-line error that begins
+    with `name`, and return 2.
+    """
     try:
         return main(sys.argv[1:])
     except ModuleNotFoundError as error:

@@ -56,9 +56,12 @@ class Process(Protocol):
 
 
 def free_ports(count: int) -> list[int]:
-    """Return `count` consecutive ports that nobody listens at, and that no recent call has returned.
+    """Return `count` consecutive port numbers that are not in use, and that no recent call has returned.
 
-    They lie below those that the system gives to outgoing connections. Raises OSError if there are none.
+    The ports are below the range that the operating system uses for outgoing connections.
+
+    Raises:
+        OSError: Not enough consecutive free ports were found.
     """
     for _ in range(1000):
         first = SystemRandom().choice(_first_ports)
@@ -110,7 +113,7 @@ C = TypeVar("C", bound=Child)
 
 
 class Supervisor(Generic[C]):
-    """Starts, stops, kills and pauses `nodes`, by id. It restarts none by itself."""
+    """Starts, stops, kills and pauses one child process for each node. Nodes are never restarted automatically."""
 
     def __init__(
         self, nodes: Mapping[int, C], start_process: Callable[[Sequence[str], Path], Process] | None = None
@@ -127,11 +130,13 @@ class Supervisor(Generic[C]):
         self.close()
 
     def command(self, id: int) -> Sequence[str]:
-        """Return the command line of a node. Override it if that differs from start to start."""
+        """Return the command line that starts node `id`. Override this method to vary the command between starts."""
         return self.nodes[id].command
 
     def start(self, id: int, command: Sequence[str] = ()) -> None:
-        """Start a node, for the first time or again, by its own command line or by another one."""
+        """Start or restart the process of node `id`. If given, `command` is run instead of the node's usual command
+        line.
+        """
         node = self.nodes[id]
         if node.process is not None:
             raise ValueError(f"node {id} is running already")
@@ -168,21 +173,29 @@ class Supervisor(Generic[C]):
         return process
 
     def running(self) -> list[int]:
-        """Return the nodes that have been started and neither stopped, killed nor paused."""
+        """Return the ids of the nodes that were started and are not currently stopped, killed or paused."""
         return [id for id, node in self.nodes.items() if node.process is not None and not node.paused]
 
     def kill(self, id: int) -> None:
-        """Send SIGKILL, and wait for the end."""
+        """Send SIGKILL to the process of node `id`, and wait until the process has exited."""
         self.process(id).kill()
         self.wait(id)
 
     def stop(self, id: int, seconds: float = _STOP_SECONDS) -> int:
-        """Send SIGTERM, then `wait`."""
+        """Send SIGTERM to the process of node `id`, wait for the process to exit, and return its exit code.
+
+        Raises:
+            subprocess.TimeoutExpired: The process did not exit within the timeout `seconds`, and was killed.
+        """
         self.process(id).send_signal(signal.SIGTERM)
         return self.wait(id, seconds)
 
     def wait(self, id: int, seconds: float = _STOP_SECONDS) -> int:
-        """Return the exit code of a node once it ends. After `seconds`, kill it and raise TimeoutExpired."""
+        """Wait for the process of node `id` to exit, and return its exit code.
+
+        Raises:
+            subprocess.TimeoutExpired: The process did not exit within the timeout `seconds`, and was killed.
+        """
         process = self.process(id)
         try:
             return process.wait(seconds)
@@ -192,22 +205,22 @@ class Supervisor(Generic[C]):
             self.nodes[id].process = None
 
     def pause(self, id: int) -> None:
-        """Send SIGSTOP: the process neither runs nor ends, and its connections stay open."""
+        """Suspend the process of node `id` with SIGSTOP. The node's connections stay open."""
         self.process(id).send_signal(signal.SIGSTOP)
         self.nodes[id].paused = True
 
     def resume(self, id: int) -> None:
-        """Send SIGCONT."""
+        """Resume the paused process of node `id` with SIGCONT."""
         self.process(id).send_signal(signal.SIGCONT)
         self.nodes[id].paused = False
 
     def expect_end(self, id: int) -> Process:
-        """Have `check` accept that a node ends by itself, until it is started again; return its process."""
+        """Tell `check` to ignore an exit of node `id` until the node's next start, and return the node's process."""
         self.nodes[id].may_end = True
         return self.process(id)
 
     def check(self) -> None:
-        """Raise NodeDiedError if a node has ended by itself."""
+        """Raise `NodeDiedError` if the process of any node has exited unexpectedly."""
         for id, node in self.nodes.items():
             if node.process is not None and not node.may_end and (code := node.process.poll()) is not None:
                 raise NodeDiedError(f"node {id} ended by itself with exit code {code}; its log ends:\n{self.tail(id)}")
@@ -220,7 +233,7 @@ class Supervisor(Generic[C]):
         return "\n".join("    " + line for line in log.read_text(errors="replace").splitlines()[-lines:])
 
     def forget(self, id: int) -> None:
-        """Kill a node if it runs, and give its ports back; its files stay."""
+        """Remove a node from the supervisor, kill its process if running, and release its ports. Its files are kept."""
         if self.nodes[id].process is not None:
             self.kill(id)
         for reservation in self.nodes.pop(id).reserved:
@@ -241,15 +254,18 @@ class Supervisor(Generic[C]):
         return all(process.poll() == 0 for process in started.values())
 
     def close(self) -> None:
-        """Kill and forget all nodes."""
+        """Kill all node processes, release their ports, and remove the nodes from the supervisor."""
         for id in list(self.nodes):
             self.forget(id)
         self.stop_all()  # waits for their last lines
 
     async def run(self, meanwhile: Callable[[], Awaitable[None]]) -> int:
-        """Start all nodes and call `meanwhile`; stop them at SIGINT or SIGTERM, or if `meanwhile` raises.
+        """Start all nodes, run the async function `meanwhile`, and wait until all node processes have exited.
 
-        Returns once all have ended, with the status to exit with: 0 if all exited with 0, else 1.
+        The nodes are stopped if this process receives SIGINT or SIGTERM, or if `meanwhile` raises an exception.
+
+        Returns:
+            An exit code for this process: 0 if every node exited with 0, and otherwise 1.
         """
         loop, stop = asyncio.get_running_loop(), asyncio.Event()
         for number in (signal.SIGINT, signal.SIGTERM):

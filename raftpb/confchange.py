@@ -88,7 +88,7 @@ class ConfChangeV2:
         self.context = context
 
     def as_v2(self) -> ConfChangeV2:
-        """Itself, so that both versions can be treated alike."""
+        """Return this object unchanged, so that you can call `as_v2` on both a `ConfChange` and a `ConfChangeV2`."""
         return self
 
     def leaves_joint(self) -> bool:
@@ -96,8 +96,9 @@ class ConfChangeV2:
         return not self.changes and self.transition is TRANSITION_AUTO
 
     def enters_joint(self) -> bool:
-        """True if applying this change passes through a joint configuration (etcd ConfChangeV2.EnterJoint): an
-        explicit request for one, or more than one step.
+        """Return True if this change uses a joint configuration, like etcd's `ConfChangeV2.EnterJoint`.
+
+        That is the case if `transition` asks for a joint configuration, or if `changes` has several items.
         """
         return self.transition is not TRANSITION_AUTO or len(self.changes) > 1
 
@@ -143,7 +144,7 @@ class ConfChange:
         self.id = id
 
     def as_v2(self) -> ConfChangeV2:
-        """The same change as a V2 one of a single step."""
+        """Return an equivalent `ConfChangeV2` that contains only this change."""
         return ConfChangeV2((ConfChangeSingle(self.type, self.node_id),), TRANSITION_AUTO, self.context)
 
     def __eq__(self, other: object) -> bool:

@@ -34,7 +34,7 @@ _NOBODY: Final = Caller("nobody", Role.NOBODY)
 
 
 class Access:
-    """The guard of an HTTP port. `tokens` None: whoever reaches the port may do everything."""
+    """Checks the credentials of HTTP requests. If `tokens` is None, anyone who reaches the port has full access."""
 
     def __init__(
         self, tokens: Tokens | TokenFile | None, client_url: str, *, is_public: bool, option: str = "--client-url"
@@ -49,8 +49,10 @@ class Access:
         self._checks_names = tokens is None and not is_public
 
     def check(self, headers: Mapping[str, str], needed: Role) -> Caller:
-        """Return who has sent a request with `headers`. Raises AccessRefusedError unless that one has the role
-        `needed`.
+        """Identify and return the caller of an HTTP request from the request's headers.
+
+        Raises:
+            AccessRefusedError: The caller does not have the role `needed`.
         """
         if self._tokens is None:
             check_origin(headers, self._site, self._option)

@@ -440,7 +440,13 @@ class AdminClient:
         return found.admin
 
     def find_node(self, status: ClusterStatus, id: int = 0) -> NodeSummary:
-        """Return node `id` of `status`; 0: the node at the only address that was given. Raises RefusedError."""
+        """Return the node with the given id from a cluster status.
+
+        If the client was given a single address, id 0 means the node at that address.
+
+        Raises:
+            RefusedError: The node is not found, or `id` is 0 and the client has several addresses.
+        """
         if not id and len(self._urls) > 1:
             raise RefusedError("several addresses are given: name the node by its id", "several_nodes")
         for node in status.nodes:

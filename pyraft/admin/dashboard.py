@@ -52,7 +52,7 @@ class Dashboard:
         }
 
     async def serve(self, _: object = None) -> web.Response:
-        """Answer with the page."""
+        """Answer an HTTP request with the dashboard's HTML page."""
         return web.Response(text=self._page, content_type="text/html", headers=self._headers)
 
 

@@ -49,23 +49,23 @@ class Health:
         self._is_leaving = False
 
     def leave(self) -> None:
-        """Be ready no more: the node is about to stop."""
+        """Make the readiness probe fail from now on. Call this method when the node is about to stop."""
         self._is_leaving = True
 
     async def alive(self, _: object = None) -> web.Response:
-        """Answer with 200 unless the host has failed. Otherwise the node has to be started again."""
+        """Answer a liveness probe with HTTP 200, or with 503 if the host has failed and must be restarted."""
         if self._host.failure.done():
             return answer_json({"alive": False, "reason": "this node has failed"}, HTTPStatus.SERVICE_UNAVAILABLE)
         return answer_json({"alive": True})
 
     async def ready(self, _: object = None) -> web.Response:
-        """Answer with 200 if requests are served here, or else with 503 and the reason."""
+        """Answer a readiness probe with HTTP 200 if this node can serve requests, or else with 503 and the reason."""
         reason = await self.problem()
         status = HTTPStatus.SERVICE_UNAVAILABLE if reason else HTTPStatus.OK
         return answer_json({"ready": not reason} | ({"reason": reason} if reason else {}), status)
 
     async def problem(self) -> str:
-        """Return why requests would not be served here; empty if they would."""
+        """Return the reason why this node cannot serve requests, or an empty string if the node is ready."""
         if self._is_leaving:
             return "this node is shutting down"
         if self._group is not None:

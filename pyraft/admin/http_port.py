@@ -80,7 +80,9 @@ class HttpPort:
     # -- opening and closing
 
     async def setup(self, application: web.Application) -> web.AppRunner:
-        """Prepare to serve `application`. The `cleanup` of the result also closes this port."""
+        """Prepare to serve an aiohttp application, and return its runner. The runner's `cleanup` also closes
+        this port.
+        """
         application.middlewares.append(self.middleware)
         application.on_shutdown.append(lambda _: self.close())
         runner = web.AppRunner(application, shutdown_timeout=_CLOSE_SECONDS)
@@ -91,7 +93,15 @@ class HttpPort:
         return runner
 
     def listen(self, family: socket.AddressFamily, place: tuple[Any, ...]) -> tuple[str, int]:
-        """Listen at one result of `getaddrinfo`, and return the address and the port. Raises OSError."""
+        """Start to accept connections on a socket address, and return the bound IP address and port number.
+
+        Args:
+            family: The address family, from a result of `socket.getaddrinfo`.
+            place: The socket address from the same result.
+
+        Raises:
+            OSError: The address cannot be bound.
+        """
         server = TcpServer(family, place, self._make, self._tls, self._log, is_one_family=True)
         self._servers.append(server)
         if self._sweeping is None:
@@ -100,7 +110,9 @@ class HttpPort:
         return server.place
 
     def leave(self) -> None:
-        """Accept only those who have connected already, and end each connection with its next answer."""
+        """Begin to shut down: accept only clients that have already connected, and close each connection after its next
+        response.
+        """
         self.is_leaving = True
         for server in self._servers:
             server.accept_last()
@@ -114,7 +126,7 @@ class HttpPort:
                     await self._is_free.wait()
 
     async def close(self) -> None:
-        """Stop listening. Connections that are open stay, until aiohttp closes them."""
+        """Stop accepting connections. Existing connections stay open until aiohttp closes them."""
         if self._sweeping is not None:
             self._sweeping.cancel()
         await asyncio.gather(*(server.close() for server in self._servers))
@@ -127,7 +139,7 @@ class HttpPort:
     async def middleware(
         self, request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
     ) -> web.StreamResponse:
-        """Remember which connections are busy."""
+        """Run an aiohttp request handler, and mark the request's connection as busy until the handler ends."""
         self._busy.add(request.protocol)
         try:
             response = await handler(request)
@@ -138,7 +150,7 @@ class HttpPort:
             self.end(request.protocol)
 
     def admit(self, connection: object) -> None:
-        """Take note that the caller on `connection`, a request's `protocol`, has shown who it is."""
+        """Mark a connection as authenticated. Pass the `protocol` attribute of the aiohttp request."""
         if connection not in self._strangers:
             return
         while len(self._known) >= self._most and (idle := self._first_idle(self._known)) is not None:
@@ -147,13 +159,15 @@ class HttpPort:
         self._known[connection] = self._clock()
 
     def begin(self, connection: object) -> None:
-        """Take note of a request that has passed the access check, and is answered without `middleware`."""
+        """Mark a connection as busy and authenticated, for a request that passed the access check and skips
+        `middleware`.
+        """
         self._busy.add(connection)
         if connection in self._strangers:
             self.admit(connection)
 
     def end(self, connection: object) -> None:
-        """Take note that the request is answered."""
+        """Mark a connection as idle after its request has been answered."""
         self._busy.discard(connection)
         if self._known.pop(connection, None) is not None:
             self._known[connection] = self._clock()
@@ -168,7 +182,7 @@ class HttpPort:
         return connection in self._busy
 
     def note_answer(self, size: int) -> None:
-        """Take note of an answer of `size` bytes that is about to be sent. Many at once must not fill the memory."""
+        """Count a response of `size` bytes before it is sent, so that unread responses cannot fill the memory."""
         self._answered += size
         if self._answered > MAX_UNREAD_BYTES // 4:
             self._answered = 0
@@ -177,7 +191,7 @@ class HttpPort:
     # -- connections
 
     def add(self, connection: object, transport: asyncio.WriteTransport) -> None:
-        """Count a new connection. `HttpConnection` calls this."""
+        """Count a new connection towards the port's connection limit. `HttpConnection` calls this method."""
         while len(self._strangers) >= max(self._most - len(self._known), self._spare):
             self._make_way(self._first_idle(self._strangers) or next(iter(self._strangers)))
         self._ends[connection] = transport, _below_tls(transport) or transport
@@ -185,7 +199,7 @@ class HttpPort:
         self._pause_if_full()
 
     def remove(self, connection: object) -> None:
-        """Forget a connection that has ended. `HttpConnection` calls this."""
+        """Stop counting a closed connection towards the port's limit. `HttpConnection` calls this method."""
         self._ends.pop(connection, None)
         self._known.pop(connection, None)
         self._strangers.pop(connection, None)

@@ -212,7 +212,10 @@ class Metrics(Collector):
         ProcessCollector(registry=self.registry)
 
     async def serve(self, request: web.Request) -> web.Response:
-        """Answer a scrape, in the format that it asks for. The event loop goes on while groups and disk are read."""
+        """Answer a Prometheus HTTP request with the current metrics, in the format that its `Accept` header asks for.
+
+        Other tasks keep running while this method reads the status of the groups and measures the disk usage.
+        """
         size = await asyncio.to_thread(_size, self._host.options.data_dir)
         self._moment = _Moment(self._host, [group.status() async for group in in_turns(self._groups())], size)
         try:
@@ -222,7 +225,7 @@ class Metrics(Collector):
             self._moment = None
 
     def collect(self) -> Iterator[Metric]:
-        """See Collector."""
+        """Yield the host's current metrics as Prometheus metric families. A Prometheus registry calls this method."""
         host, prefix = self._host, self._prefix
         at = self._moment or _Moment(host, [group.status() for group in self._groups()], _size(host.options.data_dir))
         yield from metric_families(prefix, _HOST_GAUGES, _HOST_COUNTERS, {(): at})

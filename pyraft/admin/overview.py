@@ -51,7 +51,7 @@ class Overview:
         self._is_closed = False
 
     async def close(self) -> None:
-        """Ask nobody any more."""
+        """Cancel the pending status requests to other members, and close the HTTP connections to those members."""
         self._is_closed = True
         for _, answer in list(self._answers.values()):
             answer.cancel()
@@ -60,7 +60,16 @@ class Overview:
             await self._session.close()
 
     async def serve(self, request: web.Request, group: Group, *, of_all: bool) -> web.Response:
-        """Answer with this node's view of itself, or with that of every member. Raises NotServedError."""
+        """Answer an HTTP request with the JSON status that the dashboard shows for a group.
+
+        Args:
+            request: The request to answer.
+            group: The group to report on.
+            of_all: If true, collect the status of every member. Otherwise report only this node's status.
+
+        Raises:
+            NotServedError: `of_all` is true, and this node is shutting down.
+        """
         if not of_all:
             return answer_json(self._own(group))
         if self._is_closed:

@@ -58,7 +58,12 @@ class NodeSummary(msgspec.Struct, frozen=True):
 
 
 class Replica(msgspec.Struct, frozen=True):
-    """A group on one node. `applied` is None if the node has not answered; `lag`, in entries, if that is not known."""
+    """The status of one node's copy of a Raft group.
+
+    Attributes:
+        applied: The index of the last log entry that the node has applied, or None if the node has not answered.
+        lag: The number of log entries by which the node is behind, or None if the number is unknown.
+    """
 
     node: int
     role: str

@@ -56,7 +56,7 @@ class _Token:
 
 
 class Tokens:
-    """All tokens that a node knows, as digests."""
+    """The access tokens that a node accepts. Only their hashes are kept."""
 
     def __init__(self, lines: list[str], place: str, *, may_be_empty: bool = False) -> None:
         """Raises ValueError, which names the line and not its token."""
@@ -75,12 +75,21 @@ class Tokens:
 
     @classmethod
     def read(cls, path: Path, *, may_be_empty: bool = False) -> Tokens:
-        """Read a file. Raises OSError, ValueError."""
+        """Load access tokens from a file that has one `NAME ROLE TOKEN` line for each token.
+
+        Raises:
+            OSError: The file cannot be read.
+            ValueError: The file is not a valid token file.
+        """
         return cls(read_secret(path).splitlines(), str(path), may_be_empty=may_be_empty)
 
     @classmethod
     def of_administrator(cls, token: str) -> Tokens:
-        """Know one token, with the role `admin`. Raises ValueError."""
+        """Return a `Tokens` object that accepts only `token`, and gives that token the role `admin`.
+
+        Raises:
+            ValueError: The token is too short, contains spaces, or begins with `#`.
+        """
         token = typed_text(token)
         if len(token) < LEAST_CHARACTERS or len(token.split()) != 1 or token.startswith("#"):
             raise ValueError(
@@ -90,7 +99,7 @@ class Tokens:
         return cls([f"administrator admin {token}"], "token")
 
     def caller(self, token: str) -> Caller | None:
-        """Return whose token it is. Takes as long for a wrong one as for a right one."""
+        """Return the owner of `token`, or None if the token is unknown. The check takes equally long in both cases."""
         digest = _digest(token)
         found = None
         for known in self._tokens:

@@ -298,12 +298,19 @@ class Node:
         propose()
 
     async def read_index(self, context: bytes) -> None:
-        """Ask which index must be applied before a linearizable read may be served; `Ready.read_states` brings the
-        answer under `context`, which must be another one for each call. Waits while there is no leader or
-        `Config.max_pending_reads` is reached.
+        """Start a linearizable read, which sees every write that completed before the read began.
 
-        An answer may be lost, so limit the time until it arrives, too, and ask again under a new context.
-        Raises TypeError if `context` is not bytes, ValueError if it does not have 1 to 256 of them.
+        A later Ready has an item in `read_states` with your context and a log index. Serve the read once you have
+        applied the log up to that index. The answer may be lost, so use a timeout and retry with a new context.
+
+        This call waits while there is no leader, or while `Config.max_pending_reads` is reached.
+
+        Args:
+            context: Bytes that identify this read. Use a different value for each call.
+
+        Raises:
+            TypeError: `context` is not bytes.
+            ValueError: `context` is empty or longer than 256 bytes.
         """
         await self._wait_in(self._reads, lambda: self._node.read_index(context))
 
@@ -320,10 +327,13 @@ class Node:
             raise error
 
     async def step(self, message: Message) -> None:
-        """Take a message from the network. Never waits for a leader, so one task may bring all messages of a peer.
+        """Process a message from another node.
 
-        Raises StepError, and nothing has changed, if the node refuses the message, or if it forwards a proposal that
-        cannot be taken now: count it and go on.
+        This call never waits for a leader, so a single task can deliver all messages from a peer.
+
+        Raises:
+            StepError: The node refuses the message, or the message forwards a proposal that cannot be accepted now. The
+                node is unchanged, so you can count the error and continue.
         """
         await self._let_others_run()
         self._call(self._node.step, message)
@@ -371,7 +381,10 @@ class Node:
         self._overdue = 0
 
     def step_storage(self, message: Message) -> None:
-        """Take what a storage thread answered, with asynchronous writes; see `RawNode.step_storage`."""
+        """Process a response from one of your storage threads, when `Config.async_storage_writes` is set.
+
+        Never pass a message from the network to this method.
+        """
         self._call(self._node.step_storage, message)
 
     def apply_conf_change(self, change: AnyConfChange | None) -> ConfState:
@@ -401,8 +414,8 @@ class Node:
     def tick(self, count: int = 1) -> None:
         """Advance the node's clock by `count` ticks. Ticks take effect at once, and are never queued or dropped.
 
-        With lease-based reads, a leader that has missed ticks must receive all of them before it accepts reads. A
-        follower must receive only one, so that its promise not to vote does not end early.
+        If you use lease-based reads and your timer fires late, give a leader all missed ticks before any further read.
+        Give a follower only one tick, because the lease relies on followers refusing to vote for a time.
         """
         self._call(self._node.tick, _without_bool(count))
         if self._is_taking and self._awaits_advance:
@@ -425,15 +438,30 @@ class Node:
         return self._call(self._node.transfer_leader, _without_bool(target))
 
     def forget_leader(self) -> None:
-        """On a follower: act as if no leader were known; see `RawNode.forget_leader`."""
+        """Make a follower forget its leader, so that it can vote at once. Use it if the application knows that the
+        leader is dead. Does nothing on other nodes.
+
+        Raises MisuseError with lease-based reads: they are only correct if followers refuse to vote for a time.
+        """
         self._call(self._node.forget_leader)
 
     def report_unreachable(self, id: int) -> None:
-        """Report that the last message to `id` was not delivered."""
+        """Tell the node that a message could not be delivered. Only a leader acts on this report.
+
+        Args:
+            id: The id of the node that the message was addressed to.
+        """
         self._call(self._node.report_unreachable, _without_bool(id))
 
     def report_snapshot(self, id: int, status: SnapshotStatus) -> None:
-        """Report the fate of the snapshot sent to `id`: to be called for every MsgSnap."""
+        """Tell the node whether a snapshot was delivered. Only a leader acts on this report.
+
+        Call it for every `MsgSnap`. Otherwise the leader may never send entries to that follower again.
+
+        Args:
+            id: The id of the follower.
+            status: `SnapshotFinish` if the snapshot was delivered, or `SnapshotFailure` if it was not.
+        """
         self._call(self._node.report_snapshot, _without_bool(id), status)
 
     def status(self) -> Status:

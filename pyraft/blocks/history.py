@@ -43,7 +43,11 @@ class History:
         self._size = sum(map(_size, self.events))
 
     def add(self, events: list[Event]) -> list[Event] | None:
-        """Take the changes of one revision. Return the events that are forgotten for them, if any."""
+        """Append the events of one revision to the history.
+
+        Returns:
+            The old events that were dropped to keep the history within its size limits, or None if none were dropped.
+        """
         self.events += events
         for _, key, value in events:
             self._size += len(key) + (len(value) if value else 0)
@@ -52,9 +56,10 @@ class History:
         return None
 
     def since(self, revision: int, count: int) -> list[Event]:
-        """Return the events from `revision` on: `count`, and more only to complete the last revision.
+        """Return up to `count` events, starting at `revision`, plus any further events of the last revision returned.
 
-        Raises HistoryLostError.
+        Raises:
+            HistoryLostError: The history no longer reaches back to `revision`.
         """
         if revision < self.oldest:
             raise HistoryLostError(self.oldest)

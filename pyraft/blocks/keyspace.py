@@ -29,7 +29,11 @@ _HASHED: Final = struct.Struct(">IQ")
 
 
 class Keyspace:
-    """Keys with values and revisions, and the history of their changes. `size`: in bytes, with PAIR_BYTES each."""
+    """An in-memory key-value store that keeps each key's revision and a history of changes.
+
+    Attributes:
+        size: The size of all keys and values in bytes, plus an overhead of `PAIR_BYTES` for each key.
+    """
 
     __slots__ = ("hashes_sum", "history", "keys", "on_forget", "pairs", "revision", "size")
 
@@ -49,17 +53,17 @@ class Keyspace:
         return pair[1] if pair is not None else 0
 
     def growth(self, key: bytes, value: bytes) -> int:
-        """Return how much larger the store is with `value` at `key`."""
+        """Return the number of bytes by which the store would grow if `key` were set to `value`."""
         before = self.pairs.get(key)
         return PAIR_BYTES + len(key) + len(value) if before is None else len(value) - len(before[0])
 
     def size_of(self, key: bytes) -> int:
-        """Return how much smaller the store is without `key`."""
+        """Return the number of bytes that deleting `key` would free."""
         pair = self.pairs.get(key)
         return PAIR_BYTES + len(key) + len(pair[0]) if pair is not None else 0
 
     def put(self, key: bytes, value: bytes, revision: int) -> None:
-        """Write a value."""
+        """Set `key` to `value`, and record `revision` as the revision at which the key was last written."""
         if self._set(key, value, revision):
             self.keys.add(key)
 
@@ -74,13 +78,17 @@ class Keyspace:
         return True
 
     def fill(self, pairs: Iterator[tuple[bytes, bytes, int]]) -> None:
-        """Take keys, values and revisions that were saved; no key comes twice. Quick if the keys are in order."""
+        """Load saved `(key, value, revision)` tuples. Keys must be unique, and load fastest in sorted order."""
         for key, value, revision in pairs:
             self._set(key, value, revision)
         self.keys = SortedList(self.pairs)
 
     def note(self, events: list[Event]) -> list[Event] | None:
-        """Take the next revision, which consists of `events`. Return what the history forgets for it, if anything."""
+        """Increase the store's revision by one, and add `events` to the history as the changes of that revision.
+
+        Returns:
+            The old events that were dropped from the history to make room, or None if none were dropped.
+        """
         self.revision += 1
         forgotten = self.history.add(events)
         if forgotten and self.on_forget is not None:
@@ -88,13 +96,17 @@ class Keyspace:
         return forgotten
 
     def advance(self, to: int) -> None:
-        """Skip the revisions up to `to`. The history begins after them: another store may have used them."""
+        """Raise the store's revision to `to`, and clear the history of changes.
+
+        The new history begins after `to`, because another store may have used the skipped revisions. The call does
+        nothing if the store has already reached that revision.
+        """
         if to > self.revision:
             self.revision = to
             self.history = History(to + 1)
 
     def digest(self) -> bytes:
-        """Return the same bytes for equal contents, whatever their history. Takes no time."""
+        """Return a checksum of the store's content and revision, in constant time. The history is not included."""
         total = self.hashes_sum + (self.revision << 64)
         return (total % (1 << 8 * DIGEST_BYTES)).to_bytes(DIGEST_BYTES)
 

@@ -25,17 +25,17 @@ class WhileLeading(Listener, ABC):
         """Do the leader's work. Propose with `term=term`, so that nothing takes effect in another term."""
 
     def leader_started(self, term: int) -> None:
-        """Start the task."""
+        """Start `lead(term)` in a background task. The host calls this method when the node becomes the leader."""
         task = asyncio.create_task(self.lead(term))
         self._tasks[task] = term
         task.add_done_callback(self._note_end)
 
     def leader_stopped(self, term: int) -> None:
-        """Cancel the task."""
+        """Cancel the task that runs `lead`. The host calls this method when the node stops being the leader."""
         self.cancel()
 
     def cancel(self) -> list[asyncio.Task[None]]:
-        """Cancel the task, if there is one; return those that have not ended yet."""
+        """Cancel any task that is running `lead`, and return the tasks that have not finished yet."""
         for task in self._tasks:
             if not task.cancelling():
                 task.cancel()

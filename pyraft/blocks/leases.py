@@ -56,7 +56,7 @@ class Leases(Generic[K]):
         return key in self._new or self.has_begun(key)
 
     def grant(self, key: K, length: int) -> None:
-        """Give `key` a lease, in place of the one that it may have."""
+        """Give `key` a lease that lasts `length` time units, replacing any lease that the key already has."""
         self.revoke(key)
         self._new[key] = length
         if self._batch:
@@ -70,8 +70,12 @@ class Leases(Generic[K]):
             self._order.remove((end, key))
 
     def make_up(self, uncounted: int) -> None:
-        """Before a `step`: let time pass for the leases that began before the last step. Raises ValueError without
-        `at_once`.
+        """Add `uncounted` time units to the age of the leases that began before the last `step`.
+
+        Call this method before the next `step`.
+
+        Raises:
+            ValueError: This object was created without `at_once`.
         """
         if not self.at_once:
             raise ValueError("only leases with at_once= know which of them began with the last step")
@@ -80,7 +84,11 @@ class Leases(Generic[K]):
             self._batch_age += uncounted
 
     def step(self, elapsed: int) -> list[K]:
-        """Let time pass, and let new leases begin. Return the keys of those that have ended, in that order."""
+        """Advance the lease clock by `elapsed` time units, and start the countdown of newly granted leases.
+
+        Returns:
+            The keys whose leases have expired, in order of expiry.
+        """
         self.steps += 1
         self._time += elapsed
         if self.at_once:
@@ -95,7 +103,10 @@ class Leases(Generic[K]):
         return self.take_ended(self.at_once or len(self._ends))
 
     def take_ended(self, most: int) -> list[K]:
-        """End up to `most` leases whose time is over, and return their keys. A step leaves some only with `at_once`."""
+        """Remove up to `most` expired leases, and return their keys.
+
+        Expired leases remain after `step` only if `at_once` limits the work of each step.
+        """
         ended: list[K] = []
         while len(ended) < most and self._has_ended():
             ended.append(self._order.pop(0)[1])
@@ -116,7 +127,7 @@ class Leases(Generic[K]):
         self._order.add((end, key))
 
     def has_begun(self, key: K) -> bool:
-        """Return True if `key` has a lease, and it has begun with a step."""
+        """Return True if `key` has a lease whose countdown was started by a call to `step`."""
         return key in self._ends or key in self._batch
 
     def left(self, key: K) -> int:
@@ -130,14 +141,17 @@ class Leases(Generic[K]):
         return self._has_ended() or (bool(self._batch) and self._batch_age is not None)
 
     def next_step(self) -> int | None:
-        """Return how long after the last step another one changes something; None if there is no lease."""
+        """Return the time from the last `step` until another step is needed, or None if there are no leases."""
         if self._new or self.is_behind() or len(self._batch) > self.at_once:
             return 0
         first: list[int] = [self._order[0][0] - self._time] if self._order else []
         return min([*first, *self._batch.values()], default=None)
 
     def rows(self) -> list[tuple[K, int, bool]]:
-        """Return each key with `left` and `has_begun`, for a snapshot. With `at_once` it needs `batch()` too."""
+        """Return a `(key, time left, has begun)` tuple for each lease, to store in a snapshot.
+
+        If `at_once` is set, some leases may be missing, so also store the result of `batch()`.
+        """
         begun = [(key, end - self._time, True) for key, end in self._ends.items()]
         return begun + [(key, length, False) for key, length in self._new.items()]
 

@@ -292,7 +292,7 @@ class Config:
             )
 
     def inflight_bytes(self) -> int:
-        """Return the limit in bytes that `max_inflight_bytes` stands for; NO_LIMIT for none."""
+        """Return the effective value of `max_inflight_bytes` in bytes, or `NO_LIMIT` if there is no limit."""
         if self.max_inflight_bytes is None:
             four_messages = 4 * self.max_size_per_msg if self.max_size_per_msg < NO_LIMIT // 4 else NO_LIMIT
             return max(_INFLIGHT_BYTES, four_messages)
@@ -359,7 +359,7 @@ class Config:
         logger: Logger | None = None,
         trace_logger: TraceLogger | None = None,
     ) -> Config:
-        """A configuration that behaves as the reference's does: no limits beyond those given, every safety knob off."""
+        """Return a `Config` with the defaults of etcd/raft: only the limits and safety options that you pass are on."""
         return cls(
             id=id,
             storage=storage,

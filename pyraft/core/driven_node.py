@@ -103,15 +103,16 @@ class DrivenNode(Waker):
     # -- what the loop calls
 
     def wake(self) -> None:
-        """Put it among those that the loop looks at."""
+        """Mark this node as having work, so that `ReadyLoop.run` checks the node for a Ready."""
         if not self.is_active and not self.is_removed:
             self.is_active = True
             self._active.append(self)
 
     def serve(self, most: u64) -> u64:
-        """Carry out what the node asks for, at most `most` Readys; return how many there were.
+        """Handle up to `most` Readys of this node by calling its `Duties` callbacks, and return the number handled.
 
-        It stays active if there may be more. Whatever a duty raises stops the node for good, and is raised here.
+        The node stays scheduled in the loop if there may be more work. If a callback raises an exception, the node
+        stops permanently and this method raises the exception.
         """
         node = self._raw
         taken: u64 = 0
@@ -159,7 +160,7 @@ class DrivenNode(Waker):
         return not self.is_paused or (self._ready is None and self._writes[0].snapshot is None)
 
     def release(self) -> None:
-        """Stop being driven by the loop."""
+        """Detach this node from its `ReadyLoop`."""
         self.is_removed = True
         self._writes, self._unapplied, self._reads = [], [], []
         guard = self._raw._guard
@@ -173,7 +174,7 @@ class DrivenNode(Waker):
     # -- calls of the node, or of what stands in for it
 
     def tick(self, count: int) -> None:
-        """Advance the clock by `count` ticks."""
+        """Advance this node's clock, which drives heartbeats and elections, by `count` ticks."""
         if self._proxy is None:
             self._raw.tick(count)
         else:
@@ -486,31 +487,38 @@ class DrivenNode(Waker):
                 raise
 
     def pause_applying(self) -> None:
-        """Call neither `apply` nor `restore` nor `answer_reads` until `resume_applying`: another thread uses the state.
-        With `Config.async_storage_writes` the node still writes and sends. Without it, or after a snapshot has arrived,
-        it only takes ticks and messages. So do not pause for as long as an election timeout.
+        """Suspend the `apply`, `restore` and `answer_reads` callbacks, so that another thread can use your state.
 
-        Called within a duty, it counts from the next Ready on.
+        The pause lasts until `resume_applying`. If you call this method from a callback, the pause begins with the next
+        Ready.
+
+        With `Config.async_storage_writes`, the node still writes its log and sends messages. Without that option, or
+        after a snapshot has arrived, the node only receives ticks and messages. Keep the pause shorter than an election
+        timeout.
         """
         self.is_paused = True
 
     def resume_applying(self) -> None:
-        """Let the next `ReadyLoop.run` apply what has come since `pause_applying`, and answer reads."""
+        """End `pause_applying`. The next `ReadyLoop.run` applies the waiting entries and answers the waiting reads."""
         self.is_paused = False
         self.wake()
 
     @property
     def has_snapshot_to_restore(self) -> bool:
-        """True from the arrival of the leader's snapshot until it is restored. A pause holds up the whole node then."""
+        """Whether a snapshot from the leader is waiting to be restored. If so, `pause_applying` blocks the
+        whole node.
+        """
         return self._raw._raft.log.unstable.snapshot is not None
 
     def stop_applying_at(self, index: int) -> None:
-        """Say, within `Duties.apply`, that it has applied its entries only up to `index`, because they take long. It
-        gets the others again after the node's next Ready, and the other nodes of the loop, have had their turn. Each
-        part counts as a Ready for `ReadyLoop.run`.
+        """Report from `Duties.apply` that you have applied a slow batch of entries only up to `index`.
 
-        Raises MisuseError outside a duty, and without `Config.async_storage_writes`; ValueError for 0, and for an index
-        before the last one that was applied.
+        The loop passes the remaining entries to `apply` again, after handling this node's next Ready and the other
+        nodes. Each part of the batch counts as one Ready towards the limit of `ReadyLoop.run`.
+
+        Raises:
+            MisuseError: The call is not from a callback, or `Config.async_storage_writes` is not set.
+            ValueError: `index` is 0, or is below the last applied index.
         """
         if not (self._is_serving and self._is_async):
             raise MisuseError("stop_applying_at() is for Duties.apply, with Config.async_storage_writes")

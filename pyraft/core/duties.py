@@ -45,24 +45,27 @@ class Duties:
     """
 
     def persist(self, write: LogWrite) -> None:
-        """Write the content of `write` to disk, then call `write.finish()`: in this method, or later in the thread that
-        runs the loop. The node takes ticks and messages in between. Write in the order of the calls, because a later
-        write may replace entries of an earlier one.
+        """Write the snapshot, entries and hard state in `write` to disk, and then call `write.finish()`.
 
-        Without this method, the log is kept only in memory.
+        You can call `finish` in this method, or later in the thread that runs the loop. Meanwhile the node still
+        receives ticks and messages. Perform the writes in the order in which you get them, because a later write may
+        replace entries of an earlier one.
+
+        If you do not override this method, the log is kept only in memory.
         """
         write.finish()
 
     def channel(self, to: int) -> Callable[[list[Message]], object] | None:
-        """Return a function that sends a list of messages to node `to`; None if you do not know this node. The loop
-        then drops the messages. `to` can be any number: a node that was removed may still ask for votes, and is
-        answered.
+        """Return a function that sends a list of messages to the node with the id `to`.
 
-        The receiver passes them to `DrivenNode.receive`; for a node in the same process, return that method itself.
-        Messages may be lost. If the node cannot be reached, call `report_unreachable`.
+        Return None for an unknown id, and the loop drops the messages. Expect any id, because even the vote requests of
+        a removed node get a reply.
 
-        The loop keeps the function, and need not call `channel` again before a membership change or a received
-        snapshot. So the function must open a new connection when the old one is lost.
+        The receiving side must pass the messages to `DrivenNode.receive`. For a node in the same process, return that
+        method itself. Messages may be lost. If the destination cannot be reached, call `report_unreachable`.
+
+        The loop may reuse your function until the membership changes or a snapshot arrives, so the function must
+        reconnect if its connection is lost.
         """
         raise NotImplementedError(f"{type(self).__name__} has no channel(), and there is something to send")
 
@@ -80,12 +83,13 @@ class Duties:
         return True
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Replace the state by the one in `snapshot`, which came from the leader."""
+        """Replace your application's state with the data in a snapshot that the leader has sent."""
         raise NotImplementedError(f"{type(self).__name__} has no restore(), and a snapshot has arrived")
 
     def apply(self, entries: list[Entry]) -> None:
-        """Apply committed entries in order. Skip entries without data: a leader appends one at the start of its
-        term.
+        """Apply committed log entries to your application's state, in order.
+
+        Skip entries that have no data. Each leader appends such an entry at the start of its term.
         """
         raise NotImplementedError(f"{type(self).__name__} has no apply(), and entries are committed")
 
@@ -96,13 +100,16 @@ class Duties:
         return True
 
     def apply_change(self, entry: Entry, conf_state: ConfState, error: ConfChangeError | None) -> None:
-        """Handle a committed membership change; `apply` has received all entries before it. `conf_state`: the
-        configuration after `entry`; a durable state machine stores it together with the index. `error`: the reason if
-        the change was impossible and the configuration is unchanged, otherwise None.
+        """React to a committed membership change. The loop has already passed all earlier entries to `apply`.
+
+        Args:
+            entry: The log entry that contains the change.
+            conf_state: The members after the change. If your state is on disk, store them with the entry's index.
+            error: Normally None. If the change was impossible, this is the reason, and the members are unchanged.
         """
 
     def change_role(self, soft_state: SoftState) -> None:
-        """Handle a new leader, or a new role of this node."""
+        """React to a change of the leader or of this node's role. `soft_state` has the current leader and role."""
 
     def refuse_changes(self, refused: Sequence[RefusedConfChange]) -> None:
         """Handle proposed membership changes that this leader refused."""
@@ -111,7 +118,10 @@ class Duties:
         """Handle reads that will not be answered. Their clients may ask again."""
 
     def answer_reads(self, reads: Sequence[ReadState]) -> None:
-        """Serve these reads from the present state, which is new enough for them."""
+        """Answer reads that you started with `read_index`, using your application's current state.
+
+        The loop calls this method once enough entries are applied for these reads to be linearizable.
+        """
         raise NotImplementedError(f"{type(self).__name__} has no answer_reads(), and a read was asked for")
 
 

@@ -10,33 +10,35 @@ class Logger(Protocol):
     """The part of `logging.Logger` that the core uses; messages carry %-style arguments."""
 
     def debug(self, msg: str, /, *args: object) -> object:
-        """Tell of something that happens in normal work."""
+        """Log a routine event."""
         ...
 
     def info(self, msg: str, /, *args: object) -> object:
-        """Tell of a change: of the role, the leader, the configuration."""
+        """Log a notable event, such as a change of the node's role, the leader or the membership."""
         ...
 
     def warning(self, msg: str, /, *args: object) -> object:
-        """Tell of something that an operator should look at."""
+        """Log a problem that an operator should look at."""
         ...
 
     def error(self, msg: str, /, *args: object) -> object:
-        """Tell of a failure: the node has stopped for good, or its log lacks entries or has another history."""
+        """Log a failure: the node has stopped permanently, or its Raft log lacks entries or has a conflicting
+        history.
+        """
         ...
 
 
 class NullLogger:
-    """Says nothing."""
+    """A logger that discards all messages."""
 
     def debug(self, msg: str, /, *args: object) -> None:
-        """Do nothing."""
+        """Discard a debug-level log message."""
 
     def info(self, msg: str, /, *args: object) -> None:
-        """Do nothing."""
+        """Discard an info-level log message."""
 
     def warning(self, msg: str, /, *args: object) -> None:
-        """Do nothing."""
+        """Discard a warning-level log message."""
 
     def error(self, msg: str, /, *args: object) -> None:
-        """Do nothing."""
+        """Discard an error-level log message."""

@@ -43,21 +43,23 @@ class MemoryStorage(LogReader):
     # -- what the core reads
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """The hard state last set, and the configuration of the snapshot."""
+        """Return the hard state that was last stored, and the members listed in the snapshot."""
         return self._hard_state, self._snapshot.metadata.conf_state
 
     def first_index(self) -> u64:
-        """Index of the first entry, whether it is there already or not."""
+        """Return the index of the oldest entry in the log. If the log is empty, return the next entry's index."""
         return self._offset + 1
 
     def last_index(self) -> u64:
-        """Index of the last entry, or of the snapshot if there is none after it."""
+        """Return the index of the last log entry, or the snapshot's index if no entry follows the snapshot."""
         return self._offset + len(self._entries)
 
     def term(self, index: u64) -> u64:
-        """Term at `index` in [first_index() - 1, last_index()].
+        """Return the term of the log entry at `index`.
 
-        Raises CompactedError below that range, UnavailableError above it.
+        Raises:
+            CompactedError: `index` is below `first_index() - 1`.
+            UnavailableError: `index` is above `last_index()`.
         """
         if index < self._offset:
             raise CompactedError
@@ -66,9 +68,14 @@ class MemoryStorage(LogReader):
         return self.term_or_unknown(index)
 
     def entries(self, lo: u64, hi: u64, max_size: u64) -> list[Entry]:
-        """Entries of index [lo, hi) within `max_size` encoded bytes, at least one.
+        """Return the log entries from index `lo` up to, but not including, `hi`.
 
-        Raises CompactedError if `lo` is gone, UnavailableError if an entry is not there yet, ValueError if lo >= hi.
+        The result is limited to `max_size` encoded bytes, but always has at least one entry.
+
+        Raises:
+            CompactedError: `lo` is below `first_index()`.
+            UnavailableError: A requested entry is beyond the end of the log.
+            ValueError: `lo` is not less than `hi`.
         """
         if lo >= hi:
             raise ValueError(f"[{lo}, {hi}) holds no index")
@@ -79,11 +86,11 @@ class MemoryStorage(LogReader):
         return limited_slice(self._entries, lo - self._offset - 1, hi - self._offset - 1, max_size)
 
     def snapshot(self) -> Snapshot:
-        """The snapshot last created or applied; an empty one at first."""
+        """Return the most recently stored snapshot, or an empty snapshot if none has been stored."""
         return self._snapshot
 
     def term_or_unknown(self, index: u64) -> u64:
-        """As `term`, with UNKNOWN where that raises."""
+        """Return the term of the log entry at `index`, or `UNKNOWN` if the storage does not have that term."""
         position: u64 = index - self._offset
         if position == 0:
             return self._offset_term
@@ -92,13 +99,15 @@ class MemoryStorage(LogReader):
         return self._entries[position - 1].term
 
     def entries_or_none(self, lo: u64, hi: u64, max_size: u64) -> list[Entry] | None:
-        """As `entries`, with None where the entries were compacted."""
+        """Return `entries(lo, hi, max_size)`, or None if the entry at `lo` was compacted."""
         if lo <= self._offset:
             return None
         return self.entries(lo, hi, max_size)
 
     def snapshot_or_none(self) -> Snapshot | None:
-        """The snapshot; it is never on its way."""
+        """Return the most recent snapshot. The result is never None, because a snapshot in memory is always
+        available.
+        """
         return self._snapshot
 
     # -- what the application writes

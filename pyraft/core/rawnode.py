@@ -646,9 +646,13 @@ class RawNode:
 
     @classmethod
     def from_state(cls, config: Config, state: CoreState) -> RawNode:
-        """Return a node that continues from an exported `state`. `config` and its Storage must be as they were then.
+        """Return a node that continues from a result of `export_state`.
 
-        Raises MisuseError if `config` is another node's, TypeError if `state` is no CoreState.
+        `config` and the content of its storage must be the same as at the time of the export.
+
+        Raises:
+            MisuseError: `config` belongs to another node.
+            TypeError: `state` is not a `CoreState`.
         """
         check_config(config)
         if not isinstance(state, CoreState):

@@ -79,9 +79,12 @@ class ReadyLoop:
         return driven
 
     def remove(self, driven: DrivenNode) -> None:
-        """Stop handling this node; if a duty calls this, from the next Ready on. Unfinished writes are ignored.
+        """Remove a node from the loop, and ignore the node's unfinished log writes.
 
-        Raises ValueError if it is not in the loop.
+        If you call this method from a `Duties` callback, the removal takes effect after the current Ready.
+
+        Raises:
+            ValueError: The node is not in this loop.
         """
         self._nodes.remove(driven)
         driven.release()

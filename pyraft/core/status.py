@@ -80,7 +80,7 @@ class BasicStatus:
 @final
 @dataclass(kw_only=True, slots=True)
 class Status(BasicStatus):
-    """The complete status: also the configuration, and on a leader the progress of each member."""
+    """A node's complete status, including the members and, on a leader, each member's replication progress."""
 
     config: Configuration
     """The applied configuration."""
@@ -90,7 +90,10 @@ class Status(BasicStatus):
     """On a leader: a quorum has answered since the last CheckQuorum round."""
 
     def to_json(self) -> str:
-        """The reference's JSON form: ids in hexadecimal, numbers in decimal (etcd status.go MarshalJSON)."""
+        """Return the status as a JSON string, in the format of etcd/raft's `Status.MarshalJSON`.
+
+        Node ids are hexadecimal, and all other numbers are decimal.
+        """
         return json.dumps(
             {
                 "id": f"{self.id:x}",

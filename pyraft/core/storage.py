@@ -74,21 +74,23 @@ class WritableStorage(Storage, Protocol):
     """
 
     def set_hard_state(self, hard_state: HardState, /) -> None:
-        """Keep `hard_state` in place of the previous one."""
+        """Store the term, vote and commit index in `hard_state`, replacing the previous values."""
         ...
 
     def append(self, entries: list[Entry], /) -> None:
-        """Write `entries`, deleting whatever was at or above the first one's index."""
+        """Add entries to the log, after deleting any stored entries from the first new index onwards."""
         ...
 
     def apply_snapshot(self, snapshot: Snapshot, /) -> None:
-        """Replace the log by `snapshot`."""
+        """Store `snapshot`, and discard all entries in the log."""
         ...
 
     def create_snapshot(self, index: int, conf_state: ConfState, data: bytes, /) -> Snapshot:
-        """Keep and return a snapshot of the state at `index`; the log stays."""
+        """Store and return a snapshot of the application's state as of log index `index`. No log entries are
+        deleted.
+        """
         ...
 
     def compact(self, index: int, /) -> None:
-        """Forget the entries up to and with `index`."""
+        """Delete the log entries up to and including `index`."""
         ...

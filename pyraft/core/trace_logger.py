@@ -96,7 +96,7 @@ class TraceEvent:
     next: int | None = None
 
     def to_dict(self) -> dict[str, object]:
-        """The fields as they stand in JSON, in that order."""
+        """Return the event as a dict that has the keys of its JSON form, in the same order."""
         fields: dict[str, object] = {
             "name": self.name,
             "nid": str(self.node_id),
@@ -114,7 +114,7 @@ class TraceEvent:
         return fields
 
     def to_json(self) -> str:
-        """One line of JSON, without spaces, as the reference writes it."""
+        """Return the event as one line of JSON without spaces, in the trace format of etcd/raft."""
         return json.dumps(self.to_dict(), separators=(",", ":"))
 
 

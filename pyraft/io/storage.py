@@ -386,37 +386,46 @@ class SqliteStorage:
     # -- read by the core
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """The hard state last written, and the configuration of the snapshot."""
+        """Return the hard state that was last written, and the members listed in the snapshot."""
         self._check()
         with self._reading:
             return self._hard_state, self._snapshot.metadata.conf_state
 
     def entries(self, lo: int, hi: int, max_size: int, /) -> list[Entry]:
-        """Entries [lo, hi), at least one, cut before `max_size` encoded bytes are exceeded."""
+        """Return the log entries from index `lo` up to, but not including, `hi`.
+
+        The result is limited to `max_size` encoded bytes, but always has at least one entry.
+        """
         self._check()
         with self._reading:
             return self._log.entries(lo, hi, math.floor(min(max_size, NO_LIMIT)))
 
     def term(self, index: int, /) -> int:
-        """Term of the entry at `index`; also of the last one that was compacted."""
+        """Return the term of the log entry at `index`. The term of the last compacted entry is also available."""
         self._check()
         with self._reading:
             return self._log.term(index)
 
     def first_index(self) -> int:
-        """Index of the first entry that is not compacted."""
+        """Return the index of the first log entry that has not been deleted by compaction."""
         self._check()
         with self._reading:
             return self._log.first_index()
 
     def last_index(self) -> int:
-        """Index of the last entry, or of the snapshot; 0 for a new file."""
+        """Return the index of the last log entry, or the snapshot's index if no entry follows the snapshot.
+
+        A new, empty storage returns 0.
+        """
         self._check()
         with self._reading:
             return self._log.last_index()
 
     def snapshot(self) -> Snapshot:
-        """The most recent snapshot; an empty one if there is none. Restore your state from it at the start."""
+        """Return the most recent snapshot, or an empty snapshot if none has been stored.
+
+        Restore your application's state from this snapshot when the node starts.
+        """
         self._check()
         with self._reading:
             return self._snapshot

@@ -126,7 +126,12 @@ class Transport:
         forks.own(self)
 
     async def start(self) -> None:
-        """Listen. Raises OSError if the address cannot be used, MisuseError for a second start and outside asyncio."""
+        """Start listening for connections from other nodes.
+
+        Raises:
+            OSError: The listening address cannot be used.
+            MisuseError: The transport was already started or closed, or no asyncio event loop is running.
+        """
         if self._is_started or self._is_closed:
             raise MisuseError("this Transport was started or closed before; make a new one")
         _check_asyncio()
@@ -135,7 +140,10 @@ class Transport:
         self._is_started = True
 
     async def close(self) -> None:
-        """Close the port and all connections, drop what is queued, and end `readies`. May be repeated."""
+        """Close the listening port and all connections, and discard unsent messages.
+
+        Any loop over `readies()` ends. Closing twice is safe.
+        """
         if not forks.is_inherited(self):
             self._is_closed = True
             self.wake()

@@ -346,7 +346,10 @@ class BlockingClient(BlockingParts, NeedsWith):
         weakref.finalize(self, _stop_thread, self._threads).atexit = False
 
     def run(self, work: Callable[[AsyncClient], Coroutine[Any, Any, R]]) -> R:
-        """Run `work(client)` with the asyncio client in the background thread, and wait for its result."""
+        """Run the async function `work` in this client's background thread, and block until its result is available.
+
+        `work` receives the underlying `AsyncClient` as its only argument.
+        """
         process = os.getpid()
         thread = self._threads.get(process) or self._threads.setdefault(process, _LoopThread(self._client))
         if self._is_closed:

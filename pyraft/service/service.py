@@ -294,9 +294,15 @@ class Service(ServiceParts):
         return node
 
     async def attach(self, host: Host, settings: Settings, machine: Machine | None = None) -> Node:
-        """Run a node on a host that is open, such as a simulated one, and return it. It closes the host when it stops,
-        or fails to start. It does not become `node`, except within its own tasks. `machine`: a new one of this
-        service's schema, for a test that watches it.
+        """Start and return a node of this service on a host that is already open, such as a simulated host.
+
+        The node closes the host when the node stops or fails to start. `Service.node` refers to the new node only
+        within that node's own tasks.
+
+        Args:
+            host: The open host.
+            settings: The node's settings.
+            machine: An optional new state machine with this service's schema, for a test that inspects the state.
         """
         node = Node(machine or Machine(self.schema), self, host, settings)
         try:
