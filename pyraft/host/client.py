@@ -245,10 +245,16 @@ class Client:
         return self._ask(Ask.READ, query)
 
     def wait(self, query: bytes) -> asyncio.Future[bytes | None]:
-        """As `read`, but the node may hold the query until it has news. Any number of these delay no other request.
+        """Send a read that the server may hold until it has something new to report (a long poll).
 
-        It is tried once, at the node that the client is connected to. The result is None if there is no such node, or
-        it gives no answer; a `read` then finds the leader, or the reason.
+        Held reads never delay other requests. The client tries only once, at the node that it is connected to.
+
+        Args:
+            query: The argument for the server's `query` function.
+
+        Returns:
+            A future for the answer. Its result is `None` if the client is not connected or the node gives no answer. In
+            that case, call `read`, which finds the leader or raises an error that explains the failure.
         """
         loop = self._check_request(query)
         done: asyncio.Future[bytes | None] = loop.create_future()
@@ -327,7 +333,10 @@ class Client:
         await self.close()
 
     async def close(self) -> None:
-        """Close the connection. Waiting requests fail with NotServedError, also if the caller is cancelled."""
+        """Close the client's connection.
+
+        Requests that are still waiting fail with `NotServedError`, even if you cancel this call.
+        """
         if forks.is_inherited(self):
             return
         if (loop := asyncio.get_running_loop()) is not self._loop:

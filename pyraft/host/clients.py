@@ -171,14 +171,26 @@ class ClientServer(ClientPort):
         self._where = where
 
     def remove(self, name: str) -> None:
-        """Serve the group `name` no more, and hang up on its clients: each would keep its state in memory."""
+        """Stop serving the group `name` on this port, and disconnect the group's clients.
+
+        A client that stayed connected would keep the group's state in memory.
+        """
         forks.check(self)
         self.groups.pop(name, None)
         for client in [client for client in self.clients if client.group.name == name]:
             client.hang_up(f"group {name} is not served here any more")
 
     async def start(self, listen: str, tls: TlsFiles | None = None) -> None:
-        """Listen. Raises as `serve_clients`."""
+        """Start listening for clients.
+
+        Args:
+            listen: The address to listen on, as `host:port`. Port 0 selects a free port.
+            tls: If given, clients need a certificate signed by the CA in `tls.authority`.
+
+        Raises:
+            ValueError: `listen` is not a valid address.
+            OSError: The address cannot be bound, or the certificates cannot be read.
+        """
         forks.check(self)
         forks.own(self)
         if self._closing is not None and not self._closing.done():
@@ -279,8 +291,9 @@ class ClientServer(ClientPort):
         await self.close()
 
     async def close(self) -> None:
-        """Accept no new clients, send the answers that are ready, and close all connections. If the caller is
-        cancelled, this goes on.
+        """Stop accepting clients, send the answers that are ready, and close all connections.
+
+        If you cancel the call, closing continues.
         """
         if forks.is_inherited(self):
             return

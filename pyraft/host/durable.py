@@ -156,8 +156,10 @@ class SqliteStateMachine(ABC):
         """
 
     def reply_to_violation(self, request: Request, error: sqlite3.IntegrityError) -> bytes:
-        """Return the reply to a request that has left a deferred constraint violated without calling `commit`. What it
-        has done since its last `commit` is undone.
+        """Return the reply for a request that violated a deferred constraint. The default is the text of `error`.
+
+        This method is called if `apply_request` leaves the constraint violated without calling `connection.commit`. The
+        request's changes since its last `connection.commit` are undone.
         """
         return str(error).encode()
 
@@ -188,13 +190,17 @@ class SqliteStateMachine(ABC):
         return [connection.run_request(self.apply_request, request, self.reply_to_violation) for request in requests]
 
     def saved(self) -> bytes:
-        """Return the host's metadata that was stored with the last commit. It is empty for a new state."""
+        """Return the host's metadata that was stored with the last database commit, or `b""` for a new state."""
         self._database.connection.check()
         rows = self._database.connection.query("SELECT data FROM pyraft_saved WHERE id = 1")
         return bytes(rows[0][0]) if rows else b""
 
     def save(self, saved: bytes) -> None:
-        """Commit the applied requests, atomically with the host's metadata in `saved`. The host calls this."""
+        """Store the changes of the applied requests in one database commit. The host calls this method.
+
+        Args:
+            saved: The host's own metadata, which is stored atomically with the changes.
+        """
         self._database.save(saved)
         self._replaced.note_save()
         if self._is_long and (self._is_too_long or self._database.pages_left() <= _FEW_PAGES):
@@ -214,11 +220,11 @@ class SqliteStateMachine(ABC):
         return has_more
 
     def reusable_bytes(self) -> int:
-        """Return how much of the database's file was free at the last commit. New rows go there first."""
+        """Return the number of free bytes in the database file at the last database commit. New rows use them first."""
         return self._database.reusable_bytes
 
     def sync(self) -> None:
-        """Sync all earlier commits to disk. The host calls this in another thread."""
+        """Sync all earlier database commits to disk. The host calls this method in a worker thread."""
         forks.check(self)
         self._replaced.remove_unused()
         database = self._database
@@ -239,7 +245,7 @@ class SqliteStateMachine(ABC):
         database.check_files()  # the log is shortened next
 
     def capture(self) -> _Capture:
-        """Return a frozen view of the last committed state, from which the host writes a snapshot."""
+        """Return a frozen view of the state as of the last database commit, from which the host writes a snapshot."""
         return _Capture(
             self._database.path, self._directory / f"snapshot-{next(self._numbers)}.db", self.set_up_connection
         )
@@ -251,8 +257,13 @@ class SqliteStateMachine(ABC):
         self._replace(lambda path: reader.copy(_FILE, path), lambda _: None, reader.saved)
 
     def rebuild(self, reader: SnapshotReader, fill: Callable[[sqlite3.Connection], object]) -> None:
-        """Replace the state by what `fill` writes into new tables. Call it from your own `install_files`, for a
-        snapshot that is no database. If `fill` raises, the state stays as it was.
+        """Replace the state with a new database that your function fills.
+
+        Call this method from your own `install_files` if the snapshot is not a SQLite database.
+
+        Args:
+            reader: The snapshot that `install_files` received.
+            fill: A function that receives a connection and fills the new tables. If it raises, the old state is kept.
         """
         self._replace(lambda _: None, fill, reader.saved)
 
@@ -278,7 +289,10 @@ class SqliteStateMachine(ABC):
         self._replaced.readable.append(replaced)
 
     def close(self) -> None:
-        """Close the files; call it when the group is closed. In a forked child it does nothing."""
+        """Close the database files. Call this method after the group has been closed.
+
+        In a forked child process, the call does nothing.
+        """
         if forks.is_inherited(self):
             return
         self._place.close()

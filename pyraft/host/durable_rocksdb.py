@@ -121,11 +121,15 @@ class RocksStateMachine(ABC):
             return [self.apply_request(pairs, request) for request in requests]
 
     def saved(self) -> bytes:
-        """Return the host's metadata that was stored with the last commit. It is empty for a new state."""
+        """Return the host's metadata that was stored with the last database commit, or `b""` for a new state."""
         return self.pairs.saved()
 
     def save(self, saved: bytes) -> None:
-        """Commit the applied requests, atomically with the host's metadata in `saved`. The host calls this."""
+        """Store the changes of the applied requests in one database commit. The host calls this method.
+
+        Args:
+            saved: The host's own metadata, which is stored atomically with the changes.
+        """
         self.pairs.save(saved)
         self._replaced.note_save()
 
@@ -136,13 +140,13 @@ class RocksStateMachine(ABC):
         return self.pairs.reclaim_space()
 
     def sync(self) -> None:
-        """Sync all earlier commits to disk. The host calls this in another thread."""
+        """Sync all earlier database commits to disk. The host calls this method in a worker thread."""
         forks.check(self)
         self._replaced.remove_unused()
         self.pairs.sync()
 
     def capture(self) -> _Capture:
-        """Return a frozen view of the last committed state, from which the host writes a snapshot."""
+        """Return a frozen view of the state as of the last database commit, from which the host writes a snapshot."""
         return self.pairs.capture(self._directory / f"snapshot-{next(self._numbers)}")
 
     def install_files(self, reader: SnapshotReader) -> None:
@@ -152,8 +156,13 @@ class RocksStateMachine(ABC):
         self._replace(reader, reader.names, ())
 
     def rebuild(self, reader: SnapshotReader, items: Iterable[tuple[bytes, bytes]]) -> None:
-        """Replace the state by these keys and values. Call it from your own `install_files`, for a snapshot that is no
-        database. If `items` raises, the state stays as it was.
+        """Replace the state with the given keys and values.
+
+        Call this method from your own `install_files` if the snapshot is not a RocksDB database.
+
+        Args:
+            reader: The snapshot that `install_files` received.
+            items: The new keys and values. If iterating over them raises, the old state is kept.
         """
         self._replace(reader, [], items)
 
@@ -178,7 +187,10 @@ class RocksStateMachine(ABC):
         self._replaced.readable.append(replaced)
 
     def close(self) -> None:
-        """Close the files; call it when the group is closed. In a forked child it does nothing."""
+        """Close the database files. Call this method after the group has been closed.
+
+        In a forked child process, the call does nothing.
+        """
         if forks.is_inherited(self):
             return
         self._place.close()
@@ -187,10 +199,10 @@ class RocksStateMachine(ABC):
 
 
 class Pairs:
-    """Keys and their values, as bytes, in the order of the keys.
+    """The key-value data of a `RocksStateMachine`. Keys and values are bytes, and are sorted by key.
 
-    Batches are written and checkpoints are made in the order in which they were asked for, by whoever comes first: the
-    thread that saves writes batches as long as no checkpoint comes before them, others do all that there is.
+    Write batches and RocksDB checkpoints are queued, and processed in order by whichever thread gets to them first.
+    `save` stops at the first queued checkpoint, while other callers process the whole queue.
     """
 
     def __init__(self, path: Path) -> None:
@@ -223,7 +235,7 @@ class Pairs:
         """Held by whoever does the steps."""
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the value of `key`; None if it has none."""
+        """Return the value of `key`, or `None` if the key does not exist."""
         return self._present()._get(_PAIR + key)
 
     def put(self, key: bytes, value: bytes) -> None:
@@ -270,8 +282,11 @@ class Pairs:
 
     @contextmanager
     def applying(self) -> Iterator[None]:
-        """Apply requests within this block. Raises RuntimeError, from then on always, if one of them could not read the
-        database, even if the application has caught the error: its reply and effects are not those of other nodes.
+        """Return a context manager inside which requests may change the data.
+
+        Raises:
+            RuntimeError: A request could not read the database, so its reply and effects may differ from those on other
+                nodes. This error is raised even if your code caught the read error, and again on every later use.
         """
         self._check()
         self.check_files()
@@ -290,12 +305,18 @@ class Pairs:
         self._files.check()
 
     def saved(self) -> bytes:
-        """Return what `save` was given last; empty for a new state."""
+        """Return the host's metadata that was last passed to `save`, or `b""` for a new state."""
         self._check()
         return self._saved if self._saved is not None else self._database.get(_SAVED) or b""
 
     def save(self, saved: bytes) -> None:
-        """Write what was changed since the last time, together with `saved`; later, if a checkpoint comes first."""
+        """Write all changes since the previous `save` to RocksDB in one batch.
+
+        If a RocksDB checkpoint is pending, the write is postponed until that checkpoint has been created.
+
+        Args:
+            saved: The host's own metadata, which is written in the same batch.
+        """
         self._check()
         self._saved = self._unsaved[_SAVED] = saved
         self._steps.append(self._unsaved)
@@ -309,7 +330,7 @@ class Pairs:
                 self._working.release()
 
     def sync(self) -> None:
-        """Make durable what was saved before the call; in any thread."""
+        """Sync the changes of all earlier `save` calls to disk. Any thread may call this method."""
         with self._working:
             self._writable()  # which writes what an earlier process has left once more: its sync may have failed
             self._work()
@@ -317,10 +338,10 @@ class Pairs:
             self.check_files()  # the log is shortened next
 
     def reclaim_space(self) -> bool:
-        """Have deleted pairs removed from the disk, if they are many; return whether there is more to do.
+        """Start freeing the disk space of deleted keys if there are many, and return whether more work remains.
 
-        `compact_range` would keep the GIL to its end. So this only begins a flush, and `_open` has asked RocksDB to
-        compact the tables that have many deletions.
+        The call only starts a flush, after which RocksDB compacts the files with many deletions. It avoids
+        `compact_range`, which would hold the GIL until the compaction ends.
         """
         if not self._working.acquire(blocking=False):
             return True
@@ -338,19 +359,30 @@ class Pairs:
             self._working.release()
 
     def capture(self, path: Path) -> _Capture:
-        """Keep what was saved, for a checkpoint at `path`."""
+        """Return a frozen view of the data as of the last `save`, from which a snapshot can be written.
+
+        Args:
+            path: The directory in which a RocksDB checkpoint (an on-disk copy of that data) is created later.
+        """
         captured = _Capture(self, path)
         self._steps.append(captured)
         return captured
 
     def make(self, captured: _Capture) -> None:
-        """Make the checkpoint `captured`, and all that comes before it; in another thread."""
+        """Create the RocksDB checkpoint for `captured`, a result of `capture`. This method runs in a worker thread.
+
+        Writes and checkpoints that were queued earlier are completed first.
+        """
         with self._working:
             if not captured.is_made:
                 self._work()
 
     def close(self) -> bool:
-        """Write what was saved, and close the database; return whether its files were still there."""
+        """Finish the writes that `save` has queued, and close the database.
+
+        Returns:
+            Whether the database's files were still in place on disk.
+        """
         with self._working:
             try:
                 with suppress(DataDirectoryError):  # there is nothing to write to; the log has it

@@ -93,12 +93,12 @@ class Group:
 
     @property
     def closed(self) -> str:
-        """The reason why the group is closed, or has failed; empty while it serves."""
+        """The reason why the group was closed or has failed, or an empty string while the group is running."""
         return self._life.reason
 
     @property
     def name(self) -> str:
-        """The name under which it was opened."""
+        """The name of the group, as passed to `Host.open_group`."""
         return self.driver.name
 
     @property
@@ -108,7 +108,7 @@ class Group:
 
     @property
     def leader(self) -> int:
-        """The id of the leader; 0 if none is known here."""
+        """The node id of the group's leader, or 0 if this node knows of no leader."""
         return self.driver.leader
 
     @property
@@ -118,8 +118,9 @@ class Group:
 
     @property
     def is_removed(self) -> bool:
-        """True if this node was removed from the group. It serves no requests, but still informs members that do not
-        know this yet.
+        """Whether this node was removed from the group.
+
+        A removed node serves no requests, but still informs members that have not yet learned of its removal.
         """
         return self._life.is_removed
 
@@ -378,14 +379,28 @@ class Group:
             await self.driver.applier.wait_for_undo()
 
     def begin_read(self, *, forward: bool = True) -> asyncio.Future[None]:
-        """Start a `read`; return a future that is done when `read` would return. Raises as `read`."""
+        """Start a read, and return a future that completes when the local state is up to date.
+
+        The state then includes every write that any node acknowledged before this call.
+
+        Args:
+            forward: Whether a follower may serve the read by asking the leader.
+
+        Raises:
+            NotServedError: The read was refused or timed out.
+            NotLeaderError: `forward` is false, and this node is not the leader.
+            RemovedError: This node was removed from the group.
+        """
         self._check_serving(forward)
         return self._requests.read()
 
     def begin_request(
         self, done: W, data: bytes, client: ClientNumber | None = None, kind: Kind = Kind.COMMAND
     ) -> Pending[W]:
-        """Take a request, if this node leads, whose outcome `done` takes, without a task. Raises as `propose`."""
+        """Propose `data` without creating an asyncio task, and deliver the reply or the error to `done`.
+
+        This node must be the leader. The possible errors are the same as for `propose` with `forward=False`.
+        """
         if kind is not _COMMAND:
             kind = Kind(kind)
         if client is not None and type(client) is not ClientNumber:
@@ -394,11 +409,15 @@ class Group:
         return self._requests.submit_for(done, data, kind, client)
 
     def begin_registration(self, done: W) -> Pending[W]:
-        """Have `done` take the number of a new client session, in 8 bytes; as `begin_request`."""
+        """Open a client session without creating an asyncio task. This node must be the leader.
+
+        Args:
+            done: Receives the number of the new session as 8 bytes, or the error.
+        """
         return self.begin_request(done, self._registration(), kind=Kind.REGISTER_CLIENT)
 
     def forget_request(self, pending: Pending[W]) -> None:
-        """Drop a request whose outcome nobody wants any more."""
+        """Stop tracking a request that `begin_request` returned, because its outcome is no longer needed."""
         check_type("pending", pending, Pending, "what begin_request has returned")
         self._requests.outbox.forget(pending)
 
@@ -420,7 +439,7 @@ class Group:
 
     @property
     def versions(self) -> Versions | None:
-        """The versions that this node's state machine knows; None if it has no attribute `versions`."""
+        """The versions that this node's state machine supports, or `None` if it has no attribute `versions`."""
         return None if self._versioned is None else self._versioned.versions
 
     def version_status(self) -> VersionStatus | None:
@@ -433,7 +452,10 @@ class Group:
         return self._status_of(self._versioned.versions, self._versioned.version)
 
     def level_status(self) -> VersionStatus | None:
-        """As `version_status`, for the level of a service's own formats; None if the state machine has none."""
+        """Return a service's active protocol version on this node, and the protocol versions that the members support.
+
+        The result is `None` if the state machine has no protocol version.
+        """
         levels = levels_of(self._versioned)
         return None if levels is None else self._status_of(levels, cast(Any, self._versioned).format_level)
 
@@ -801,7 +823,10 @@ class Group:
             raise
 
     async def close(self, reason: str = "this node is shutting down") -> None:
-        """Close the group, and wait without a time limit. Prefer `Host.close_group`."""
+        """Close the group on this node, and wait without a timeout until closing has finished.
+
+        Prefer `Host.close_group`, which has a timeout.
+        """
         self._life.close(str(reason or _SHUTTING_DOWN))  # an empty reason would mean that the group still serves
         await self._life.wait_closed()
 

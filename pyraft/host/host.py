@@ -306,23 +306,31 @@ class Host:
 
     @property
     def cluster_id(self) -> str:
-        """The id of the cluster; empty while a joiner waits to be let in. A restored cluster has a new one."""
+        """The id of the cluster, or an empty string while this node is waiting to be admitted.
+
+        A cluster that is restored from a backup gets a new id.
+        """
         return self._nodes.identity.cluster_id
 
     def founding_of(self, name: str) -> int:
-        """Return the founding number of a group; 0 while this node has received nothing of it. It is the same on all
-        members, and another one after a restore or a recovery, which may have lost acknowledged writes.
+        """Return the number that identifies the history of group `name`, or 0 if this node has received no data for it.
+
+        The number is the same on all members. It changes after a restore or a recovery, either of which may have lost
+        acknowledged writes.
         """
         return self._routing.founding_of(group_number(name))
 
     @property
     def groups(self) -> Mapping[str, Group]:
-        """The open groups, by name."""
+        """The groups that are open on this node, as a mapping from each group's name to its `Group` object."""
         return self._table.handles()
 
     @property
     def open_ports(self) -> list[tuple[str, str]]:
-        """The ports beyond loopback that have no TLS, each as its kind, "node" or "client", and its address."""
+        """The ports of this node that listen without TLS on an address other than loopback.
+
+        Each item holds the kind of port (`"node"` or `"client"`) and its address.
+        """
         return self._transport.open_ports(self.groups.values())
 
     def peers(self) -> dict[int, PeerStatus]:
@@ -497,9 +505,16 @@ class Host:
         return group
 
     def add_node(self, id: int, address: str) -> None:
-        """Let node `id`, which other nodes reach at `address`, into the cluster, though no group here has it: a group
-        can then be founded with it. Without this, `Group.change` lets new nodes in. Raises ValueError for an id that is
-        not in [1, 2^63).
+        """Admit a node to the cluster without adding it to a group, so that it can be an initial member of a new group.
+
+        You do not need this call before `Group.change`, which admits new nodes itself.
+
+        Args:
+            id: The id of the new node.
+            address: The address at which other nodes reach the new node.
+
+        Raises:
+            ValueError: `id` is not between 1 and 2^63 - 1.
         """
         forks.check(self)
         if not 0 < id <= MAX_ID:
@@ -647,7 +662,7 @@ class Host:
 
     @property
     def is_draining(self) -> bool:
-        """True from `drain` until `end_drain`."""
+        """Whether this node is giving up the leadership of its groups. `drain` sets this, and `end_drain` clears it."""
         return self.node in self._levels.draining
 
     async def drain(self, *, seconds: float = 30.0) -> list[str]:
@@ -740,7 +755,11 @@ class Host:
             raise errors[-1]
 
     def fail(self, error: BaseException) -> None:
-        """Stop everything, because of an error that cannot be mended."""
+        """Stop this node and all its groups because of an unrecoverable error.
+
+        Args:
+            error: The cause, which is logged and becomes the result of `Host.failure`.
+        """
         if not self.failure.done():
             is_explained = isinstance(error, LogError | DataDirectoryError | OSError | NewerVersionError)  # no bugs
             logger.error(
@@ -822,11 +841,16 @@ class Host:
         return await self._transport.fetch_snapshot(peer, Ask(group, self._routing.founding_of(group), index))
 
     def reachable(self) -> set[int]:
-        """Return the nodes that a message would reach now, this one among them."""
+        """Return the ids of the nodes that this node can currently send messages to, including its own id."""
         return {self.node, *self._transport.connected()}
 
     def addresses_of(self, id: int, *, even_removed: bool = False) -> NodeAddresses:
-        """Return where a node is, as far as it is known here. `even_removed`: or where it was before its removal."""
+        """Return the addresses of a node's peer port and client port. An unknown address is an empty string.
+
+        Args:
+            id: The id of the node.
+            even_removed: Whether to return the last known addresses of a node that was removed.
+        """
         known = self._nodes.get(id, even_removed)
         return NodeAddresses(known.address, known.client) if known is not None else NodeAddresses("", "")
 

@@ -86,7 +86,7 @@ class LargeDict(MutableMapping[K, V]):
         return self._length
 
     def clear(self) -> None:
-        """Delete all pairs at once. A snapshot under way has the old ones to itself."""
+        """Delete all items at once. A snapshot that is being written still sees the old items."""
         self._pairs, self._changes, self._length = {}, {}, 0
 
     def __iter__(self) -> Iterator[K]:
@@ -100,7 +100,7 @@ class LargeDict(MutableMapping[K, V]):
         return CapturedDict(self, self._pairs, self._changes.copy())
 
     def release(self) -> None:
-        """Take back a `capture`; called by `CapturedDict.close`."""
+        """Record that a view returned by `capture` is no longer in use. `CapturedDict.close` calls this method."""
         self._captures -= 1
 
     def _merge(self, count: int) -> None:
@@ -113,7 +113,10 @@ class LargeDict(MutableMapping[K, V]):
 
 
 class CapturedDict(Generic[K, V]):
-    """The pairs of a LargeDict at the time of `capture`. Use `items` in any thread, `close` on the event loop."""
+    """A frozen view of a `LargeDict`, as returned by `LargeDict.capture`.
+
+    You may call `items` in any thread, but must call `close` on the event loop.
+    """
 
     def __init__(self, owner: LargeDict[K, V], pairs: dict[K, V], changes: dict[K, V | _Gone]) -> None:
         """Use `LargeDict.capture`."""
@@ -122,11 +125,11 @@ class CapturedDict(Generic[K, V]):
         self._changes = changes
 
     def items(self) -> Iterator[tuple[K, V]]:
-        """Yield the pairs."""
+        """Yield each key and value that the `LargeDict` held when this view was captured."""
         return _pairs(self._pairs, self._changes)
 
     def close(self) -> None:
-        """Let the LargeDict change its pairs again."""
+        """Release this view, so that the `LargeDict` no longer has to preserve the captured items."""
         if self._owner is not None:
             self._owner.release()
             self._owner = None

@@ -181,17 +181,20 @@ class DurableStateMachine(FileStateMachine, Protocol):
         ...
 
     def save(self, saved: bytes) -> None:
-        """Commit the changes since the last call, atomically with the host's metadata in `saved`.
+        """Commit the database transaction that holds the changes since the previous `save`.
 
-        The commit need not be synced to disk yet. This runs in another thread, while no request is being applied. The
-        state may be read meanwhile.
+        The database commit need not be synced to disk yet. This method runs in a worker thread, while no request is
+        being applied. The state may be read meanwhile.
+
+        Args:
+            saved: The host's own metadata, which you must store in the same transaction.
         """
         ...
 
     def sync(self) -> None:
-        """Sync all earlier commits to disk. This runs in another thread, while requests are being applied.
+        """Sync all earlier database commits to disk. This runs in a worker thread, while requests are being applied.
 
-        An exception stops the host, because a second sync cannot recover what a failed one has lost.
+        An exception stops the host, because a second sync cannot recover the data that a failed sync has lost.
         """
         ...
 
@@ -248,10 +251,18 @@ class Listener:
     """
 
     def leader_started(self, term: int) -> None:
-        """Called when the node leads `term` and has applied everything that was committed before."""
+        """Called when this node has become the group's leader, and has applied all entries committed in earlier terms.
+
+        Args:
+            term: The Raft term in which this node is the leader.
+        """
 
     def leader_stopped(self, term: int) -> None:
-        """Called after `leader_started` for `term`, when the node does not lead it any more."""
+        """Called when this node stops being the group's leader. A call of `leader_started` always comes first.
+
+        Args:
+            term: The Raft term in which this node was the leader.
+        """
 
     def following_started(self, leader: int, term: int) -> None:
         """Called when the node begins to follow `leader`."""
@@ -260,19 +271,19 @@ class Listener:
         """Called when the node does not follow `leader` any more."""
 
     def members_changed(self, members: Members) -> None:
-        """Called when the membership has changed, or when the target configuration of a change has."""
+        """Called when the group's membership changes, or when its target configuration changes."""
 
     def snapshot_made(self, index: int) -> None:
         """Called when a snapshot of the state at `index` is on the disk."""
 
     def snapshot_installed(self, index: int) -> None:
-        """Called when the state was replaced by the leader's, as of `index`."""
+        """Called when this node has replaced its state with the leader's snapshot, taken at log index `index`."""
 
     def failed(self, error: BaseException) -> None:
-        """Called after an unrecoverable error of the host, or of this group alone. It serves no more requests."""
+        """Called after an unrecoverable error in the host or in this group. The group serves no more requests."""
 
     def closed(self) -> None:
-        """Called when the group was closed here, or the host was."""
+        """Called when the group has been closed on this node, either alone or together with its host."""
 
 
 class Waiter(Protocol):

@@ -83,7 +83,7 @@ def _decode_priorities(saved: Mapping[str, int]) -> dict[int, int]:
 
 @dataclass(frozen=True, slots=True)
 class Members:
-    """The members as of the last change that was applied: part of the replicated state."""
+    """A group's membership as of the last applied change. It is part of the replicated state."""
 
     conf_state: ConfState = field(default_factory=ConfState)
     """The configuration as Raft knows it."""
@@ -108,7 +108,7 @@ class Members:
 
     @property
     def voters(self) -> frozenset[int]:
-        """The voters; in a joint configuration, those of both halves."""
+        """The ids of the voters. During a joint configuration, both the old and the new voters are included."""
         return frozenset((*self.conf_state.voters, *self.conf_state.voters_outgoing))
 
     @property
@@ -118,7 +118,7 @@ class Members:
 
     @property
     def ids(self) -> frozenset[int]:
-        """All members."""
+        """The node ids of all members, both voters and learners."""
         state = self.conf_state
         return frozenset((*state.voters, *state.voters_outgoing, *state.learners, *state.learners_next))
 
@@ -129,18 +129,31 @@ class Members:
 
     @property
     def leaving(self) -> frozenset[int]:
-        """Those who are members only until the joint configuration ends."""
+        """The ids of the members that will leave the group when the joint configuration ends."""
         state = self.conf_state
         return frozenset(state.voters_outgoing) - {*state.voters, *state.learners, *state.learners_next}
 
     def end_of(self, goal: int) -> str | None:
-        """Return why the goal of that number was not reached, empty if it was; None while the leader works on it."""
+        """Return the outcome of the membership change whose number is `goal`.
+
+        Returns:
+            `None` while the change is in progress, an empty string if it succeeded, or else the reason why it did not.
+        """
         if self.goal is not None and self.goal_number == goal:
             return None
         return dict(self.ended).get(goal, ENDED_UNSEEN)
 
     def check(self, goal: Goal) -> None:
-        """Raise ChangeRefusedError if `goal` cannot follow these members. Every member comes to the same answer."""
+        """Check that the group may change from this membership to a target configuration.
+
+        The check has the same result on every member.
+
+        Args:
+            goal: The target configuration.
+
+        Raises:
+            ChangeRefusedError: The change is not allowed, for example because it would remove the last voter.
+        """
         if goal.version is not None and goal.version != self.version:
             raise MembersChangedError(
                 f"expected version {self.version} of the members, got {goal.version}: they have changed"
@@ -162,11 +175,15 @@ class Members:
     # -- what follows from an entry; each returns new Members
 
     def found(self, conf_state: ConfState) -> Members:
-        """Add a founding member."""
+        """Return a copy of this membership with the configuration `conf_state`, which adds an initial member."""
         return replace(self, conf_state=conf_state, version=self.version + 1)
 
     def with_goal(self, goal: Goal) -> Members:
-        """Set another goal. Raises ChangeRefusedError, as `check`."""
+        """Return a copy of this membership with `goal` as its target configuration.
+
+        Raises:
+            ChangeRefusedError: The group may not change to that configuration.
+        """
         self.check(goal)
         version = self.version + 1
         addresses = {**self.addresses, **{id: goal.addresses[id] for id in goal.addresses if id not in self.ids}}
@@ -181,14 +198,14 @@ class Members:
         return now._end_if_reached()._forget_strangers()
 
     def without_goal(self, number: int, reason: str) -> Members:
-        """Give up the goal of that number, if it is the present one."""
+        """Return this membership with change `number` abandoned for `reason`, if that change is still in progress."""
         if self.goal is None or self.goal_number != number:
             return self
         ended = (*self.ended, (number, reason))[-_ENDED_GOALS:]
         return replace(self, goal=None, version=self.version + 1, ended=ended)._forget_strangers()
 
     def with_configuration(self, conf_state: ConfState) -> Members:
-        """Take the configuration that a membership change of Raft has led to."""
+        """Return a copy of this membership with `conf_state`, the result of a Raft configuration change."""
         before = self.ids
         now = replace(self, conf_state=conf_state, version=self.version + 1)
         return replace(now, removed=self.removed | (before - now.ids))._end_if_reached()._forget_strangers()
@@ -217,7 +234,9 @@ class Members:
     # -- snapshots
 
     def encode(self) -> bytes:
-        """Return all but the configuration, which has a place of its own in a snapshot, as JSON."""
+        """Serialize this membership as JSON bytes. `conf_state` is left out, because a snapshot stores it
+        separately.
+        """
         return json.dumps(
             {
                 "addresses": {str(id): address for id, address in sorted(self.addresses.items())},
@@ -232,7 +251,15 @@ class Members:
 
     @staticmethod
     def decode(data: bytes, conf_state: ConfState) -> Members:
-        """Read what `encode` wrote. Raises ValueError."""
+        """Rebuild a `Members` object from its serialized form.
+
+        Args:
+            data: The JSON bytes that `encode` returned.
+            conf_state: The Raft configuration (voters and learners), which `data` does not contain.
+
+        Raises:
+            ValueError: `data` is not a valid encoding.
+        """
         try:
             saved = json.loads(data)
             return Members(

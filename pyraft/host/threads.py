@@ -134,8 +134,12 @@ class BlockingHost:
         self.close()
 
     def call(self, work: Coroutine[Any, Any, T]) -> Future[T]:
-        """Run a coroutine on the host's event loop. It is cancelled with its future, or when the host is closed.
-        Raises NotServedError if the host is already closed, or belongs to the parent of this process.
+        """Run a coroutine on the host's event loop, and return a future for its result.
+
+        Cancelling the future or closing the host cancels the coroutine.
+
+        Raises:
+            NotServedError: The host is closed, or this process inherited the host through a fork.
         """
         if not asyncio.iscoroutine(work):
             raise TypeError(f"expected a coroutine, got {type(work).__name__}")
@@ -171,7 +175,14 @@ class BlockingHost:
         return BlockingGroup(self, self._wait(self.host.open_group(name, machine, **more)))
 
     def drain(self, **more: Any) -> Future[list[str]]:
-        """Transfer the leadership of this node's groups to other voters. It takes the arguments of `Host.drain`."""
+        """Transfer the leadership of all groups that this node leads to other voters. Call this before a planned stop.
+
+        Args:
+            **more: The argument `seconds` of `Host.drain`, which is the timeout.
+
+        Returns:
+            A future for the names of the groups that this node still leads because it is their only voter.
+        """
         return self.call(self.host.drain(**more))
 
     def end_drain(self) -> None:
@@ -364,7 +375,10 @@ class BlockingGroup:
         self._host._ask(lambda: self.group.announce(name, level))
 
     def supported(self, name: str) -> int:
-        """Return the version of the feature `name` that all members support, or 0 if one has not announced it."""
+        """Return the highest version of the feature `name` that all members support, according to `announce`.
+
+        The result is 0 if any member has not announced the feature.
+        """
         return self._host._ask(lambda: self.group.supported(name))
 
     def require_version(self, version: int) -> Future[None]:

@@ -52,7 +52,10 @@ class Versions:
             raise ValueError(f"expected a prefix of at least one byte, got {self.prefix!r}")
 
     def request(self, to: int) -> bytes:
-        """Return the request that raises the version to `to`. `Group.upgrade` proposes it."""
+        """Return the bytes of the request that activates state machine version `to`.
+
+        `Group.upgrade` proposes this request for you.
+        """
         return self.prefix + to.to_bytes(max(1, (to.bit_length() + 7) // 8))
 
     def requested(self, data: bytes) -> int | None:
@@ -109,16 +112,19 @@ class Versions:
 
 
 class HasVersions(Protocol):
-    """A state machine with versions. Its host announces them, and `Group.upgrade` raises the one in force."""
+    """The interface of a state machine that supports rolling upgrades.
+
+    The host tells the other members which versions this node supports, and `Group.upgrade` activates a newer version.
+    """
 
     @property
     def versions(self) -> Versions:
-        """What this program knows."""
+        """The range of state machine versions that the code on this node supports."""
         ...
 
     @property
     def version(self) -> int:
-        """The version in force, as far as the log is applied."""
+        """The active version of the state machine, according to the log entries that this node has applied."""
         ...
 
 

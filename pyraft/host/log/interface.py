@@ -81,22 +81,22 @@ class LogStore(Protocol):
 
     @property
     def identity(self) -> Identity:
-        """The identity of this node; `incarnation` is one more than at the last opening, durably."""
+        """The identity of this node. Each opening of the store durably adds 1 to the start count, `incarnation`."""
         ...
 
     @property
     def groups(self) -> Mapping[int, GroupRecord]:
-        """All groups that were ever recorded."""
+        """The records of all Raft groups that were ever written to this log store."""
         ...
 
     @property
     def nodes(self) -> str:
-        """The text of the last NodesRecord; empty if there is none."""
+        """The text of the last `NodesRecord` written to this log store. It is empty if none was written."""
         ...
 
     @property
     def place(self) -> str:
-        """The path or the kind of the store, for people."""
+        """A description of this log store for use in messages: either its path or the name of its backend."""
         ...
 
     def load(self, group: int) -> WritableStorage:
@@ -131,11 +131,13 @@ class LogStore(Protocol):
         ...
 
     def maintain(self) -> bool | None:
-        """Do what can wait, between two commits: for instance empty a write-ahead log that has grown. Return True to be
-        called again even if nothing more is committed.
+        """Do housekeeping, such as emptying a large write-ahead log. The host calls this between calls of `commit`.
+
+        Returns:
+            `True` to be called again even if nothing more is written.
         """
         ...
 
     def close(self) -> None:
-        """Release everything."""
+        """Close the log store, and release its files, locks and other resources."""
         ...

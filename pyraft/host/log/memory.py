@@ -43,11 +43,14 @@ class MemoryLog(CheckedStore):
 
     @property
     def place(self) -> str:
-        """As in LogStore."""
+        """The description of this log store for use in messages, which is always `"memory"`."""
         return "memory"
 
     def reopen(self) -> None:
-        """Begin the next incarnation, with all that was committed: also after an error, and after `close`."""
+        """Open the log store again as if the node had restarted, even after an error or `close`.
+
+        Everything that `commit` stored is kept, and the start count increases by 1.
+        """
         while self._undo:
             self._undo.pop()()
         identity = self._contents.identity
@@ -55,23 +58,23 @@ class MemoryLog(CheckedStore):
         self._is_usable = True
 
     def maintain(self) -> None:
-        """Do nothing: nothing grows."""
+        """Do nothing, because a log in memory needs no housekeeping."""
         self._check_usable()
 
     def close(self) -> None:
-        """Let nothing be written any more until `reopen`."""
+        """Close the log store. It keeps its contents, but refuses writes until you call `reopen`."""
         self._is_usable = False
 
     # -- entries and snapshots
 
     def term_at(self, group: int, index: int) -> int | None:
-        """As in Rows."""
+        """Return the term of the group's log entry at `index`, or `None` if there is no such entry."""
         log = self._log(group)
         position = log.position(index)
         return log.entries[position].term if 0 <= position < len(log.entries) else None
 
     def delete_entries(self, group: int, first: int, last: int) -> None:
-        """As in Rows."""
+        """Delete the group's log entries from index `first` to index `last`, inclusive."""
         log = self._log(group)
         begin = max(0, log.position(first))
         deleted = log.entries[begin : max(0, log.position(last) + 1)]
@@ -79,21 +82,21 @@ class MemoryLog(CheckedStore):
         self._undo.append(lambda: log.entries.__setitem__(slice(begin, begin), deleted))
 
     def add_entries(self, group: int, entries: list[Entry]) -> None:
-        """As in Rows."""
+        """Append `entries` to the group's log."""
         log = self._log(group)
         length = len(log.entries)
         log.entries.extend(entries)
         self._undo.append(lambda: log.entries.__delitem__(slice(length, None)))
 
     def put_snapshot(self, group: int, snapshot: Snapshot) -> None:
-        """As in Rows."""
+        """Store `snapshot` for the group, replacing the previous snapshot."""
         log = self._log(group)
         before = log.snapshot
         log.snapshot = snapshot
         self._undo.append(lambda: setattr(log, "snapshot", before))
 
     def delete_snapshot(self, group: int) -> None:
-        """As in Rows."""
+        """Delete the snapshot that is stored for the group."""
         self.put_snapshot(group, Snapshot())
 
     # -- transactions

@@ -129,8 +129,13 @@ class _OfText(_InMemory):
 
 
 class Credential(_OfText):
-    """What `pyraft credential` has printed, as `tls=` of a client: it can call, and can neither join nor administer.
-    It needs no extra. Raises ValueError for another text.
+    """A TLS credential that lets a client send requests, but not join or administer the cluster.
+
+    Create it from the text that `pyraft credential` prints, and pass it as a client's `tls` argument. It needs no
+    optional dependencies.
+
+    Raises:
+        ValueError: The text is not a credential.
     """
 
     _KIND = "credential"
@@ -147,24 +152,33 @@ class Credential(_OfText):
             raise ValueError("the credential is damaged; make a new one with `pyraft credential`") from None
 
     def pem(self) -> _Pem:
-        """See TlsFiles."""
+        """Return a client's certificate, its private key and the CA certificates, in PEM format."""
         self._refresh()
         return self._pem
 
     def context(self, is_server: bool) -> ssl.SSLContext:
-        """See TlsFiles. Raises ValueError for a server."""
+        """Return an SSL context for a client.
+
+        Raises:
+            ValueError: `is_server` is true. A server cannot use a client's credential.
+        """
         if is_server:
             raise ValueError("a worker's credential opens no port: give a node the secret")
         return super().context(is_server)
 
 
 class Secret(_OfText):
-    """The secret of a cluster: 64 hexadecimal digits. Its holder can be any node, and the administrator. During a
-    rotation `text` has several, with commas between them: the first signs, and all are trusted.
+    """A cluster's shared secret, from which the TLS certificates of nodes and clients are generated.
 
-    As `HostOptions.tls` it stands for `for_node(node)`, and as `tls=` of a client for `for_client()`. Raises ValueError
-    for a text that is empty, of another form or plainly not random; ModuleNotFoundError without the extra `admin` or
-    `service`.
+    A secret consists of 64 hexadecimal digits. Anyone who has it can act as any node, or as the administrator. To
+    rotate secrets, list several in `text`, separated by commas. The first signs new certificates, and all are trusted.
+
+    Pass this object as `HostOptions.tls` to give a node its certificate (`for_node`), or as a client's `tls` argument
+    to give the client a certificate (`for_client`).
+
+    Raises:
+        ValueError: The text is empty, malformed or obviously not random.
+        ModuleNotFoundError: Neither `pyraft[admin]` nor `pyraft[service]` is installed.
     """
 
     _KIND = "secret"
@@ -177,7 +191,7 @@ class Secret(_OfText):
 
     @staticmethod
     def generate() -> str:
-        """Return the text of a new secret."""
+        """Generate a random cluster secret, and return it as a string of 64 hexadecimal digits."""
         return secrets.token_hex(32)
 
     def for_node(self, id: int) -> TlsFiles:
@@ -192,24 +206,32 @@ class Secret(_OfText):
         return _Issued(self, "admin")
 
     def for_client(self) -> TlsFiles:
-        """Return the certificates of a client, which can only call."""
+        """Return certificates that let a client send requests, but not join or administer the cluster."""
         return _Issued(self, "client")
 
     def credential(self) -> str:
-        """Return the text of a new `Credential`: a client's certificate, its key, and the authorities."""
+        """Generate a credential with which a client can connect without knowing the cluster's secret.
+
+        Returns:
+            The text to pass to `Credential`. It contains a client certificate, its private key and the CA certificates.
+        """
         self._refresh()
         return b"".join(_issue(self._keys, "client")).decode()
 
     def authority_pem(self) -> str:
-        """Return the certificates of the authorities as PEM, for programs such as Prometheus. They are no secret."""
+        """Return the CA certificates in PEM format, for tools such as Prometheus. These certificates are public."""
         return self.pem()[2].decode()
 
     def pem(self) -> _Pem:
-        """See TlsFiles. They are a client's."""
+        """Return a client's certificate, its private key and the CA certificates, in PEM format."""
         return self._pem_of("client")
 
     def context(self, is_server: bool) -> ssl.SSLContext:
-        """See TlsFiles. Raises ValueError for a server."""
+        """Return an SSL context for a client.
+
+        Raises:
+            ValueError: `is_server` is true. A server needs the certificates that `for_node` returns.
+        """
         if is_server:
             raise ValueError(
                 "a port needs the certificate of its node: give it host.options.tls or secret.for_node(id)"

@@ -22,11 +22,15 @@ class StreamServer(Protocol):
 
     @property
     def address(self) -> str:
-        """Where it listens, as `host:port`; for port 0 with the port that was chosen."""
+        """The address that the server listens on, as `host:port`. If port 0 was requested, this shows the actual
+        port.
+        """
         ...
 
     async def close(self) -> None:
-        """Stop listening, and free the address. The streams that it accepted may end, too."""
+        """Stop listening, and free the server's address. An implementation may also close the streams it has
+        accepted.
+        """
         ...
 
 
@@ -58,7 +62,15 @@ class Streams(Protocol):
         ...
 
     async def listen(self, address: str, protocol_factory: ProtocolFactory) -> StreamServer:
-        """Accept streams at `address` (`host:port`). Raises OSError if the address is in use."""
+        """Start accepting streams from other nodes, and return the listening server.
+
+        Args:
+            address: The address to listen on, as `host:port`.
+            protocol_factory: Creates the asyncio protocol for each stream.
+
+        Raises:
+            OSError: The address is in use.
+        """
         ...
 
 

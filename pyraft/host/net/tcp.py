@@ -27,7 +27,11 @@ _TURNS_TO_OPEN: Final = 4
 
 
 class TcpStreams:
-    """See `Streams`. Raises OSError if the files of `tls` are missing, or do not fit together."""
+    """The default network between hosts, which implements `Streams` over TCP with optional TLS.
+
+    Raises:
+        OSError: The files in `tls` are missing, or do not match each other.
+    """
 
     def __init__(
         self,
@@ -45,7 +49,15 @@ class TcpStreams:
         self._resolver = Resolver(limits.lookups)
 
     async def connect(self, address: str, protocol_factory: ProtocolFactory) -> None:
-        """Connect to the first of the addresses of a name that accepts; each has its part of the time."""
+        """Open a TCP connection to another node.
+
+        If the host name resolves to several IP addresses, they are tried in order until one accepts. Each attempt gets
+        a share of the handshake timeout.
+
+        Args:
+            address: The other node's address, as `host:port`.
+            protocol_factory: Creates the asyncio protocol for the connection.
+        """
         *others, last = await self._resolver.resolve(*split_address(address))
         for target in others:
             try:
@@ -73,7 +85,16 @@ class TcpStreams:
         return end
 
     async def listen(self, address: str, protocol_factory: ProtocolFactory) -> StreamServer:
-        """Of several addresses that a name has, listen at the first of IPv4, if there is one."""
+        """Start accepting TCP connections, and return the listening server.
+
+        Args:
+            address: The address to listen on, as `host:port`. If the host name resolves to several IP addresses, the
+                first IPv4 address is preferred.
+            protocol_factory: Creates the asyncio protocol for each connection.
+
+        Raises:
+            OSError: The address cannot be bound.
+        """
         host, port = split_address(address)
         targets = await Resolver(1).resolve(host, port)
         family, place = min(targets, key=lambda target: target[0] != socket.AF_INET)

@@ -71,18 +71,20 @@ class DiskFiles:
         self.place = as_path(place, "place")
 
     def names(self, directory: str) -> list[str]:
-        """As in Files."""
+        """Return the sorted names of the entries in `directory`, or an empty list if the directory does not exist."""
         try:
             return sorted(os.listdir(self.place / directory))
         except FileNotFoundError:
             return []
 
     def size(self, path: str) -> int:
-        """As in Files."""
+        """Return the size of the file at `path`, in bytes."""
         return (self.place / path).stat().st_size
 
     def read(self, path: str, offset: int, size: int) -> bytes:
-        """As in Files."""
+        """Return `size` bytes of the file at `path`, starting at `offset`. The result is shorter if the file ends
+        first.
+        """
         fd = os.open(self.place / path, os.O_RDONLY | os.O_CLOEXEC)
         try:
             data = os.pread(fd, size, offset)
@@ -93,11 +95,13 @@ class DiskFiles:
             os.close(fd)
 
     def create(self, path: str) -> None:
-        """As in Files."""
+        """Create an empty file at `path`, replacing any existing file. A missing directory is created too."""
         os.close(self._open(path, os.O_TRUNC))
 
     def write(self, path: str, offset: int, data: bytes) -> None:
-        """As in Files."""
+        """Write `data` to the file at `path`, starting at `offset`. The file and its directory are created if
+        needed.
+        """
         fd = self._open(path)
         try:
             view = memoryview(data)
@@ -117,28 +121,28 @@ class DiskFiles:
             return os.open(target, flags, 0o600)
 
     def sync(self, path: str) -> None:
-        """As in Files."""
+        """Sync the file at `path` to disk. If `path` is a directory, sync its list of entries."""
         sync_directory(self.place / path)  # which does the same for a file
 
     def rename(self, old: str, new: str) -> None:
-        """As in Files."""
+        """Atomically rename the directory `old` to `new`."""
         (self.place / old).rename(self.place / new)
 
     def remove(self, path: str) -> None:
-        """As in Files."""
+        """Delete the directory at `path` with all its contents. Do nothing if the directory does not exist."""
         try:
             shutil.rmtree(self.place / path)
         except FileNotFoundError:
             return
 
     def take(self, source: Path, path: str) -> None:
-        """As in Files."""
+        """Move the file `source` from the file system to `path` in this storage."""
         target = self.place / path
         make_directory(target.parent, 0o700)
         source.rename(target)
 
     def free(self) -> int:
-        """As in Files."""
+        """Return the number of bytes that are available on the disk."""
         place = self.place
         while not place.exists():
             place = place.parent
@@ -154,43 +158,47 @@ class MemoryFiles:
         self._files: dict[str, bytearray] = {}
 
     def copy(self) -> MemoryFiles:
-        """Return a copy of all of them."""
+        """Return a new `MemoryFiles` object that holds an independent copy of every file."""
         copied = MemoryFiles()
         with self._lock:
             copied._files = {path: file[:] for path, file in self._files.items()}
         return copied
 
     def names(self, directory: str) -> list[str]:
-        """As in Files."""
+        """Return the sorted names of the entries in `directory`, or an empty list if the directory does not exist."""
         start = f"{directory}/" if directory else ""
         with self._lock:
             return sorted({path[len(start) :].split("/")[0] for path in self._files if path.startswith(start)})
 
     def size(self, path: str) -> int:
-        """As in Files."""
+        """Return the size of the file at `path`, in bytes."""
         return len(self._find(path))
 
     def read(self, path: str, offset: int, size: int) -> bytes:
-        """As in Files."""
+        """Return `size` bytes of the file at `path`, starting at `offset`. The result is shorter if the file ends
+        first.
+        """
         return bytes(self._find(path)[offset : offset + size])
 
     def create(self, path: str) -> None:
-        """As in Files."""
+        """Create an empty file at `path`, replacing any existing file. A missing directory is created too."""
         with self._lock:
             self._files[path] = bytearray()
 
     def write(self, path: str, offset: int, data: bytes) -> None:
-        """As in Files."""
+        """Write `data` to the file at `path`, starting at `offset`. The file and its directory are created if
+        needed.
+        """
         with self._lock:
             file = self._files.setdefault(path, bytearray())
             file.extend(bytes(max(0, offset - len(file))))
             file[offset : offset + len(data)] = data
 
     def sync(self, path: str) -> None:
-        """As in Files; nothing can be lost."""
+        """Do nothing, because files in memory have no disk to be synced to."""
 
     def rename(self, old: str, new: str) -> None:
-        """As in Files."""
+        """Atomically rename the directory `old` to `new`."""
         with self._lock:
             moved = [path for path in self._files if path.startswith(f"{old}/")]
             if not moved:
@@ -199,18 +207,18 @@ class MemoryFiles:
                 self._files[new + path[len(old) :]] = self._files.pop(path)
 
     def remove(self, path: str) -> None:
-        """As in Files."""
+        """Delete the directory at `path` with all its contents. Do nothing if the directory does not exist."""
         with self._lock:
             for name in [name for name in self._files if name.startswith(f"{path}/")]:
                 del self._files[name]
 
     def take(self, source: Path, path: str) -> None:
-        """As in Files."""
+        """Move the file `source` from the file system to `path` in this storage."""
         self.write(path, 0, source.read_bytes())
         source.unlink()
 
     def free(self) -> int:
-        """As in Files."""
+        """Return a large constant as the number of free bytes, because these files use no disk."""
         return PLENTY
 
     def _find(self, path: str) -> bytearray:

@@ -62,7 +62,7 @@ class SnapshotDamagedError(Exception):
 
 
 class SnapshotStore:
-    """Snapshots by group and reference."""
+    """Stores the snapshot files of all groups on a node. The Raft log holds only a reference to these files."""
 
     def __init__(self, files: Files | None = None, *, free_bytes: int = FREE_BYTES, bytes_per_second: int = 0) -> None:
         """Keep them in `files`; without it, in memory. `free_bytes`: what an incoming snapshot must leave free.
@@ -91,11 +91,11 @@ class SnapshotStore:
         self._names: dict[int, str] = {}
 
     def note_name(self, group: int, name: str) -> None:
-        """Remember the name of a group, for the log."""
+        """Remember the name of a group, for use in log messages."""
         self._names[group] = name
 
     def name_of(self, group: int) -> str:
-        """Return what the log calls a group."""
+        """Return the group's name for log messages, or its number as text if the name is unknown."""
         return self._names.get(group, str(group))
 
     def note_not_taken(self, group: int, reason: str) -> None:
@@ -103,15 +103,18 @@ class SnapshotStore:
         self._not_taken[group] = reason
 
     def forget_not_taken(self, group: int) -> None:
-        """Forget that reason: a snapshot has arrived, or the group needs none any more."""
+        """Clear the error that `note_not_taken` recorded, once a snapshot has arrived or is no longer needed."""
         self._not_taken.pop(group, None)
 
     def why_not_taken(self, group: int) -> str:
-        """Return that reason; empty if there is none."""
+        """Return why a snapshot from the group's leader could not be written, or an empty string if none failed."""
         return self._not_taken.get(group, "")
 
     def begin(self, group: int, is_wanted: Callable[[], bool] = lambda: True) -> SnapshotWriter:
-        """Begin to make a snapshot; end it by `finish` or `abandon`. Writing stops once `is_wanted` says no."""
+        """Start a new snapshot of a group, and return its writer. End with the writer's `finish` or `abandon`.
+
+        Writing stops as soon as `is_wanted` returns false.
+        """
         directory = f"{group}/tmp-{next(self._numbers)}"
         with self._lock:
             self._busy[directory] += 1
@@ -119,7 +122,7 @@ class SnapshotStore:
         return SnapshotWriter(self, self._files, group, directory, is_wanted)
 
     def pace(self, size: int, is_wanted: Callable[[], bool] = lambda: True) -> None:
-        """Wait, in a thread that makes a snapshot, until `size` bytes more may be written, or it is not wanted."""
+        """Block the writing thread until the rate limit allows `size` more bytes, or `is_wanted` returns false."""
         if not self._bytes_per_second:
             return
         now = time.monotonic()
@@ -131,7 +134,15 @@ class SnapshotStore:
             seconds -= _PACE_SECONDS
 
     def open(self, group: int, snapshot: Snapshot) -> SnapshotReader:
-        """Return a snapshot to be read, which is kept until it is closed. Raises SnapshotDamagedError."""
+        """Open a stored snapshot for reading. The snapshot's files are kept until you close the returned reader.
+
+        Args:
+            group: The number of the group.
+            snapshot: The Raft snapshot, whose `data` refers to the files.
+
+        Raises:
+            SnapshotDamagedError: The snapshot is missing or damaged.
+        """
         try:
             reference = Reference.decode(snapshot.data)
         except ValueError as error:
@@ -148,12 +159,12 @@ class SnapshotStore:
             raise SnapshotDamagedError(f"{directory}: {error}") from error
 
     def begin_reading(self, directory: str) -> None:
-        """Keep a directory for one reader more."""
+        """Register a reader of a snapshot directory, which protects the directory from cleanup."""
         with self._lock:
             self._held[directory] += 1
 
     def end_reading(self, directory: str) -> None:
-        """Note that one reader less needs a directory."""
+        """Unregister a reader of a snapshot directory that `begin_reading` registered."""
         with self._lock:
             self._held[directory] -= 1
             if not self._held[directory]:
@@ -188,9 +199,20 @@ class SnapshotStore:
             self._arrived.discard(group)
 
     def receive(self, group: int, manifest: Manifest) -> Partial:
-        """Begin, or go on, to receive the snapshot of `manifest`: check the blocks that are here. End it by
-        `close`. What has arrived of others of the group is removed: a follower that is offered another each time would
-        fill its disk. Raises OSError, also if the disk has too little space.
+        """Start or resume receiving a snapshot from another node.
+
+        Blocks that arrived earlier are verified. Other partly received snapshots of the group are deleted, so that
+        repeated transfers cannot fill the disk.
+
+        Args:
+            group: The number of the group.
+            manifest: The description of the snapshot and its files.
+
+        Returns:
+            An object that accepts the missing blocks. Call its `close` when the transfer ends.
+
+        Raises:
+            OSError: The disk has failed, or has too little free space.
         """
         reference = manifest.reference()
         final = _place(group, manifest.metadata, reference)
@@ -210,7 +232,7 @@ class SnapshotStore:
             raise
 
     def note_arrived(self, directory: str, size: int) -> None:
-        """Expect so many bytes less: they are on the disk, which has less free space."""
+        """Reduce the space reserved for an incoming snapshot by `size` bytes, which have now been written to disk."""
         with self._lock:
             if directory in self._expected:
                 self._expected[directory] -= size
@@ -238,9 +260,17 @@ class SnapshotStore:
                 self._copies[group] = copy
 
     def sweep(self, group: int, named: Snapshot, keep: int, *, is_start: bool = False) -> None:
-        """Remove what is left over. What stays: the snapshot that the log names, and `keep` - 1 older ones; newer ones,
-        which the log may be about to name, but at the start of a process only the newest, which its leader may offer
-        again; the newest that is arriving, unless it is older; and what is in use.
+        """Delete the snapshots of a group that are no longer needed.
+
+        Snapshots in use are kept. So is the newest incoming snapshot, unless it is older than `named`. Complete
+        snapshots newer than `named` are kept too, because the log may be about to refer to them.
+
+        Args:
+            group: The number of the group.
+            named: The snapshot that the log refers to, which is always kept.
+            keep: How many snapshots to keep, counting `named` and older ones.
+            is_start: Whether the process is starting. If so, only the newest of the newer snapshots is kept, because
+                the leader may offer it again.
         """
         last = named.metadata.index
         whole: list[tuple[int, str]] = []
@@ -261,8 +291,10 @@ class SnapshotStore:
             self._files.remove(directory)
 
     def clear(self, made: SnapshotReader, named: Snapshot) -> None:
-        """Remove a snapshot that was made for others, unless somebody reads it or the log names it. None may be made
-        meanwhile, which could be equal.
+        """Delete the snapshot `made`, which was created to be sent elsewhere, unless it is still needed.
+
+        A snapshot is needed if it is in use, or is the snapshot that the log refers to (`named`). Do not create a
+        snapshot during this call, because it could be identical to `made`.
         """
         directory = made.directory
         group = int(directory.partition("/")[0])
@@ -287,10 +319,13 @@ class SnapshotStore:
         self._files.remove(str(group))
 
     def complete(self, group: int, directory: str, manifest: Manifest) -> Snapshot:
-        """Give a directory whose files are synced its manifest and its last name; return what the log shall name.
+        """Add the manifest to a directory of synced snapshot files, and give the directory its final name.
 
-        An equal snapshot that is there already stays if it is whole: the log may name it, and between two renamings it
-        would have none.
+        If an identical, intact snapshot exists, that snapshot is kept instead. The log may refer to it, and replacing
+        it would briefly leave the log without a snapshot.
+
+        Returns:
+            The `Snapshot` to record in the Raft log.
         """
         reference = manifest.reference()
         snapshot = Snapshot(reference.encode(), manifest.metadata)
@@ -348,7 +383,7 @@ def _place(group: int, metadata: SnapshotMetadata, reference: Reference) -> str:
 
 
 class SnapshotWriter:
-    """Takes the files of a snapshot that is being made."""
+    """Creates the files of a new snapshot. The host passes this object to `Capture.write`."""
 
     def __init__(
         self,
@@ -371,16 +406,28 @@ class SnapshotWriter:
         """Once it says no, writing raises OSError: a process that is to end does not wait for the thread."""
 
     def open(self, name: str) -> FileWriter:
-        """Return a new file of the state machine, to be written from its beginning and closed. Files that are written
-        in the same order with the same contents on every member make equal snapshots.
+        """Create a file in the snapshot, and return it open for binary writing. Close the file when you are done.
 
-        Raises ValueError for a name that is more than letters, digits and `._-`, or that another file has.
+        Members that write the same files in the same order produce identical snapshots.
+
+        Args:
+            name: The file's name, which may contain only letters, digits and `._-`.
+
+        Raises:
+            ValueError: The name is invalid, or is already used in this snapshot.
         """
         return self._open(MACHINE + name)
 
     def move(self, name: str, path: StrPath) -> None:
-        """Take a finished file of the system out of its place into the snapshot, as `name`; it is not copied if it lies
-        on the same disk. Raises ValueError, OSError.
+        """Move an existing file into the snapshot. The data is copied only if the file is on another file system.
+
+        Args:
+            name: The file's name in the snapshot.
+            path: The current path of the finished file.
+
+        Raises:
+            ValueError: The name is invalid, or is already used in this snapshot.
+            OSError: The file cannot be moved.
         """
         path = as_path(path)
         self._take_name(MACHINE + name)
@@ -407,8 +454,14 @@ class SnapshotWriter:
         self._made.append(sums.file(MACHINE + name, size))
 
     def finish(self, metadata: SnapshotMetadata, members: Members, host: bytes, has_machine: bool) -> Snapshot:
-        """Add the host's part, and make all of it durable; return what the log shall name. Called by the host. Raises
-        OSError, also if it is too large to be described; ValueError if a file was not closed.
+        """Complete the snapshot by adding the host's metadata and syncing all files to disk. The host calls this.
+
+        Returns:
+            The `Snapshot` to record in the Raft log, which refers to the files.
+
+        Raises:
+            OSError: Writing failed, or the snapshot is too large for its manifest (the list of files and checksums).
+            ValueError: The state machine left a file open.
         """
         with self._open(HOST_FILE) as file:
             file.write(host)
@@ -425,7 +478,7 @@ class SnapshotWriter:
         return snapshot
 
     def abandon(self) -> None:
-        """Remove what was written. Called by the host."""
+        """Delete the files of this unfinished snapshot. The host calls this method."""
         self._files.remove(self._directory)
         self._store.end_writing(self._directory)
 
@@ -440,8 +493,12 @@ class SnapshotWriter:
         self._names.add(name.lower())
 
     def pace(self, size: int) -> None:
-        """Wait until `size` bytes more may be written: for those who write a file elsewhere, and `move` it then. Raises
-        OSError.
+        """Block until the rate limit for snapshots allows writing `size` more bytes.
+
+        Call this method while you write a file elsewhere that you will add with `move`.
+
+        Raises:
+            OSError: The disk has too little free space, or the snapshot is no longer wanted.
         """
         self._check_wanted()
         self._written += size
@@ -455,7 +512,7 @@ class SnapshotWriter:
 
 
 class SnapshotReader:
-    """A snapshot that is there. Each block is checked when it is read; `with` closes it."""
+    """Reads the files of a stored snapshot, and verifies each block's checksum. A `with` block closes the reader."""
 
     def __init__(self, store: SnapshotStore, files: Files, directory: str, manifest: Manifest) -> None:
         """Use `SnapshotStore.open`."""
@@ -474,30 +531,47 @@ class SnapshotReader:
         return [file.name.removeprefix(MACHINE) for file in self.manifest.files if file.name.startswith(MACHINE)]
 
     def attach_saved(self, saved: bytes) -> None:
-        """Give the reader its `saved`. The host does so before it hands the reader to a state machine."""
+        """Set the attribute `saved` to the host's metadata. The host does this before a state machine gets the
+        reader.
+        """
         self.saved = saved
 
     def snapshot(self) -> Snapshot:
-        """Return what the core has of it."""
+        """Return the `Snapshot` object for the Raft core, which holds the metadata and a reference to the files."""
         return Snapshot(self.manifest.reference().encode(), self.manifest.metadata)
 
     def again(self) -> SnapshotReader:
-        """Return another reader of the same snapshot, which is closed by itself. Does not wait for the disk."""
+        """Return a second reader of the same snapshot, which must be closed separately. No disk access is needed."""
         self._store.begin_reading(self.directory)
         return SnapshotReader(self._store, self._files, self.directory, self.manifest)
 
     def open(self, name: str) -> io.BufferedReader:
-        """Return a file of the state machine, from its beginning. Raises KeyError if there is none; reading raises
-        SnapshotDamagedError.
+        """Open the snapshot's file `name` for binary reading, and return the file object.
+
+        Reading from the file raises `SnapshotDamagedError` if its data is damaged.
+
+        Raises:
+            KeyError: The snapshot has no file with that name.
         """
         return io.BufferedReader(BlockFile(self.blocks(self.manifest.file(MACHINE + name))), BLOCK_BYTES)
 
     def read(self, name: str) -> bytes:
-        """Return all of a file. Raises KeyError, SnapshotDamagedError."""
+        """Return the whole contents of the snapshot's file `name` as bytes.
+
+        Raises:
+            KeyError: The snapshot has no file with that name.
+            SnapshotDamagedError: The file in the snapshot is damaged.
+        """
         return b"".join(self.blocks(self.manifest.file(MACHINE + name)))
 
     def copy(self, name: str, path: StrPath) -> None:
-        """Copy a file to `path`, and make it durable there. Raises KeyError, OSError, SnapshotDamagedError."""
+        """Copy the snapshot's file `name` to `path`, and sync the copy to disk.
+
+        Raises:
+            KeyError: The snapshot has no file with that name.
+            OSError: The copy cannot be written.
+            SnapshotDamagedError: The file in the snapshot is damaged.
+        """
         with as_path(path).open("wb") as target:
             for block in self.blocks(self.manifest.file(MACHINE + name)):
                 target.write(block)
@@ -505,16 +579,28 @@ class SnapshotReader:
             os.fsync(target.fileno())
 
     def host(self) -> bytes:
-        """Return the host's part. Raises SnapshotDamagedError."""
+        """Return the contents of the snapshot's file that holds the host's own metadata.
+
+        Raises:
+            SnapshotDamagedError: The file in the snapshot is damaged.
+        """
         return b"".join(self.blocks(self.manifest.file(HOST_FILE)))
 
     def blocks(self, file: File) -> Iterator[bytes]:
-        """Yield the blocks of a file. Raises SnapshotDamagedError."""
+        """Yield the contents of one of the snapshot's files, block by block.
+
+        Raises:
+            SnapshotDamagedError: The file in the snapshot is damaged.
+        """
         for block in range(file.block_count):
             yield self.block(file, block)
 
     def block(self, file: File, block: int) -> bytes:
-        """Return one block. Raises SnapshotDamagedError."""
+        """Return block number `block` of one of the snapshot's files.
+
+        Raises:
+            SnapshotDamagedError: The file in the snapshot is damaged.
+        """
         path = f"{self.directory}/{file.name}"
         try:
             data = self._files.read(path, block * BLOCK_BYTES, file.block_size(block))
@@ -525,7 +611,7 @@ class SnapshotReader:
         return data
 
     def close(self) -> None:
-        """Let it be removed when it is old."""
+        """Close this reader, which allows the host to delete the snapshot once the snapshot is obsolete."""
         if self._is_open:
             self._is_open = False
             self._store.end_reading(self.directory)
