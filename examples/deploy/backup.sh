@@ -4,11 +4,12 @@
 #
 #   sh backup.sh DIRECTORY
 set -eu
-cd "${1:?name the directory of the backups}"
+directory=${1:?name the directory of the backups}
 
 # A new name each time: the backup of a cluster that was emptied by mistake must not replace a good one.
-pyraft backup "shop-$(date -u +%Y%m%dT%H%M%SZ).backup"
+pyraft backup "$directory/shop-$(date -u +%Y%m%dT%H%M%SZ).backup"
 
-# These lines are reached only after a success. The second removes what a killed backup has left.
+# These lines are reached only after a success. The last removes what a killed backup has left.
+cd "$directory"
 printf '%s\n' shop-*.backup | sort -r | tail -n +57 | xargs -r rm --
 find . -maxdepth 1 -name 'shop-*.backup.*.part' -mtime +0 -delete

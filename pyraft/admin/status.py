@@ -273,7 +273,7 @@ def _problems_of(
     group: GroupSummary, views: Mapping[int, GroupState], own: _Found, answered: set[int]
 ) -> Iterator[str]:
     if not group.voters:
-        yield "no members are known yet; a node that joins waits for `pyraft add` at a member"
+        yield "no members are known yet; a node that joins with a fixed id waits for `pyraft add` at a member"
     elif not group.has_quorum:
         there = len(set(group.voters) - set(group.down))
         yield f"no quorum, with {there} of {len(group.voters)} voters up; start the others, or see `pyraft recover`"

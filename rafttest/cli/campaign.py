@@ -399,9 +399,10 @@ class Campaign(Generic[R]):
             print(f"not seen: {', '.join(missing)}")
         print(f"trace {self._trace_hash()}")
         if self.violations == 0 and self.seeds:
+            percent = 100 * (1 - 0.05 ** (1 / self.seeds))
             print(
-                f"0 of {self.seeds} seeds: with 95 % confidence fewer than {3 / self.seeds:.2g} of the schedules that "
-                "this generator draws fail"
+                f"0 of {self.seeds} seeds: with 95 % confidence fewer than {percent:.2g} % of the schedules that "
+                "this simulator generates fail"
             )
         seconds = max(time.monotonic() - self.begin, 1e-9)
         counts = ", ".join(f"{self.counts.get(name, 0)} {name}" for name in self.simulator.shown)

@@ -197,7 +197,7 @@ def test_runs_may_be_given_as_a_time_and_then_must_see_every_marker(
 def test_what_never_failed_is_told_with_its_confidence(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["sim", "--seed", "3", "--runs", "2", "--until", "20"]) == 0
     said = capsys.readouterr().out
-    assert "0 of 2 seeds: with 95 % confidence fewer than 1.5 of the schedules" in said
+    assert "0 of 2 seeds: with 95 % confidence fewer than 78 % of the schedules" in said
     for name, meaning in COVERAGE_POINTS.items():
         assert f"  {name}: {meaning}\n" in said
 
