@@ -28,7 +28,6 @@ from raftpb import ConfState, Entry, EntryType, decode_change
 
 Machine = StateMachine | FileStateMachine
 _COMMAND: Final = Kind.COMMAND
-_allocate: Final[Any] = object.__new__
 _KEEP: Final = struct.Struct(">I")
 _NUMBER: Final = struct.Struct(">Q")
 DIGEST_BYTES: Final = 16
@@ -107,15 +106,6 @@ class Unfinished:
         self.requests = commands.requests
         self.replies: list[bytes] = []
         self.error: Exception | None = None
-
-
-def _new_request(entry: Entry, data: bytes) -> Request:
-    """As `Request(...)`, whose `__init__` would enter the interpreter for each request on each member."""
-    request: Request = _allocate(Request)
-    request.index = entry.index
-    request.term = entry.term
-    request.data = data
-    return request
 
 
 def _as_bytes(reply: Any) -> bytes:
@@ -259,7 +249,7 @@ class ReplicaState:
         is_plain = item.kind is _COMMAND and not item.term
         outcome = None if is_plain else self._outcome(entry, item)
         if outcome is None:
-            commands.add(_new_request(entry, item.data), session, item, client)
+            commands.add(Request(entry.index, entry.term, item.data), session, item, client)
             outcome = b""  # until the state machine has replied
         session.outcomes[item.number] = outcome
         if item.client is not None and client is not None:
