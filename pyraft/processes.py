@@ -260,7 +260,7 @@ class Supervisor(Generic[C]):
         self.stop_all()  # waits for their last lines
 
     async def run(self, meanwhile: Callable[[], Awaitable[None]]) -> int:
-        """Start all nodes, run the async function `meanwhile`, and wait until all node processes have exited.
+        """Start all nodes, run `await meanwhile()` in a task, and wait until all node processes have exited.
 
         The nodes are stopped if this process receives SIGINT or SIGTERM, or if `meanwhile` raises an exception.
 

@@ -59,7 +59,8 @@ _ENTRY_NUMBERS: Final = (1 << 3, 2 << 3, 3 << 3)
 
 
 def decode_message(data: bytes) -> Message:
-    """Decode a message from its protobuf encoding. As in etcd, a message without a type becomes a `MsgHup`.
+    """Decode a message from its protobuf encoding. As in etcd, a message without a type becomes a `MsgHup`, the local
+    message that starts an election.
 
     Args:
         data: The encoded message.

@@ -130,11 +130,12 @@ def check(model: Model[C, R, S], history: Iterable[Operation[C, R]], budget: int
     Args:
         model: Describes how one key behaves when operations do not overlap.
         history: The operations, with their results and their start and end times.
-        budget: The maximum number of model steps for one key. If it is used up, the key is undecided.
+        budget: The maximum number of calls to `model.step` for one key. If it is used up, the key is undecided.
 
     Returns:
-        The finding for the first illegal key, or else for the first undecided key. Otherwise the
-        verdict is `Verdict.LEGAL`.
+        A `Finding`, whose `verdict` is `Verdict.LEGAL` if the history is linearizable. Otherwise it describes the first
+            key that is not linearizable (`ILLEGAL`) or, if there is none, the first that used up the budget
+            (`UNDECIDED`).
 
     Example:
         ```python

@@ -49,7 +49,11 @@ class Access:
         self._checks_names = tokens is None and not is_public
 
     def check(self, headers: Mapping[str, str], needed: Role) -> Caller:
-        """Identify and return the caller of an HTTP request from the request's headers.
+        """Check that the sender of an HTTP request has permission for it, and return the sender's name and role.
+
+        Args:
+            headers: The request's headers. If tokens are configured, the bearer token identifies the sender.
+            needed: The lowest access role that may make the request, such as `Role.READ` or `Role.ADMIN`.
 
         Raises:
             AccessRefusedError: The caller does not have the role `needed`.

@@ -41,6 +41,8 @@ _GLANCE_SECONDS: Final = 0.1
 class AdminClient:
     """A client that monitors and administers a cluster through the admin port of any node.
 
+    The admin port is the HTTP server that `serve_admin` starts.
+
     Use it with `async with`, or call `close`. A call raises `RefusedError` if the request is not allowed, and
     `UnavailableError` if no node or no quorum answers. Nothing has changed in either case. After `UnknownOutcomeError`
     the change may have happened, and you can repeat the call.
@@ -340,8 +342,9 @@ class AdminClient:
             group: The group, which is optional if there is only one.
             version: Refuse the change unless the membership still has this version. By default, the client reads and
                 sends the current version, so that a delayed request cannot undo a later change.
-            force: Make the change even if the remaining voters are unreachable, or a failed request is waiting for a
-                learner in `remove`.
+            force: Make the change even if the remaining voters are unreachable. Also force the removal of a learner
+                that the group is waiting for: after a service's command raises an undeclared exception, the group skips
+                that command only once it has failed on every member.
             wait: If false, return as soon as the change is in the log.
 
         Returns:
@@ -425,7 +428,7 @@ class AdminClient:
         return list((await self._ask(url, "POST /-/drain", dict[str, Any], {"seconds": self._seconds}))["kept"])
 
     async def end_drain(self, node: int | NodeSummary = 0) -> None:
-        """Allow a drained node to become a leader again.
+        """Undo `drain`, so that the node may lead groups again.
 
         Args:
             node: The node or its id. If the client was given a single address, 0 means the node at that address.
@@ -564,7 +567,7 @@ class AdminClient:
         return backups
 
     async def upgrade(self, to: int | None = None, *, group: str | GroupSummary | None = None) -> int:
-        """Activate a new version of a group's state machine.
+        """Switch a group to a newer version of its state machine, which becomes the active version.
 
         Afterwards, no member can run an application that lacks this version. Without `to`, the call also raises a
         service's protocol version (`level`) to the highest that all members support.
@@ -577,8 +580,8 @@ class AdminClient:
             The active version of the state machine.
 
         Raises:
-            RefusedError: A member does not support the version. Without `to`, the call is also refused if it raised
-                nothing and some members lack the newest protocol version.
+            RefusedError: A member does not support the version. Without `to`, the call is also refused if neither
+                version could be increased and some members lack the newest protocol version.
             UnavailableError: No node or no quorum answers.
             UnknownOutcomeError: The change may have happened. It is safe to repeat the call.
 

@@ -77,11 +77,11 @@ async def serve_admin(
         collectors: Additional Prometheus collectors whose metrics the port serves.
         refuse_changes: If set, membership changes are refused with this message. Use it if your application manages the
             members itself.
-        problem: A function that returns why your application cannot serve, or an empty string if it can. While it
-            returns a reason, the node is not ready and `pyraft status` shows the reason.
+        problem: A function without arguments that returns why your application cannot serve, or an empty string if it
+            can. While it returns a reason, the node is not ready and `pyraft status` shows the reason.
         data: The source of the keys, locks and jobs to list. `pyraft.service` passes this argument.
-        listed: The addresses that should have one voter each, as in `PYRAFT_FOUNDERS`. `pyraft status` reports where
-            the members differ from this list.
+        listed: The addresses of the nodes that you expect to be voters, as in `PYRAFT_FOUNDERS`. `pyraft status`
+            reports where the members differ from this list.
 
     Returns:
         The running server. Close it before you close the host.

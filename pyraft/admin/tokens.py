@@ -77,6 +77,10 @@ class Tokens:
     def read(cls, path: Path, *, may_be_empty: bool = False) -> Tokens:
         """Load access tokens from a file that has one `NAME ROLE TOKEN` line for each token.
 
+        Args:
+            path: The token file.
+            may_be_empty: If true, a file without any tokens is valid.
+
         Raises:
             OSError: The file cannot be read.
             ValueError: The file is not a valid token file.

@@ -43,7 +43,7 @@ class History:
         self._size = sum(map(_size, self.events))
 
     def add(self, events: list[Event]) -> list[Event] | None:
-        """Append the events of one revision to the history.
+        """Append the key changes (`events`) of one revision to the history from which watches read.
 
         Returns:
             The old events that were dropped to keep the history within its size limits, or None if none were dropped.

@@ -36,7 +36,7 @@ class LockLostError(Exception):
 def now() -> float:
     """Return the time of the running event loop, or the monotonic time in a thread without one.
 
-    uvloop's time stands still while a callback runs, so the monotonic clock that it follows is read instead.
+    Under uvloop, the result is also `time.monotonic()`, because uvloop's own time stands still while a callback runs.
     """
     try:
         loop = asyncio.get_running_loop()
@@ -101,7 +101,10 @@ class Held:
         return self.seconds_left > 0
 
     def check(self) -> None:
-        """Check that the lock is still held. Call this regularly in a block that cannot be interrupted.
+        """Check that the lock is still held.
+
+        Call this regularly if losing the lock cannot interrupt your `with` block, for example because you passed
+        `interrupt=False`.
 
         Raises:
             LockLostError: The lock may have expired, so another process may hold it.

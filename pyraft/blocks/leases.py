@@ -86,6 +86,8 @@ class Leases(Generic[K]):
     def step(self, elapsed: int) -> list[K]:
         """Advance the lease clock by `elapsed` time units, and start the countdown of newly granted leases.
 
+        A lease here is the time for which a key may live. It has nothing to do with a Raft leader's lease.
+
         Returns:
             The keys whose leases have expired, in order of expiry.
         """

@@ -247,7 +247,8 @@ class Client:
     def wait(self, query: bytes) -> asyncio.Future[bytes | None]:
         """Send a read that the server may hold until it has something new to report (a long poll).
 
-        Held reads never delay other requests. The client tries only once, at the node that it is connected to.
+        The server must have passed a `hold` function to `ClientServer.add`. Held reads never delay other requests. The
+        client tries only once, at the node that it is connected to.
 
         Args:
             query: The argument for the server's `query` function.

@@ -138,7 +138,10 @@ class ClientServer(ClientPort):
             group: The group to serve.
             query: A function that receives the bytes of a client's read, and returns the answer as bytes.
             check: A function that receives each request before it is proposed, and raises `ValueError` to refuse it.
-            hold: Decides how long the server delays its answer to `Client.wait`. Without it, such calls are refused.
+            hold: A function `hold(data, wake)` that delays the answer to a long poll (`Client.wait`) until there is
+                something to report. `data` is the client's query, as bytes. Return None to have `query` answer at once.
+                Otherwise return a function without arguments with which the server can cancel the wait, and call
+                `wake()` once, within a few seconds, to have `query` answer. Without `hold`, long polls are refused.
         """
         forks.check(self)
         forks.check(group)

@@ -142,8 +142,8 @@ class SqliteStateMachine(ABC):
     def set_up_connection(self, connection: sqlite3.Connection) -> None:  # noqa: B027
         """Override this method to set pragmas, and to register functions and collations.
 
-        It is called for each new connection, before `schema` is run. The first call happens inside `__init__`, and
-        later calls happen in other threads.
+        It is called for each new connection, before the SQL statements in `schema` are run. The first call happens
+        inside `__init__`, and later calls happen in other threads.
 
         Args:
             connection: The new connection.
@@ -199,7 +199,8 @@ class SqliteStateMachine(ABC):
         """Store the changes of the applied requests in one database commit. The host calls this method.
 
         Args:
-            saved: The host's own metadata, which is stored atomically with the changes.
+            saved: Opaque bytes in which the host records how far it has applied the log. They are stored atomically
+                with the changes.
         """
         self._database.save(saved)
         self._replaced.note_save()

@@ -128,7 +128,8 @@ class RocksStateMachine(ABC):
         """Store the changes of the applied requests in one database commit. The host calls this method.
 
         Args:
-            saved: The host's own metadata, which is stored atomically with the changes.
+            saved: Opaque bytes in which the host records how far it has applied the log. They are stored atomically
+                with the changes.
         """
         self.pairs.save(saved)
         self._replaced.note_save()
@@ -312,10 +313,12 @@ class Pairs:
     def save(self, saved: bytes) -> None:
         """Write all changes since the previous `save` to RocksDB in one batch.
 
-        If a RocksDB checkpoint is pending, the write is postponed until that checkpoint has been created.
+        If an earlier `capture` has requested a checkpoint (an on-disk copy of the data), the write is postponed until
+        that copy has been created.
 
         Args:
-            saved: The host's own metadata, which is written in the same batch.
+            saved: Opaque bytes in which the host records how far it has applied the log. They are written in the same
+                batch.
         """
         self._check()
         self._saved = self._unsaved[_SAVED] = saved
@@ -381,7 +384,8 @@ class Pairs:
         """Finish the writes that `save` has queued, and close the database.
 
         Returns:
-            Whether the database's files were still in place on disk.
+            True normally, or False if the database's files disappeared from their directory while it was open. The
+                result is also False if the database was already closed.
         """
         with self._working:
             try:

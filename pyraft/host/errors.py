@@ -56,9 +56,12 @@ class UnknownGroupError(NotServedError):
 
 
 class RequestRefusedError(ValueError):
-    """A request was refused and had no effect. `code` gives the cause for programs, and `reason` for people.
+    """A request was refused and had no effect.
 
-    If you raise it in the `check` or `query` function of a client port, `Client` raises it with the same code.
+    The attribute `code` is a fixed string that your code can test, and `reason` is a human-readable explanation.
+
+    You can raise this error in the `check` or `query` function that you pass to `serve_clients`. The `Client` that sent
+    the request then raises the error with the same code.
 
     The code `"argument"` means that the request is invalid, and `"version"` that it needs a newer application version.
     `"no_space"` means that a disk or a quota is full. `"too_long"` means that the answer to a read is too large to

@@ -466,6 +466,9 @@ class Group:
     async def require_version(self, version: int) -> None:
         """Check that a version of the state machine is active, before you propose a request that needs it.
 
+        The active version is the one that the group currently uses. Deploying newer code does not change it; `upgrade`
+        does.
+
         Args:
             version: The lowest acceptable version.
 
@@ -492,7 +495,10 @@ class Group:
             )
 
     async def upgrade(self, to: int | None = None) -> int:
-        """Activate a newer version of the state machine. Afterwards, no member can run code that lacks this version.
+        """Switch the whole group to a newer version of its state machine, which becomes the active version.
+
+        Call this once every member runs code whose `Versions` object includes the new version. Afterwards, no member
+        can run code that lacks this version.
 
         Nothing happens if that version or a later one is already active.
 
@@ -577,8 +583,9 @@ class Group:
             version: A value of `Members.version` that you read earlier. The change is refused if the membership has
                 changed since.
             force: Make the change even if this node cannot reach the remaining voters, which may leave the group
-                without a quorum. Also remove a learner even if a failed request is waiting for it because that learner
-                may have acknowledged the request.
+                without a quorum. Also force the removal of a learner that the group is waiting for: after a service's
+                command raises an undeclared exception, the group skips that command only once it has failed on every
+                member. The risk is that the learner has already reported success to the caller.
             catch_up_seconds: How long the leader waits for learners to catch up before it gives up. 0 means no limit.
             wait: If false, return as soon as the change is in the log.
             seconds: The timeout of this call. The change continues after a timeout.
@@ -826,6 +833,9 @@ class Group:
         """Close the group on this node, and wait without a timeout until closing has finished.
 
         Prefer `Host.close_group`, which has a timeout.
+
+        Args:
+            reason: The explanation in the errors that calls to the closed group raise.
         """
         self._life.close(str(reason or _SHUTTING_DOWN))  # an empty reason would mean that the group still serves
         await self._life.wait_closed()

@@ -213,7 +213,8 @@ class Host:
             options: The node's id, addresses, data directory and other settings.
             store: A custom log store, to use instead of the one in `HostOptions.data_dir`.
             snapshots: A snapshot store to use instead of the default one.
-            make_node: The function that creates each group's `RawNode`. Replace it to record a node, for example.
+            make_node: A function that receives a group's `Config` and returns its `RawNode`. For example, return a
+                `RecordingNode` to record the node's calls.
             system: A replacement for the clock, the network and random numbers, for simulations.
             streams: A custom network that carries the bytes between nodes instead of TCP.
 
@@ -372,7 +373,7 @@ class Host:
             name: The name of the group, which is the same on all members.
             machine: A new state machine object, even if the group was open before.
             founders: The ids of the group's initial members, each of which must make the same call. They matter only if
-                this node has no log for the group yet, and default to the cluster's initial members. Any other node
+                this node has no log for the group yet, and default to the ids in `HostOptions.founders`. Any other node
                 waits until a member adds it with `Group.change`.
             options: The group's timeouts and limits.
             listener: An object that is notified of events, such as a change of leader.
@@ -758,7 +759,7 @@ class Host:
         """Stop this node and all its groups because of an unrecoverable error.
 
         Args:
-            error: The cause, which is logged and becomes the result of `Host.failure`.
+            error: The cause, which is logged and becomes the result of the future `Host.failure`.
         """
         if not self.failure.done():
             is_explained = isinstance(error, LogError | DataDirectoryError | OSError | NewerVersionError)  # no bugs

@@ -65,8 +65,8 @@ class StateMachine(Protocol):
         """Start a snapshot by quickly copying the current state.
 
         If copying cannot be quick, give your class the attribute `captures_in_thread = True`. The host then calls
-        `capture` in another thread; writes and reads wait for it, but heartbeats continue. If your class has an
-        attribute `snapshot_problem`, its text is shown in the group's status.
+        `capture` in another thread; writes and reads wait for it, but heartbeats continue. To report a problem with
+        your last snapshot in the group's status, set the optional attribute `snapshot_problem` to a description.
 
         Returns:
             A function that encodes the copy as bytes. It runs in another thread, while `apply` changes the state.
@@ -187,7 +187,8 @@ class DurableStateMachine(FileStateMachine, Protocol):
         being applied. The state may be read meanwhile.
 
         Args:
-            saved: The host's own metadata, which you must store in the same transaction.
+            saved: Opaque bytes in which the host records how far it has applied the log. Store them in the same
+                transaction, and return them from your `saved()` method.
         """
         ...
 

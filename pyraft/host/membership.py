@@ -149,7 +149,7 @@ class Members:
         The check has the same result on every member.
 
         Args:
-            goal: The target configuration.
+            goal: The members that the group should have after the change.
 
         Raises:
             ChangeRefusedError: The change is not allowed, for example because it would remove the last voter.

@@ -57,7 +57,8 @@ class HostOptions:
     """The options of one node, for `Host.open`. Write addresses as `host:port`, or as a URL with a host and a port.
 
     Give all initial members of a new cluster the same `founders`. Give a node that you add later `join` instead. These
-    two options determine the cluster only while the data directory is new; afterwards, the node reads it from there.
+    two options determine the cluster only while the data directory is new; afterwards, the node reads the cluster's
+    identity from that directory.
 
     Raises:
         ValueError: An option is invalid.

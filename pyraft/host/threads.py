@@ -345,11 +345,18 @@ class BlockingGroup:
         return self._host.call(read())
 
     def change(self, **more: Any) -> Future[Members]:
-        """Add or remove members, with the arguments of `Group.change`. Return a future for the new membership."""
+        """Add or remove members, and return a future for the new membership.
+
+        The keyword arguments are passed to `Group.change`. For example, `add={4: "10.0.0.4:9021"}, remove=[2]` replaces
+        node 2 with node 4.
+        """
         return self._host.call(self.group.change(**more))
 
     def campaign(self, **more: Any) -> Future[int]:
-        """Start an election, with the arguments of `Group.campaign`. Return a future for the leader's id."""
+        """Start an election on this node, and return a future for the id of the leader, which may be another node.
+
+        The keyword argument `seconds` sets the timeout.
+        """
         return self._host.call(self.group.campaign(**more))
 
     def backup(self, *, max_age: float = 0.0) -> Iterator[bytes]:
@@ -382,11 +389,22 @@ class BlockingGroup:
         return self._host._ask(lambda: self.group.supported(name))
 
     def require_version(self, version: int) -> Future[None]:
-        """Return a future that raises `VersionError` if the state machine's active version is below `version`."""
+        """Return a future that raises `VersionError` if the state machine's active version is below `version`.
+
+        The active version is the one that the group currently uses. Deploying newer code does not change it; `upgrade`
+        does.
+        """
         return self._host.call(self.group.require_version(version))
 
     def upgrade(self, to: int | None = None) -> Future[int]:
-        """Activate state machine version `to`, by default the newest. Return a future for the active version."""
+        """Switch the whole group to a newer version of its state machine, which all members must support.
+
+        Args:
+            to: The version to switch to. The default is the newest that this node supports.
+
+        Returns:
+            A future for the version that the group uses afterwards.
+        """
         return self._host.call(self.group.upgrade(to))
 
     def status(self) -> GroupStatus:

@@ -24,7 +24,9 @@ _MOST: Final = 2**63 - 1
 class Versions:
     """The versions of a state machine that your code supports, for rolling upgrades.
 
-    Store this object in the state machine's attribute `versions`. Keep the active version in its attribute `version`.
+    Store this object in the state machine's attribute `versions`. In a second attribute, `version`, keep the version
+    that the group currently uses (the active version). Once all members run the new code, call `Group.upgrade` to
+    switch the group to the new version.
 
     Raises:
         ValueError: The versions are not integers with `1 <= oldest <= newest`, or `prefix` is empty or not bytes.
@@ -52,7 +54,7 @@ class Versions:
             raise ValueError(f"expected a prefix of at least one byte, got {self.prefix!r}")
 
     def request(self, to: int) -> bytes:
-        """Return the bytes of the request that activates state machine version `to`.
+        """Return the bytes of the request that switches a group to version `to` of its state machine.
 
         `Group.upgrade` proposes this request for you.
         """
@@ -65,8 +67,8 @@ class Versions:
             data: The bytes of the request.
 
         Returns:
-            The version to activate, or `None` for an ordinary request. If it is lower than the active version, keep the
-            active one.
+            The version to switch to, or `None` for an ordinary request. Ignore a version that is lower than the one
+                your state machine already uses.
 
         Raises:
             NewerVersionError: This code does not support that version. Do not catch the error: the node must stop.
@@ -124,7 +126,11 @@ class HasVersions(Protocol):
 
     @property
     def version(self) -> int:
-        """The active version of the state machine, according to the log entries that this node has applied."""
+        """The version of your state machine's behaviour that the group currently uses, called the active version.
+
+        Deploying newer code does not change this number. Your `apply` method updates it when this node applies the
+        request that `Group.upgrade` proposes.
+        """
         ...
 
 

@@ -150,6 +150,9 @@ class SqliteStorage:
         four times as large as the last snapshot, or would take five seconds to replay. A snapshot is also due after a
         membership change, because a new member ignores snapshots that do not list it.
 
+        When the result is True, the storage also remembers the members and the entries that slow followers still need.
+        A later `keep_snapshot` uses this information to check its arguments and to decide which entries to retain.
+
         Args:
             node: The node that uses this storage. With a `ReadyLoop`, pass the `DrivenNode`.
             every: If given, a snapshot is due after this many entries, regardless of their size.
@@ -215,12 +218,16 @@ class SqliteStorage:
 
         You can call this method in another thread. Reads and `save` continue to work while it writes.
 
+        This method has no access to the node, so call `needs_snapshot(node)` when you capture the state. If that call
+        returns True, the storage remembers the members and the entries that slow followers still need. This method then
+        checks `conf_state` against those members, and retains entries for those followers. Otherwise it stores the
+        snapshot without these two precautions.
+
         Args:
             index: The index of the last entry that was applied to the state.
             conf_state: The members at that index.
             data: The encoded state.
-            keep: How many of the covered entries to retain. Entries are also retained for followers that were behind
-                when `needs_snapshot` last returned True.
+            keep: How many of the covered entries to retain, even if no follower needs them.
 
         Raises:
             UnavailableError: `index` is beyond the end of the log.

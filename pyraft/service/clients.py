@@ -44,8 +44,8 @@ class AsyncClient(AsyncParts, NeedsAsyncWith):
 
     Args:
         state: The service's `State` class. Omit it if you use only tables, keys, locks and jobs.
-        addresses: The client ports of the nodes, as a list of `HOST:PORT` or a comma-separated string. The default is
-            `PYRAFT_ADDRESSES`, or `127.0.0.1:8021` if that is not set.
+        addresses: The addresses on which the nodes accept clients, as a list of `HOST:PORT` or a comma-separated
+            string. The default is `PYRAFT_ADDRESSES`, or `127.0.0.1:8021` if that is not set.
         seconds: The timeout of each call, including its retries.
         tls: The client's certificates. By default they come from `PYRAFT_CREDENTIAL` or `PYRAFT_SECRET`, from the
             `_FILE` variant of either, or from the `PYRAFT_TLS_*` variables.
@@ -103,7 +103,8 @@ class AsyncClient(AsyncParts, NeedsAsyncWith):
 
         Raises:
             ArgumentError: An argument does not match its annotation.
-            VersionError: The method's version is not active, or some member's code cannot apply the call.
+            VersionError: The cluster has not been upgraded to the method's `since` version, or some member's code
+                cannot apply the call.
             CommandError: The command raised an undeclared exception, and was undone.
             ResultError: The result does not match its annotation, or a query raised an undeclared exception.
             NotServedError: The service did not answer in time, usually because it has no quorum. If the error's
@@ -167,8 +168,8 @@ class AsyncClient(AsyncParts, NeedsAsyncWith):
     async def close(self) -> None:
         """Close the client's connections.
 
-        Closing interrupts the client's lock holders, and waits at most two seconds for their locks to be released.
-        Pending calls raise `NotServedError`, and so do all later calls.
+        Closing interrupts any code that holds a lock through this client, and waits at most two seconds for those locks
+        to be released. Pending calls raise `NotServedError`, and so do all later calls.
         """
         self._is_closed = True
         here = asyncio.get_running_loop()
@@ -363,8 +364,8 @@ class BlockingClient(BlockingParts, NeedsWith):
     def close(self) -> None:
         """Close the client in this process, and stop its background thread.
 
-        Closing interrupts the client's lock holders, and waits at most two seconds for their locks to be released.
-        Pending calls raise `NotServedError`, and so do all later calls.
+        Closing interrupts any code that holds a lock through this client, and waits at most two seconds for those locks
+        to be released. Pending calls raise `NotServedError`, and so do all later calls.
         """
         self._is_closed = True
         _stop_thread(self._threads, waits=True)
@@ -390,8 +391,8 @@ def connect(
 
     Args:
         state: The service's `State` class. Omit it if you use only tables, keys, locks and jobs.
-        addresses: The client ports of the nodes, as a list of `HOST:PORT` or a comma-separated string. The default is
-            `PYRAFT_ADDRESSES`, or `127.0.0.1:8021` if that is not set.
+        addresses: The addresses on which the nodes accept clients, as a list of `HOST:PORT` or a comma-separated
+            string. The default is `PYRAFT_ADDRESSES`, or `127.0.0.1:8021` if that is not set.
         seconds: The timeout of each call, including its retries.
         tls: The client's certificates. By default they come from `PYRAFT_CREDENTIAL` or `PYRAFT_SECRET`, from the
             `_FILE` variant of either, or from the `PYRAFT_TLS_*` variables.

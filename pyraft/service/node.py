@@ -132,7 +132,8 @@ class Node(AsyncParts):
 
         Raises:
             ArgumentError: An argument does not match its annotation.
-            VersionError: The method's version is not active, or some member's code cannot apply the call.
+            VersionError: The cluster has not been upgraded to the method's `since` version, or some member's code
+                cannot apply the call.
             CommandError: The command raised an undeclared exception, and was undone.
             ResultError: The result does not match its annotation, or a query raised an undeclared exception.
             NotServedError: The service did not answer in time, usually because it has no quorum. If the error's
@@ -223,7 +224,10 @@ class Node(AsyncParts):
         return result
 
     async def version(self) -> int:
-        """Return the application version that is active in the cluster.
+        """Return the version of your application that the cluster currently uses, called the active version.
+
+        A command or query marked `since=N` can be called once this number is at least N. After you deploy newer code,
+        call `upgrade` to raise the number.
 
         Raises:
             NotServedError: The service did not answer in time, usually because it has no quorum.
@@ -251,7 +255,9 @@ class Node(AsyncParts):
         return self._template.problem(self._has_begun()) if self._template is not None else ""
 
     async def upgrade(self, to: int | None = None) -> int:
-        """Activate a new application version and run its migrations, as `pyraft upgrade` does.
+        """Switch the cluster to a newer version of your application, as `pyraft upgrade` does.
+
+        This runs the version's `migration` methods, and enables the commands and queries that name it in `since=`.
 
         After an upgrade, you cannot roll nodes back to code that lacks the new version.
 

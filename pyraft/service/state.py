@@ -72,8 +72,9 @@ def command(*, raises: Raises = (), since: int = 1, internal: bool = False) -> C
 def command(method: Any = None, /, *, raises: Raises = (), since: int = 1, internal: bool = False) -> Any:
     """Mark a method of a `State` class that changes the state.
 
-    Every node runs the command, so it must be deterministic and use only the state and its arguments. It sees a copy of
-    the context variables from when the service was started, and not those of its caller.
+    Every node runs the command, so it must be deterministic and use only the state and its arguments. Inside the
+    command, `contextvars` variables have the values that they had when the service was started, and not the caller's
+    values.
 
     If the command raises an exception that is not in `raises`, the call is undone and the caller gets `CommandError`.
     If that happens on only some nodes, those nodes stop.
@@ -133,7 +134,7 @@ def query(method: Any = None, /, *, raises: Raises = (), since: int = 1) -> Any:
 
 
 def migration(version: int) -> Callable[[F], F]:
-    """Mark a method that converts the state when a new application version becomes active.
+    """Mark a method that converts the state when the cluster is upgraded to a new version of your application.
 
     The method takes no arguments other than `self`. Every node runs it once, at the same position in the log. A new
     cluster runs it on the empty state.

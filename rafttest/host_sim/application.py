@@ -170,11 +170,11 @@ class Ledger(Application):
     budget: Final = 20_000
 
     def make_machine(self) -> StateMachine:
-        """Return a new state machine that has no lists or sums yet."""
+        """Return an empty state machine for this sample application, which stores named lists and sums of numbers."""
         return _LedgerMachine()
 
     def make_request(self, random: Random, number: int) -> bytes:
-        """Return a request that adds `number` to a randomly chosen list or sum."""
+        """Return a request that adds `number` to one of the state machine's lists or sums, chosen at random."""
         return b"%s %d" % (random.choice(_KEYS), number)
 
     def make_query(self, random: Random) -> bytes:

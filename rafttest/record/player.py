@@ -63,7 +63,7 @@ class Input:
         return self.call.describe(self.arguments)
 
     def run(self, node: RawNode) -> bytes:
-        """Repeat this recorded call on `node`, and return the result, encoded like the `output` attribute.
+        """Repeat this recorded call on `node`, and return the result, encoded as bytes for comparison with `output`.
 
         This method is deprecated. Use `Player.play`, or `Input.call` and `Input.arguments`, instead.
         """

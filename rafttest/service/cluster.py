@@ -256,11 +256,18 @@ class ClusterNode(AsyncParts):
         return await self.run(self.node.call(method, *args, **kwargs))
 
     async def version(self) -> int:
-        """Return the cluster's active application version. Raises NotServedError if this node cannot answer."""
+        """Return the version of your application that the cluster currently uses, called the active version.
+
+        A command or query marked `since=N` can be called once this number is at least N. After you deploy newer code,
+        call `upgrade` to raise the number.
+
+        Raises:
+            NotServedError: This node cannot answer.
+        """
         return await self.run(self.node.version())
 
     async def upgrade(self, to: int | None = None) -> int:
-        """Activate a newer application version in the cluster, and return the active version.
+        """Switch the cluster to a newer version of your application, and return the version that it then uses.
 
         Args:
             to: The version to activate. The default is the newest one that this node supports. In that case, the

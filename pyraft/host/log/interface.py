@@ -86,7 +86,10 @@ class LogStore(Protocol):
 
     @property
     def groups(self) -> Mapping[int, GroupRecord]:
-        """The records of all Raft groups that were ever written to this log store."""
+        """All Raft groups that were ever written to this log store, as a mapping from numeric id to `GroupRecord`.
+
+        A record has the group's name, and says whether the group was destroyed.
+        """
         ...
 
     @property
@@ -96,7 +99,7 @@ class LogStore(Protocol):
 
     @property
     def place(self) -> str:
-        """A description of this log store for use in messages: either its path or the name of its backend."""
+        """The text that identifies this log store in error messages: its path, or a name such as `"memory"`."""
         ...
 
     def load(self, group: int) -> WritableStorage:

@@ -43,7 +43,7 @@ class MemoryLog(CheckedStore):
 
     @property
     def place(self) -> str:
-        """The description of this log store for use in messages, which is always `"memory"`."""
+        """The text that identifies this log store in error messages, which is always `"memory"`."""
         return "memory"
 
     def reopen(self) -> None:

@@ -48,11 +48,12 @@ class Streams(Protocol):
     """
 
     async def connect(self, address: str, protocol_factory: ProtocolFactory) -> None:
-        """Open a stream, and return after calling the protocol's `connection_made`. The host may cancel this call.
+        """Open a byte stream to another node, and return after calling the protocol's `connection_made`. The host may
+        cancel this call.
 
         Args:
             address: The other node's address, as `host:port`.
-            protocol_factory: Creates the asyncio protocol for the stream.
+            protocol_factory: A function without arguments that returns the asyncio protocol for the stream.
 
         Raises:
             OSError: The stream cannot be opened.
@@ -66,7 +67,7 @@ class Streams(Protocol):
 
         Args:
             address: The address to listen on, as `host:port`.
-            protocol_factory: Creates the asyncio protocol for each stream.
+            protocol_factory: A function without arguments that returns the asyncio protocol for each stream.
 
         Raises:
             OSError: The address is in use.

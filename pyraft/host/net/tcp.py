@@ -56,7 +56,7 @@ class TcpStreams:
 
         Args:
             address: The other node's address, as `host:port`.
-            protocol_factory: Creates the asyncio protocol for the connection.
+            protocol_factory: A function without arguments that returns the asyncio protocol for the connection.
         """
         *others, last = await self._resolver.resolve(*split_address(address))
         for target in others:
@@ -90,7 +90,7 @@ class TcpStreams:
         Args:
             address: The address to listen on, as `host:port`. If the host name resolves to several IP addresses, the
                 first IPv4 address is preferred.
-            protocol_factory: Creates the asyncio protocol for each connection.
+            protocol_factory: A function without arguments that returns the asyncio protocol for each connection.
 
         Raises:
             OSError: The address cannot be bound.
@@ -174,7 +174,7 @@ class TcpServer:
         self._stop_listening()
 
     async def close(self) -> None:
-        """Stop listening, and give up the handshakes under way."""
+        """Stop listening, and abort the incoming connections that are still being set up."""
         if forks.is_inherited(self):
             return
         self._stop_listening()

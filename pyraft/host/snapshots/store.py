@@ -137,7 +137,7 @@ class SnapshotStore:
         """Open a stored snapshot for reading. The snapshot's files are kept until you close the returned reader.
 
         Args:
-            group: The number of the group.
+            group: The group's numeric id, as in `GroupRecord.group`.
             snapshot: The Raft snapshot, whose `data` refers to the files.
 
         Raises:
@@ -201,11 +201,11 @@ class SnapshotStore:
     def receive(self, group: int, manifest: Manifest) -> Partial:
         """Start or resume receiving a snapshot from another node.
 
-        Blocks that arrived earlier are verified. Other partly received snapshots of the group are deleted, so that
-        repeated transfers cannot fill the disk.
+        A snapshot's files are sent in blocks. Blocks that remain from an interrupted transfer are verified. Other
+        partly received snapshots of the group are deleted, so that repeated transfers cannot fill the disk.
 
         Args:
-            group: The number of the group.
+            group: The group's numeric id, as in `GroupRecord.group`.
             manifest: The description of the snapshot and its files.
 
         Returns:
@@ -455,6 +455,13 @@ class SnapshotWriter:
 
     def finish(self, metadata: SnapshotMetadata, members: Members, host: bytes, has_machine: bool) -> Snapshot:
         """Complete the snapshot by adding the host's metadata and syncing all files to disk. The host calls this.
+
+        Args:
+            metadata: The snapshot's log index, term and Raft configuration.
+            members: The group's membership at that index.
+            host: The host's own encoded state, which is stored as one more file.
+            has_machine: False if the snapshot omits the state machine's data because the state machine stores it
+                itself.
 
         Returns:
             The `Snapshot` to record in the Raft log, which refers to the files.

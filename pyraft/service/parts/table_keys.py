@@ -211,8 +211,8 @@ class TableKeys(Generic[V]):
 
         Args:
             prefix: Watch only the keys that begin with this string.
-            after: Start after this revision, usually that of a result of `items`. By default, the watch starts when you
-                first iterate over it.
+            after: Start after this revision, usually the `revision` attribute of the dict that `items` returned. By
+                default, the watch starts when you first iterate over it.
 
         Returns:
             An endless iterator of `Change` objects.

@@ -150,7 +150,8 @@ class Transaction(_Writes):
     ) -> Coroutine[Any, Any, Items[V]]:
         """Read a range of keys from a table.
 
-        If another writer adds, changes or deletes a key in the range before the commit, the transaction is retried.
+        If another writer adds, changes or deletes a key in the range before this transaction commits, the transaction
+        is retried.
 
         With `after` or `limit`, the call returns one page of at most about 1 MiB. The page's `more` attribute is true
         if further keys follow.
@@ -249,7 +250,8 @@ class BlockingTransaction(_Writes):
     ) -> Items[V]:
         """Read a range of keys from a table.
 
-        If another writer adds, changes or deletes a key in the range before the commit, the transaction is retried.
+        If another writer adds, changes or deletes a key in the range before this transaction commits, the transaction
+        is retried.
 
         With `after` or `limit`, the call returns one page of at most about 1 MiB. The page's `more` attribute is true
         if further keys follow.
