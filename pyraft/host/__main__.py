@@ -241,7 +241,7 @@ def _restore(options: Namespace) -> int:
     else:
         _say(f"restored {_describe(restore(options.backup, directory, **new))}")
     if isinstance(founders, dict):
-        _say(f"do the same for each initial member; then start node {node} with {directory}, as an initial member")
+        _say(f"do the same for each founder; then start node {node} with {directory}, as a founder")
     else:
         _say(f"start {node} with {directory}, and all other replicas with empty directories")
     return 0
