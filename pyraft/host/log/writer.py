@@ -201,8 +201,9 @@ class LogWriter:
 
     def _commit(self, records: list[Record]) -> None:
         # Here, and not after the commit: nobody waits for it who need not, and no turn is lost.
-        result: object = self.store.maintain()
-        self._wants_maintenance = result is True
+        # Compiled code would check the declared result, and a store written for a release may return anything.
+        maintain: Callable[[], object] = self.store.maintain
+        self._wants_maintenance = maintain() is True
         if records:
             self.store.commit(records)
 
