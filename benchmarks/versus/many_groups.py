@@ -15,7 +15,6 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -138,9 +137,13 @@ class Run:
 
     def _ask_admin_ports(self) -> None:
         for id in self._cluster.running():
+            has_started = self._figure(id, "served") >= 0
             began = time.monotonic()
-            with suppress(OSError):  # A host that starts does not listen yet.
+            try:
                 ask(self._cluster.places[id].client, "/-/health", seconds=self._patience)
+            except ConnectionRefusedError:
+                if has_started:
+                    raise
             self._answer_seconds = max(self._answer_seconds, time.monotonic() - began)
 
     def _figure(self, id: int, name: str) -> int:

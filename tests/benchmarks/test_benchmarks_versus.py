@@ -168,6 +168,19 @@ def test_many_groups_serve_after_each_step(monkeypatch, capsys):
 
 
 @pytest.mark.long
+@pytest.mark.extended
+@needs_nodes
+@pytest.mark.parametrize("error", [ConnectionRefusedError, ConnectionError])
+def test_an_admin_port_that_fails_at_once_does_not_count_as_fast(error, monkeypatch):
+    def ask(*_, seconds):
+        raise error("no answer")
+
+    monkeypatch.setattr(many_groups, "ask", ask)
+    with pytest.raises(error, match="no answer"):
+        many_groups.measure(imported_build(), 6, patience=60)
+
+
+@pytest.mark.long
 @needs_nodes
 def test_our_nodes_answer_both_loads_and_an_error_does_not_count():
     side = as_imported_here("host")

@@ -61,6 +61,15 @@ class Proxy:
         return getattr(self.notebook, name)
 
 
+class AsyncApply(Notebook):
+    async def apply(self, requests):
+        return []
+
+
+def with_install(method):
+    return type("Own", (Notebook,), {"install": method})()
+
+
 class WithHelpers(Notebook):
     """Its own methods may have the names of those that a durable state machine has."""
 
@@ -81,6 +90,10 @@ class WithHelpers(Notebook):
         (like_notebook(install_files=id, saved=bytes, save=id, sync=awaited), None, "sync is `async def`"),
         (like_notebook(apply=generator), None, "apply is a generator"),
         (like_notebook(install=lambda: None), None, r"cannot be called as install\(data\)"),
+        (AsyncApply(), None, "apply is `async def`"),
+        (with_install(lambda self, data: (yield)), None, "install is a generator"),
+        (with_install(lambda self: None), None, "cannot be called as install"),
+        (with_install(lambda self, data, *, more: None), None, "cannot be called as install"),
         (Notebook, None, "is the class Notebook; expected an instance"),
         (Notebook(), AsyncListener(), "leader_started is `async def`"),
         (Notebook(), Listener, "is the class Listener; expected an instance"),

@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from test_manual_steps import DOCS, FENCE
+from test_manual_steps import DOCS, FENCE, is_as_shown
 
 from pyraft.processes import free_ports
 
@@ -59,7 +59,9 @@ def test_three_replicas_are_backed_up_and_restored_as_the_page_shows(tmp_path):
         else:
             steps += [step.split("\n", 1) for step in re.split(r"^\$ ", text, flags=re.MULTILINE)[1:]]
     assert steps
+    # The shipped script must work in this shell too, where the secret's path is relative.
+    script = DOCS.parent / "examples" / "deploy" / "backup.sh"
+    steps.insert(-2, (f"mkdir kept; sh '{script}' kept >&2; ls kept", "shop-...Z.backup"))
     outputs = run_in_one_shell([command for command, _ in steps], tmp_path)
     for (command, expected), output in zip(steps, outputs, strict=True):
-        pattern = ".*".join(re.escape(part.strip()) for part in expected.split("..."))
-        assert re.fullmatch(pattern, output.strip(), re.DOTALL), f"$ {command}\n{output}"
+        assert is_as_shown(output, expected), f"$ {command}\n{output}"

@@ -19,6 +19,11 @@ PAGES = [page for page in sorted(DOCS.rglob("*.md")) if MARK in page.read_text()
 FENCE = re.compile(r'^```(\w*)(?: title="(\S+)( \(continued\))?")?\n(.*?)^```', re.MULTILINE | re.DOTALL)
 
 
+def is_as_shown(output, expected):
+    pattern = ".*".join(re.escape(part.strip()) for part in expected.split("..."))
+    return re.fullmatch(pattern, output.strip(), re.DOTALL) is not None
+
+
 def check_command(command, expected, directory):
     environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}
     done = subprocess.run(
@@ -32,8 +37,7 @@ def check_command(command, expected, directory):
     )
     report = f"$ {command}\n{done.stdout}{done.stderr}"
     assert bool(done.returncode) == command.endswith("# fails"), report
-    pattern = ".*".join(re.escape(part.strip()) for part in expected.split("..."))
-    assert re.fullmatch(pattern, done.stdout.strip(), re.DOTALL), report
+    assert is_as_shown(done.stdout, expected), report
 
 
 @pytest.mark.long

@@ -44,6 +44,7 @@ from pyraft.host.log.pending import PendingRows
 from pyraft.host.log.rocks_files import RocksFiles
 from pyraft.host.log.tail import Memory, TailStorage
 from pyraft.host.log.transaction import CheckedStore, Contents, LogSummary, Transaction, View
+from pyraft.host.log.watch import HasFiles
 from pyraft.user_input import StrPath, as_path
 from raftpb import DecodeError, Entry, EntryType, HardState, Snapshot
 
@@ -120,7 +121,7 @@ class _Rows(PendingRows):
         self.batch.delete(_GROUP.pack(b"s", group))
 
 
-class RocksLog(CheckedStore):
+class RocksLog(CheckedStore, HasFiles):
     """An open database, as a LogStore: see `open_rocksdb`."""
 
     def __init__(

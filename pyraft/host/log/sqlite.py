@@ -33,6 +33,7 @@ from pyraft.host.log.owner import check_owner, started
 from pyraft.host.log.sqlite_rows import SqliteRows, create_tables
 from pyraft.host.log.tables import Found, Reader, cannot_open
 from pyraft.host.log.transaction import CheckedStore, Contents, Transaction, View
+from pyraft.host.log.watch import HasFiles
 from pyraft.user_input import StrPath, as_path
 
 WAL_LIMIT_BYTES: Final = 4 << 20
@@ -82,7 +83,7 @@ def open_offline(directory: Path) -> SqliteLog:
     return _open(directory, None)
 
 
-class SqliteLog(SqliteRows, CheckedStore):
+class SqliteLog(SqliteRows, CheckedStore, HasFiles):
     """An open file, as a LogStore: see `open_sqlite`."""
 
     def __init__(

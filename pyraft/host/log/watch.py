@@ -12,10 +12,11 @@ from __future__ import annotations
 
 import os
 import time
+from abc import abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, Protocol, runtime_checkable
+from typing import Final
 
 _FINE_SECONDS: Final = 0.05
 _COARSE_SECONDS: Final = 2.5
@@ -23,13 +24,12 @@ _COARSE_SECONDS: Final = 2.5
 seconds. So an unchanged time proves nothing until all names were checked this long after it was first seen."""
 
 
-@runtime_checkable
-class HasFiles(Protocol):
-    """A log store that watches its files."""
+class HasFiles:
+    """A log store that watches its files. It is no protocol: a user's store may have its own `check_files`."""
 
+    @abstractmethod
     def check_files(self) -> None:
         """Raise DataDirectoryError if a file in use was deleted, renamed, replaced or truncated."""
-        ...
 
 
 @dataclass(slots=True)

@@ -17,10 +17,12 @@ from durable_sums import KINDS, Kind
 from real_hosts import TICK, free_addresses, run, until
 
 from pyraft.host import DataDirectoryError, GroupError, GroupOptions, Host, HostOptions, NotServedError, Request
+from pyraft.host.identity import cluster_id
 from pyraft.host.log import watch
 from pyraft.host.log.directory import DATA
 from pyraft.host.log.interface import LogStore, Write
 from pyraft.host.log.kinds import find_kind
+from pyraft.host.log.memory import MemoryLog
 from pyraft.host.log.offline import describe
 from pyraft.host.log.segments import store as segments
 from raftpb import Entry, EntryType
@@ -326,6 +328,22 @@ def test_an_idle_host_notices_the_loss_of_its_files(tmp_path: Path, log: str, lo
             await until(host.failure.done)
             assert "while it was in use" in str(host.failure.result())
             assert host.figures()["log_commits"] == commits
+
+    run(scenario())
+
+
+@pytest.mark.slow
+def test_an_idle_host_does_not_call_a_method_that_a_users_store_has_added() -> None:
+    class OwnLog(MemoryLog):
+        def check_files(self, paths):
+            raise NotImplementedError
+
+    async def scenario() -> None:
+        idle = HostOptions(cluster="idle", node=1, founders={1: "127.0.0.1:0"})
+        store = OwnLog(cluster="idle", cluster_id=cluster_id("idle", idle.founders), node=1)
+        async with await Host.open(idle, store=store) as host:
+            await asyncio.sleep(1.5)
+            assert not host.failure.done()
 
     run(scenario())
 

@@ -38,6 +38,7 @@ from pyraft.host.log.segments.frames import Item
 from pyraft.host.log.segments.logs import Logs
 from pyraft.host.log.segments.reading import FoundInSegments, read_segments
 from pyraft.host.log.transaction import CheckedStore, Contents, LogSummary, Transaction, View
+from pyraft.host.log.watch import HasFiles
 from pyraft.user_input import StrPath, as_path
 
 SEGMENT_BYTES: Final = 64 << 20
@@ -99,7 +100,7 @@ class _Cycles:
         self._most = max(self._most, needed)
 
 
-class SegmentLog(CheckedStore):
+class SegmentLog(CheckedStore, HasFiles):
     """Open segments, as a LogStore: see `open_segments`."""
 
     def __init__(
