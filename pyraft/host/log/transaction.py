@@ -17,6 +17,7 @@ from typing import Protocol
 
 from pyraft import MemoryStorage, Storage, WritableStorage
 from pyraft.host.base import forks
+from pyraft.host.base.arguments import as_int
 from pyraft.host.identity import MAX_ID, Identity
 from pyraft.host.log.directory import raise_as_system_error, system_errors
 from pyraft.host.log.interface import Admission, GroupRecord, Record, Write
@@ -136,8 +137,8 @@ class Transaction:
         self.identity = replace(self.identity, cluster_id=cluster_id)
 
     def _record_group(self, record: GroupRecord) -> None:
-        group = record.group
-        _check_range(group, record.founding)
+        _check_range(record.group, record.founding)
+        group = as_int("group", record.group)
         known = self.groups.get(group) or self._before.groups.get(group)
         if known is not None:
             if known.is_destroyed and not record.is_destroyed:
@@ -160,7 +161,8 @@ class Transaction:
             if record is None or record.is_destroyed:
                 raise ValueError(f"group {group} {'was never recorded' if record is None else 'was destroyed'}")
             before = self._before.logs.get(group)
-            log = self.logs[group] = LogSummary(group) if before is None else before.copy()
+            log = LogSummary(group) if before is None else before.copy()
+            self.logs[log.group] = log
         return log
 
     # -- one group's log
@@ -170,11 +172,11 @@ class Transaction:
         if write.snapshot is not None:
             self._write_snapshot(write.snapshot, log)
         if write.entries:
-            self._write_entries(write.entries, log)
+            self._write_entries(list(write.entries), log)  # compiled rows take no other sequence
         if write.hard_state is not None:
             self._write_hard_state(write.hard_state, log)
         if write.compact_to > log.offset:
-            self._compact(write.compact_to, log)
+            self._compact(as_int("compact_to", write.compact_to), log)
         if log.commit > log.last:
             raise ValueError(f"group {log.group}: the commit index {log.commit} lies beyond the last entry {log.last}")
 

@@ -2,11 +2,13 @@
 
 import sqlite3
 import tracemalloc
+from collections import deque
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+import numpy
 import pytest
 from disk_setup import (
     DIRECTORY,
@@ -226,3 +228,20 @@ def test_the_last_list_of_nodes_stays(place: Place) -> None:
         store.commit([NodesRecord("1 a:1"), NodesRecord("1 a:1\n2 \u00fc:2")])
     with closing(place.open()) as store:
         assert store.nodes == "1 a:1\n2 \u00fc:2"
+
+
+# -- values of other types than the declared ones, which compiled code does not take
+
+
+@pytest.mark.parametrize("sequence", [tuple, deque])
+@pytest.mark.parametrize("number", [int, numpy.uint64])
+def test_any_sequence_of_entries_and_any_integer_is_stored(place, sequence, number):
+    written = entries(1, 3)
+    with closing(place.open()) as store:
+        assert store.load(number(1)).last_index() == 0
+        store.commit([GroupRecord(number(1), "g", 7)])
+        store.commit([Write(number(1), sequence(written), HardState(1, 0, 3))])
+        store.commit([Write(number(1), snapshot=snapshot(2), compact_to=number(2))])
+    with closing(place.open()) as store:
+        log = store.load(1)
+        assert (log.first_index(), log.entries(3, 4, 1 << 20)) == (3, written[2:])

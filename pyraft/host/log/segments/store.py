@@ -25,6 +25,7 @@ from typing import Final
 
 from pyraft import WritableStorage
 from pyraft.host.base import forks
+from pyraft.host.base.arguments import as_int
 from pyraft.host.identity import Identity
 from pyraft.host.log import records
 from pyraft.host.log.directory import DataDirectory, damaged, locked, unusable
@@ -122,7 +123,7 @@ class SegmentLog(CheckedStore, HasFiles):
         self.path = directory.database
         self._directory = directory
         self._resources = resources
-        self._chain = Chain(directory.database, found, random)
+        self._chain = Chain(directory.database, found, lambda bits: int(random(bits)))
         self._held = frozenset(found.held)
         """The segments that the last head names: they stay until another one leaves them out."""
         self._locations = found.locations
@@ -290,7 +291,7 @@ class SegmentLog(CheckedStore, HasFiles):
         return self._logs.load(self._contents.logs[group])
 
     def _new_log(self, group: int) -> WritableStorage:
-        return self._logs.load(LogSummary(group))
+        return self._logs.load(LogSummary(as_int("group", group)))
 
 
 def _open(path: Path, asked: Identity | None, random: Callable[[int], int]) -> SegmentLog:
