@@ -51,6 +51,12 @@ class SavedParts(msgspec.Struct, omit_defaults=True):
     level2: Level2 | None = None
     floor: Floor | None = None
 
+    def take_leases(self) -> Iterator[tuple[Lease, int, bool]]:
+        """Yield the leases in order and remove them, so that what is built from them can reuse their memory."""
+        self.leases.reverse()
+        while self.leases:
+            yield self.leases.pop()
+
 
 def pieces_of(saved: SavedParts, pairs: Mapping[bytes, tuple[bytes, int, int]]) -> Iterator[bytes]:
     """Yield what `encode(saved)` would return if it had `pairs`, which are those of a `Keyspace`."""

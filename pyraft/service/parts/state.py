@@ -494,9 +494,9 @@ class PartsState(KeyQueries):
         kept = saved.read(reader, state.keys.fill)
         state.keys.revision, state.keys.history = kept.revision, History(kept.oldest, kept.events)
         if (more := kept.level2) is None:
-            state.leases = state.holds = Leases(kept.steps, kept.leases)
+            state.leases = state.holds = Leases(kept.steps, kept.take_leases())
         else:
-            state.leases = Leases(kept.steps, kept.leases, at_once=AT_ONCE, batch=more.batch)
+            state.leases = Leases(kept.steps, kept.take_leases(), at_once=AT_ONCE, batch=more.batch)
             state.holds = Leases(0, more.holds, at_once=AT_ONCE, batch=more.holds_batch)
             state.notes, state.level = Notes(more.who, more.jobs), 2
         state.queues, state.turns, state.token, state.epoch = kept.queues, kept.turns, kept.token, kept.epoch
