@@ -61,15 +61,16 @@ HOST_MODULES = [
     f"pyraft/host/{name}.py"
     for name in (
         *("base/requests", "base/sessions", "base/turns", "base/apply_queue", "base/latencies"),
-        *("connected_client", "runtime/routing"),
+        *("connected_client", "runtime/routing", "runtime/election_queue"),
         *("replica/driver", "replica/replica", "replica/applier", "replica/group_log", "replica/fitness"),
         *("replica/machine/state", "replica/machine/pace", "replica/sending/sender", "replica/leading/elections"),
         *("replica/requests/outbox", "replica/requests/requests", "replica/requests/reads"),
         *("net/client_frames", "net/message_lane", "net/connection", "net/incoming"),
         *("log/pending", "log/tail", "log/writer"),
+        *(f"log/segments/{name}" for name in ("batch", "chain", "files", "frames", "locations")),
     )
 ]
-"""What the event loop runs for each request and each message. A module may be added if tests/builds still passes."""
+"""What a host runs for each request and each message. A module may be added if tests/builds still passes."""
 
 MODULES = [*CORE_MODULES, *HOST_MODULES]
 

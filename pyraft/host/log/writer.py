@@ -21,6 +21,7 @@ from typing import Final, Protocol, TypeVar
 
 from pyraft import WritableStorage
 from pyraft.host.base.figures import Figures
+from pyraft.host.base.flag import Flag
 from pyraft.host.base.workers import in_thread
 from pyraft.host.errors import LogError
 from pyraft.host.log.interface import LogStore, Record
@@ -85,7 +86,7 @@ class LogWriter:
         """The store has more to do, also if nothing is written."""
         self._maintenance_timer: asyncio.TimerHandle | None = None
         self._began: float | None = None
-        self._idle = asyncio.Event()
+        self._idle = Flag()
         self._idle.set()
         self._problem: str | None = None
         self._closed = False

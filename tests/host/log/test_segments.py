@@ -6,6 +6,7 @@ import threading
 import zlib
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -435,10 +436,10 @@ def test_old_records_of_a_file_that_is_used_again_are_not_found(tmp_path: Path) 
         assert log._chain.last.number > 5 * len(files_used)
 
 
-@pytest.mark.parametrize("step", ["encode_next", "checksum_of"])
+@pytest.mark.parametrize("is_named", [False, True])
 @pytest.mark.usefixtures("short")
 def test_a_segment_that_was_being_prepared_is_not_missed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_named: bool
 ) -> None:
     """The process ends before the log goes on there; also in a file that was used before."""
     place = SegmentsPlace(tmp_path / "node")
@@ -450,11 +451,16 @@ def test_a_segment_that_was_being_prepared_is_not_missed(
         log.commit([Write(1, snapshot=snapshot(index), compact_to=index)])
     expected = contents(log)
 
-    def end(*_: object) -> None:
+    def end_at_the_old_segment(write, fd, *arguments):
+        if fd != log._chain.last.fd:
+            return write(fd, *arguments)
+        if is_named:  # the frame that names the next segment is written
+            write(fd, *arguments)
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch:
-        patch.setattr(frames, step, end)
+        for name in ("pwrite", "pwritev"):
+            patch.setattr(os, name, partial(end_at_the_old_segment, getattr(os, name)))
         with pytest.raises(KeyboardInterrupt):
             log._begin_segment()
     number = log._chain.last.number

@@ -24,6 +24,7 @@ from typing import Final, NamedTuple
 from pyraft.host.base.checksum import crc32
 from pyraft.host.log.directory import damaged
 from raftpb import Entry, EntryType
+from raftpb.errors import with_cause
 
 FORMAT: Final = 1
 ITEM_BYTES: int = 256 << 10
@@ -168,7 +169,7 @@ def decode_entries(data: bytes | memoryview, path: Path) -> list[Entry]:
             entries.append(Entry(EntryType(type), term, index, bytes(data[at : at + length])))
             at += length
     except (struct.error, ValueError, OverflowError) as error:
-        raise damaged(path, f"a record of it cannot be read: {error}") from error
+        raise with_cause(damaged(path, f"a record of it cannot be read: {error}"), error) from error
     if at != len(data):
         raise damaged(path, f"a record of it has {len(data)} bytes, but its entries have {at}")
     return entries
