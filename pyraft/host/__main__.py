@@ -126,7 +126,8 @@ def parser(more: Iterable[Callable[..., None]] = ()) -> argparse.ArgumentParser:
         "founders",
         nargs="+",
         metavar="[ID=]HOST:PORT",
-        help="all initial members; without ids, restore only the address that sorts first and start the rest empty",
+        help="all initial members of the new cluster. If they have no ids, run this command only for the member whose "
+        "address comes first in alphabetical order, and start the others with empty data directories",
     )
     add = command("migrate-log", _migrate, "convert the log in a data directory to another backend")
     add("--from", dest="source", type=kind, metavar=kinds, required=True, help="the current backend")

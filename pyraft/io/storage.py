@@ -146,9 +146,12 @@ class SqliteStorage:
     def needs_snapshot(self, node: AnyNode, every: int = SNAPSHOT_ENTRIES) -> bool:
         """Return True if it is time to make a snapshot. Call it after `advance()` or `ReadyLoop.run()`.
 
-        By default, a snapshot is due after 10,000 applied entries or 16 MiB. It is postponed until those entries are
-        four times as large as the last snapshot, or would take five seconds to replay. A snapshot is also due after a
-        membership change, because a new member ignores snapshots that do not list it.
+        By default, a snapshot is due when the entries applied since the last one meet both of these conditions:
+
+        - There are 10,000 of them, or they take 16 MiB.
+        - They are four times as large as the last snapshot, or would take five seconds to replay.
+
+        A snapshot is also due after a membership change, because a new member ignores snapshots that do not list it.
 
         When the result is True, the storage also remembers the members and the entries that slow followers still need.
         A later `keep_snapshot` uses this information to check its arguments and to decide which entries to retain.

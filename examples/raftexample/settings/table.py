@@ -172,7 +172,8 @@ class Settings:
         ),
     )
     record: Path | None = field(
-        default=None, metadata=_about(typed_path, "DIR", "record all inputs of the core, in up to 64 MiB")
+        default=None,
+        metadata=_about(typed_path, "DIR", "write a recording for `rafttest replay` to DIR; it takes at most 64 MiB"),
     )
     log_level: str = field(
         default="info",
