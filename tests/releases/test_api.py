@@ -115,7 +115,7 @@ PLANTED = [
     ("pyraft/processes.py", "def resume(", "def go_on(", f"{THIRD}: pyraft.processes.Supervisor.resume: public"),
     ("pyraft/admin/commands.py", '"--stale"', '"--old"', f"{THIRD}: pyraft backup --stale: flag removed"),
     ("pyraft/io/transport.py", "def wake(", "def rouse(", f"{FOURTH}: pyraft.io.Transport.wake: public"),
-    ("pyraft/io/storage.py", "every: int = 10_000", "every: int = 9", f"{FOURTH}: pyraft.io.SqliteStorage.needs_snap"),
+    ("pyraft/io/storage.py", "int = SNAPSHOT_ENTRIES", "int = 9", f"{FOURTH}: pyraft.io.SqliteStorage.needs_snap"),
     ("pyraft/admin/commands.py", '"--stale"', '"--old"', f"{FOURTH}: pyraft backup --stale: flag removed"),
     (
         "pyraft/core/config.py",
@@ -124,6 +124,11 @@ PLANTED = [
         f"{FIRST}: pyraft.Config(max_inflight_bytes): needs no excuse",
     ),
 ]
+
+
+@pytest.mark.checkout
+def test_each_planted_break_still_fits_the_source():
+    assert [(name, old) for name, old, *_ in PLANTED if old not in (ROOT / name).read_text()] == []
 
 
 @pytest.mark.long
