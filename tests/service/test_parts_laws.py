@@ -46,14 +46,14 @@ def first_step_after_a_grant_counts(patch):
 
 
 def snapshot_forgets_the_turns(patch):
-    load = PartsState.from_snapshot
+    load = PartsState.from_stream
 
-    def forgetting(data):
-        state = load(data)
+    def forgetting(reader):
+        state = load(reader)
         state.turns.clear()
         return state
 
-    patch.setattr(PartsState, "from_snapshot", staticmethod(forgetting))
+    patch.setattr(PartsState, "from_stream", staticmethod(forgetting))
 
 
 def watch_skips_a_revision(patch):
@@ -72,7 +72,7 @@ def new_program_migrates_when_it_loads(patch):
 
 
 def holder_is_not_interrupted(patch):
-    patch.setattr(locks, "_interrupted", lambda held, renewal: nullcontext())
+    patch.setattr(locks, "_interrupted", lambda *_: nullcontext())
 
 
 def leader_counts_no_time(patch):
