@@ -143,6 +143,7 @@ def test_without_the_commit_index_in_votes_none_may_be(pair):
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("pair", PAIRS, ids=str)
 def test_a_leader_is_elected_at_each_step_of_every_change(pair):
     assert list(Change(*pair).stalls()) == []

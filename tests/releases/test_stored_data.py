@@ -82,7 +82,8 @@ def read_host_data(folder, log, *groups):
 
 @pytest.mark.parametrize("log", ["sqlite", "segments", ROCKSDB])
 @pytest.mark.parametrize(
-    ("release", "how"), [*product([SECOND, THIRD], ["stop", "kill"]), extended(FOURTH, "stop"), (FOURTH, "kill")]
+    ("release", "how"),
+    [*product([SECOND, THIRD, FOURTH], ["kill"]), *(extended(one, "stop") for one in (SECOND, THIRD, FOURTH))],
 )
 def test_a_host(copy_host_data, tmp_path, release, log, how):
     copy_host_data(release, tmp_path, log, how)
@@ -209,8 +210,10 @@ async def retry(nodes, retries):
 @pytest.mark.parametrize(
     ("release", "level", "how"),
     [
-        *product([SECOND], [3, 4], ["stop", "kill"]),
-        *product([THIRD], [4, 5], ["stop", "kill"]),
+        *product([SECOND], [3, 4], ["kill"]),
+        *product([THIRD], [4, 5], ["kill"]),
+        *(extended(SECOND, level, "stop") for level in (3, 4)),
+        *(extended(THIRD, level, "stop") for level in (4, 5)),
         extended(FOURTH, 6, "stop"),
         (FOURTH, 6, "kill"),
     ],

@@ -59,7 +59,9 @@ async def write(nodes, seconds):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("ttl", "pause"), [(10, 0.1), pytest.param(120, 0.01, marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    ("ttl", "pause"), [(10, 0.1), pytest.param(120, 0.01, marks=[pytest.mark.long, pytest.mark.extended])]
+)
 def test_leases_end_on_time_beside_writes_with_a_ttl(ttl, pause):
     least, most = lifetimes(ttl, lambda nodes: write(nodes, pause), latency=0.025)
     assert ttl <= least <= most <= ttl + 1
