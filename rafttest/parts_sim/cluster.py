@@ -111,7 +111,9 @@ class SimulatedCluster(Cluster):
             del self._history.entries[lost]
         self.after_restore(index)
         self._replayed.clear()
-        return _parts_of(self._replay(self.members[0], index))
+        machine = self._replay(self.members[0], index)
+        self._replayed.clear()  # The check of the next snapshot must not apply more entries to this machine.
+        return _parts_of(machine)
 
     def _fill_disk(self, node: ClusterNode, path: Path) -> None:
         """Run the real `restore`, with a virtual disk for the log and the snapshots of its directory."""

@@ -368,6 +368,13 @@ def test_a_run_with_a_restore_keeps_the_laws():
     assert result.violation is None
 
 
+@pytest.mark.long
+def test_a_snapshot_right_after_a_restore_raises_no_false_alarm():
+    result = simulate_parts(PartsRun(940022))
+    assert result.violation is None
+    assert "restores" in result.counts
+
+
 def test_a_question_for_the_time_that_has_waited_for_a_quorum_does_not_lengthen_the_wait():
     """Both members have just started, so neither can answer. No key expires while a node waits for an answer."""
     outage, round_trip = 3.0, 0.01
