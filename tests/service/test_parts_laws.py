@@ -375,6 +375,11 @@ def test_a_snapshot_right_after_a_restore_raises_no_false_alarm():
     assert "restores" in result.counts
 
 
+@pytest.mark.long
+def test_a_key_expires_in_time_after_all_members_have_restarted_on_a_slow_network():
+    assert simulate_parts(PartsRun(940035)).violation is None
+
+
 def test_a_question_for_the_time_that_has_waited_for_a_quorum_does_not_lengthen_the_wait():
     """Both members have just started, so neither can answer. No key expires while a node waits for an answer."""
     outage, round_trip = 3.0, 0.01
@@ -392,7 +397,7 @@ def test_a_question_for_the_time_that_has_waited_for_a_quorum_does_not_lengthen_
         await timing._ask(node)
         return asyncio.get_running_loop().time()
 
-    assert virtual_time.run(seconds_of_asking()) - outage == pytest.approx(0.1 + 3 * round_trip)
+    assert virtual_time.run(seconds_of_asking()) - outage == pytest.approx(0.1 + 2 * round_trip)
 
 
 @pytest.mark.slow

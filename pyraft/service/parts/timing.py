@@ -104,11 +104,12 @@ async def _ask(node: LocalNode) -> None:
     if node.state(PartsState).next_step() is None or node.group.members.ids == {node.id}:
         return
     seconds = await _answer_seconds(node, ASK)
+    asked_at = asyncio.get_running_loop().time()
     with suppress(TimeoutError):  # nobody answers if all have just started
         async with asyncio.timeout(seconds):
             if seconds > _ANSWER_SECONDS / 2:  # the question may have waited for a quorum: measure again
                 seconds = await _answer_seconds(node, _NO_STEP)
-            async with asyncio.timeout(seconds):
+            async with asyncio.timeout_at(asked_at + seconds):
                 while node.state(PartsState).clock.is_asked:
                     await node.changed()
 
