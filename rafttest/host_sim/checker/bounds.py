@@ -37,6 +37,8 @@ def find_excess(group: Group, stored: Storage, snapshots: Sequence[str], used: C
         return f"the snapshots {snapshots}, and keep_snapshots is {options.keep_snapshots}"
     if len(driver.state.clients) > (most := max(one.max_client_sessions for one in used)):
         return f"{len(driver.state.clients)} sessions of clients, and max_client_sessions is {most}"
+    if driver.storage.first_index() < stored.first_index():  # usually until the log's thread reports the compaction
+        return f"entries below index {stored.first_index()} in memory, which its disk has compacted"
     for place, log in (("on its disk", stored), ("in memory", driver.storage)):
         if excess := _find_long_log(log, group, used):
             return f"{excess} {place}"
