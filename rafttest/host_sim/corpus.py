@@ -30,4 +30,5 @@ HOST_CORPUS: Final = (
     HostCase(SeededRun(5), "H23", "the check passed while a node that had just started had not opened the group"),
     HostCase(SeededRun(136), "H25", "the log of a durable state grew across restarts"),
     HostCase(SeededRun(424260), "H23", "a member was fit with a snapshot, and lacked what was committed meanwhile"),
+    HostCase(SeededRun(960274), "H8", "the check of bounds read entries that the disk had just compacted"),
 )

@@ -27,6 +27,7 @@ from rocksdict import AccessType, DBCompressionType, Options, Rdict, WriteBatch
 
 from pyraft import CompactedError, WritableStorage
 from pyraft.host.base import forks
+from pyraft.host.base.arguments import as_int
 from pyraft.host.identity import Identity
 from pyraft.host.log import records
 from pyraft.host.log.directory import (
@@ -231,7 +232,7 @@ class RocksLog(CheckedStore, HasFiles):
         return self._logs.load(self._contents.logs[group])
 
     def _new_log(self, group: int) -> WritableStorage:
-        return self._logs.load(LogSummary(group))
+        return self._logs.load(LogSummary(as_int("group", group)))
 
 
 class _Logs:

@@ -234,8 +234,8 @@ def test_the_last_list_of_nodes_stays(place: Place) -> None:
 
 
 @pytest.mark.parametrize("sequence", [tuple, deque])
-@pytest.mark.parametrize("number", [int, numpy.uint64])
-def test_any_sequence_of_entries_and_any_integer_is_stored(place, sequence, number):
+@pytest.mark.parametrize("number", [int, float, numpy.uint64])
+def test_any_sequence_of_entries_and_any_whole_number_is_stored(place, sequence, number):
     written = entries(1, 3)
     with closing(place.open()) as store:
         assert store.load(number(1)).last_index() == 0

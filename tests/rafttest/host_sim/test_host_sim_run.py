@@ -93,11 +93,6 @@ def test_what_once_failed_does_not_fail_again(case: HostCase) -> None:
     assert simulate(case.run).violation is None
 
 
-@pytest.mark.slow
-def test_a_compaction_during_the_check_of_bounds_raises_no_false_alarm() -> None:
-    assert simulate(SeededRun(960274)).violation is None
-
-
 def test_every_coverage_point_is_counted_somewhere() -> None:
     sources = [path for path in Path(hosts.__file__).parent.rglob("*.py") if path.stem != "coverage_points"]
     text = "".join(path.read_text() for path in sources)
