@@ -198,6 +198,25 @@ def test_a_writer_that_is_held_up_does_not_run_again():
     on_node(test)
 
 
+def test_a_report_that_lets_waiting_writers_go_first_does_not_hold_up_their_commits():
+    async def test(nodes):
+        async def spoiled_report(tx):
+            await report(tx, 0.2, accounts)
+            if await nodes[1].kv.get("accounts/a") is None:
+                await nodes[1].kv.set("accounts/a", 1)
+
+        async with nodes[1].lock("tx:(waiting)accounts/"):
+            reporting = asyncio.create_task(nodes.client().transact(spoiled_report))
+            for _ in range(1000):
+                await asyncio.sleep(0.0005)
+                assert "tx:accounts/" not in nodes[1].state(PartsState).queues
+            assert not reporting.done()
+        await reporting
+        assert await nodes[1].table(totals).get("sum") == 1
+
+    on_node(test)
+
+
 def test_a_writer_gets_through_a_queue_that_never_empties():
     """Workers of 0.4 make such a queue."""
 

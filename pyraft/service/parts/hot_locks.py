@@ -54,29 +54,17 @@ class HotLocks:
         """Keep writers from `name` for a block. Readers of a range do not disturb each other, so they need not be
         exclusive. Raises LocksFullError.
         """
-        async with AsyncExitStack() as stack:
-            if name.is_key:
-                await stack.enter_async_context(self._lock(name.text))
-            else:
-                await self._enter_after_writers(stack, name.text, is_exclusive)
+        if not name.is_key:
+            await self._let_writers_pass(name.text)
+        lock = self._lock if name.is_key or is_exclusive else self._token
+        async with lock(name.text):
             yield
 
-    async def _enter_after_writers(self, stack: AsyncExitStack, prefix: str, is_exclusive: bool) -> None:
-        lock = self._lock if is_exclusive else self._token
-        # Asking beside the request for the lock saves a round trip whenever no writer waits.
-        asking = asyncio.create_task(self._find_locked(_WAITING + prefix))
-        try:
-            await stack.enter_async_context(lock(prefix))
-            do_writers_wait = bool(await asking)
-        finally:
-            if not asking.cancel() and not asking.cancelled():
-                asking.exception()  # Otherwise asyncio would log it.
-        if do_writers_wait:
-            await stack.aclose()
-            if await self._poll_until_free(_WAITING + prefix):
-                async with self._lock(_WAITING + prefix):
-                    pass  # The writers that were ahead have committed.
-            await stack.enter_async_context(lock(prefix))
+    async def _let_writers_pass(self, prefix: str) -> None:
+        """This comes before the request for the lock: even a token that is given back at once refuses commits."""
+        if await self._poll_until_free(_WAITING + prefix):
+            async with self._lock(_WAITING + prefix):
+                pass  # The writers that were ahead have committed.
 
     @asynccontextmanager
     async def pass_as_writer(self, name: HotName) -> AsyncIterator[bool]:
