@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 from pyraft.blocks import Leases
+from pyraft.host import GroupOptions
 from pyraft.service import Service
 from pyraft.service.parts import state
 from pyraft.service.parts.errors import LocksFullError
@@ -115,6 +116,28 @@ def test_time_passes_on_a_single_node_that_restarts_again_and_again(is_clean, la
 
     least, most = lifetimes(15, disturb, size=1)
     assert 15 <= least <= most <= latest
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("outage", [2, 2.5, 3, 3.5, 4, 4.5])
+def test_a_key_expires_soon_after_restarted_members_have_found_each_other(outage):
+    """Their questions for the time have failed meanwhile."""
+
+    async def main():
+        nodes = await start_cluster(service(), options=GroupOptions(request_seconds=2), replay=False)
+        await nodes[1].kv.set("key", 1, ttl=0.05)
+        for node in nodes:
+            node.kill()
+        nodes.partition([1], [2], [3])
+        for node in nodes:
+            await node.restart()
+        await asyncio.sleep(outage)
+        nodes.heal()
+        leader = await nodes.leader()
+        await asyncio.sleep(0.5)
+        assert await leader.kv.get("key") is None
+
+    run(main())
 
 
 def test_the_setting_of_the_epoch_does_not_replace_the_clock():

@@ -24,6 +24,8 @@ _LONGEST_STEP: Final = 60_000
 """Milliseconds between steps while there is a lease. A crash of all nodes forgets the time since the last step, so a
 new leader begins with short ones."""
 _POLL_SECONDS: Final = 0.02
+_RETRY_SECONDS: Final = 0.1
+"""After a step or a question has failed. It is short, because nothing expires while the leader has to ask."""
 _ANSWER_SECONDS: Final = 1.0
 """The longest that a node that has started waits for the step of another, and a leader that stops for its own."""
 _NO_STEP: Final = ASK - 1
@@ -55,7 +57,7 @@ async def keep_time(node: LocalNode, term: int) -> None:
             elif left is None or left > 0:
                 await _wait_for_change(node, None if left is None else (left + 1) / 1000)
             elif not await _step(node, term):
-                await asyncio.sleep(_SHORTEST_STEP / 1000)
+                await asyncio.sleep(_RETRY_SECONDS)
     except asyncio.CancelledError:
         if node.group.leader == node.id and node.state(PartsState).next_step() is not None:
             with suppress(TimeoutError):
@@ -89,13 +91,13 @@ async def share_time(node: LocalNode) -> None:
                 await _ask(node)
                 known = clock
             except HostError:
-                await asyncio.sleep(_ANSWER_SECONDS)
+                await asyncio.sleep(_RETRY_SECONDS)
             finally:
                 clock.is_asking = False
         elif not clock.is_asked:
             await _wait_for_change(node, None)
         elif not await _step(node, 0):
-            await asyncio.sleep(_ANSWER_SECONDS)
+            await asyncio.sleep(_RETRY_SECONDS)
 
 
 async def _ask(node: LocalNode) -> None:
