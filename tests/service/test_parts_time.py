@@ -74,6 +74,22 @@ def test_slow_writes_delay_expiry_by_a_few_writes_only():
     assert 60 <= least <= most <= 63
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("pause", [0, 0.33, 1.7])
+def test_questions_for_the_time_lose_none(pause):
+    """The leader answers while a step of its own is under way."""
+
+    async def disturb(nodes):
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(write(nodes, 0.5))
+            while True:
+                await asyncio.sleep(pause)
+                await (await nodes.leader()).call(PartsState.step, state.ASK, 0)
+
+    least, most = lifetimes(60, disturb, latency=0.3)
+    assert 60 <= least <= most <= 63
+
+
 @pytest.mark.long
 def test_elections_lose_no_time():
     async def disturb(nodes):

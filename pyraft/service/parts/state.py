@@ -13,6 +13,7 @@ transactions (`pyraft.service.parts.commits`). From level 3 on, tokens rise with
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from enum import IntEnum
 from hashlib import blake2b
@@ -96,8 +97,9 @@ class StepClock:
         """A time by which the last step was committed."""
         self.counted_to = self.stepped_at
         """No time after this one is counted yet for the leases that began before the last step."""
-        self.offered: tuple[int, int] | None = None
-        """The `after` and the whole time of the step that this node has proposed last."""
+        self.offered: deque[tuple[int, int]] = deque(maxlen=2)
+        """The `after` and the whole time of the steps that this node has proposed last. A leader may have two under
+        way: one that was due, and an answer to an `ASK`."""
         self.is_asked = False
         """True from an `ASK` until the next step."""
         self.is_asking = False
@@ -113,7 +115,7 @@ class StepClock:
         """Take note of a step. That of another node is measured from the step before: over many steps, a clock that
         runs faster than the leader's would gather time that has not passed.
         """
-        since = self.counted_to if self.offered == (after, whole) else self.stepped_at
+        since = self.counted_to if (after, whole) in self.offered else self.stepped_at
         self.stepped_at, self.is_asked = now(), False
         self.counted_to = min(self.stepped_at, since + whole / 1000) if can_make_up else self.stepped_at
 

@@ -127,7 +127,7 @@ async def _step(node: LocalNode, term: int) -> bool:
     """Propose the time that this node has measured, in `term` unless that is 0. Return False if there is no answer."""
     state = node.state(PartsState)
     after, (elapsed, uncounted) = state.leases.steps, state.clock.measure()
-    state.clock.offered = (after, elapsed + uncounted)
+    state.clock.offered.append((after, elapsed + uncounted))
     try:
         if state.level > 1:
             await node.call_in_term(term, PartsState.full_step, after, elapsed, uncounted)
