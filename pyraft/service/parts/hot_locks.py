@@ -61,7 +61,7 @@ class HotLocks:
             yield
 
     async def _let_writers_pass(self, prefix: str) -> None:
-        """This comes before the request for the lock: even a token that is given back at once refuses commits."""
+        """Wait before requesting the lock, because even a token that is given back at once refuses commits."""
         if await self._poll_until_free(_WAITING + prefix):
             async with self._lock(_WAITING + prefix):
                 pass  # The writers that were ahead have committed.
