@@ -7,7 +7,8 @@ whenever it takes longer than an election timeout to apply what it knows to be c
 
 A heartbeat does not say how far the leader is: its commit index ends where this member's log does. An append says so,
 as do a read and the question whether the group may rest. After a start, a new leader, a lost message or a snapshot the
-member needs one of these. If none comes, it makes a read.
+member needs one of these. If none comes, it makes a read. A new leader's commit index is stale until it has committed
+an entry of its own term (thesis §6.4), so a member that is behind also has to apply such an entry.
 
 Each of them says how far the leader was when it was sent, and on a slow link that is long ago. So a member that
 still gets entries after an election timeout of catching up is fit only after a read that has taken less, or that has
@@ -21,6 +22,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from pyraft import CompactedError, UnavailableError
 from pyraft.host.base.announcements import BEHIND
 from pyraft.host.base.lifecycle import Phase
 from pyraft.host.errors import NotServedError
@@ -96,7 +98,16 @@ class Fitness:
         return self._was_behind and not self._has_reached()
 
     def _has_reached(self) -> bool:
-        return self._has_applied_mark() and not self._needs_prompt_read()
+        if not self._has_applied_mark() or self._needs_prompt_read():
+            return False
+        return not self._was_behind or self._has_applied_current_term()
+
+    def _has_applied_current_term(self) -> bool:
+        replica = self._replica
+        try:
+            return replica.storage.term(replica.state.index) == replica.node.basic_status().term
+        except (CompactedError, UnavailableError):  # The log and the state take a snapshot at different times.
+            return False
 
     def _has_applied_mark(self) -> bool:
         return self._unsure_ticks is None and self._replica.state.index >= self._mark

@@ -41,7 +41,8 @@ def test_a_node_that_lacks_what_is_committed_is_neither_ready_nor_green(count):
         assert await hosts.on(3, Health(hosts.hosts[3]).problem())
         assert not await hosts.on(2, Health(hosts.hosts[2]).problem())
         for asked in ((1, 2, 3), (2,)):
-            assert "group main: node 3 " in "".join(await problems(hosts, *asked))
+            # The full link may hold up other groups too, and they share a line.
+            assert any("main" in line and ": node 3 " in line for line in await problems(hosts, *asked))
         await hosts.until(lambda: len(hosts.notebooks[3, "main"].lines) == 20, 60)
         await asyncio.sleep(2)
         assert (await hosts.on(3, Health(hosts.hosts[3]).problem()), await problems(hosts)) == ("", [])
@@ -197,5 +198,25 @@ def test_a_node_that_catches_up_by_one_slow_append_is_not_fit_while_it_lacks_wha
         await hosts.propose(1, bytes(60_000))
         await hosts.until(lambda: not hosts.group(3).why_unfit() or not hosts.group(1).why_unfit(3), 60)
         assert len(hosts.notebooks[3, "main"].lines) == 2
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("size", [1, 100_000], ids=["one append", "several appends"])
+def test_a_restarted_node_is_not_fit_by_the_stale_commit_index_of_a_new_leader(size):
+    async def scenario(hosts: Hosts) -> None:
+        await hosts.start_all("main")
+        await hosts.lead(1)
+        await hosts.propose(1)
+        await asyncio.sleep(1)
+        hosts.kill(2)
+        hosts.kill(3)
+        writes = [hosts.propose(1, bytes(size)) for _ in range(20)]
+        await asyncio.gather(*writes, return_exceptions=True)
+        assert hosts.group(1).leader == 0
+        hosts.latency = 0.05
+        await hosts.start(3, "main")
+        await hosts.until(lambda: not hosts.group(3).why_unfit() or not hosts.group(1).why_unfit(3))
+        assert len(hosts.notebooks[3, "main"].lines) == 21
 
     play(scenario)
