@@ -131,8 +131,12 @@ class Procedures:
         await self._wait(self._remove(last))
 
     async def _remove(self, replica: Replica) -> None:
-        while not await self._site.remove(replica.id, self._random.choice(self._site.others(replica))):
-            await self._site.nemesis.wait(0.3)
+        """A removal waits for a replacement that is under way, and that cannot end on a refused volume."""
+        site = self._site
+        while not await site.remove(replica.id, self._random.choice(site.others(replica))):
+            await site.nemesis.wait(0.3)
+            if site.nemesis.is_over() and not self._is_careless:
+                await site.empty(await site.find_refused(site.others(replica)))
 
     async def _change_list(self) -> None:
         """Lengthen the list by one or two, or shorten it by one."""

@@ -23,7 +23,6 @@ _REFUSED_SECONDS: Final = 50.0
 _PATIENT_SECONDS: Final = 3.0
 """The time that the replicas get before the operator takes a step that they have not asked for."""
 _MOST_STEPS: Final = 30
-_REFUSALS: Final = ("the cluster refuses this volume", "neither votes nor serves")
 
 
 class Repair:
@@ -89,7 +88,7 @@ class Repair:
             return False
         if not self._is_careless:
             return await self._remove_members()
-        if await self._empty([one for one in self._cluster.all if one.cluster_id not in ("", self._kept)]):
+        if await self._site.empty([one for one in self._cluster.all if one.cluster_id not in ("", self._kept)]):
             return True
         if not self._kept:
             return False
@@ -102,21 +101,10 @@ class Repair:
 
     async def _empty_refused(self) -> bool:
         """Empty the volumes of the replicas that ask for it, unless none with data would be left."""
-        refused = []
-        for replica in self._cluster.all:
-            reason = await admin.probe(replica)
-            if any(text in reason for text in _REFUSALS):
-                self._judge.note(f"{replica} is refused: {reason}", "volumes refused")
-                refused.append(replica)
+        refused = await self._site.find_refused(self._cluster.all)
         if refused and not any(one not in refused for one in self._survivors()):
             return self._is_careless and await self._recover()
-        return await self._empty(refused)
-
-    async def _empty(self, replicas: list[Replica]) -> bool:
-        async with self._site.stopped(replicas):
-            for replica in replicas:
-                self._site.mount(replica, None, "volumes emptied")
-        return bool(replicas)
+        return await self._site.empty(refused)
 
     async def _remove_members(self) -> bool:
         """Remove a member that the check names, and that has no replica or votes though it is not listed."""

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from random import Random
+from typing import Final
 
 from rafttest.host_sim.system.disk import VirtualDisk
 from rafttest.replica_sim import admin, directories
@@ -14,6 +15,8 @@ from rafttest.replica_sim.faults import Nemesis
 from rafttest.replica_sim.judge import Judge
 from rafttest.replica_sim.options import TICK_SECONDS
 from rafttest.service.replicas import Replica, Replicas
+
+_REFUSALS: Final = ("the cluster refuses this volume", "neither votes nor serves")
 
 
 @dataclass
@@ -56,6 +59,23 @@ class Site:
                 volumes.remove(volume)
         before = self.mount(replica, volume, "volumes emptied" if volume is None else "volumes returned")
         self.shelf.setdefault(replica.number, []).append(before)
+
+    async def find_refused(self, replicas: Sequence[Replica]) -> list[Replica]:
+        """Return those of the replicas whose probe asks for another volume."""
+        refused = []
+        for replica in replicas:
+            reason = await admin.probe(replica)
+            if any(text in reason for text in _REFUSALS):
+                self.judge.note(f"{replica} is refused: {reason}", "volumes refused")
+                refused.append(replica)
+        return refused
+
+    async def empty(self, replicas: Sequence[Replica]) -> bool:
+        """Reserve these replicas, and restart them with empty volumes. Return True if there were any."""
+        async with self.stopped(replicas):
+            for replica in replicas:
+                self.mount(replica, None, "volumes emptied")
+        return bool(replicas)
 
     def recover(self, survivors: Sequence[Replica]) -> Replica | None:
         """Recover the best of these replicas, which are down. Return it, or None if none has data."""

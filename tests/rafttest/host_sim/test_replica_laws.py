@@ -142,6 +142,14 @@ def test_a_seed_that_has_shown_a_bug_passes(run, point):
     assert result.counts[point] > 0
 
 
+@pytest.mark.slow
+def test_the_operator_empties_a_refused_volume_that_holds_up_a_removal():
+    result = simulate(ReplicasRun(1020031, until=69))
+    assert result.violation is None
+    assert result.counts["volumes refused"] > 0
+    assert result.counts["members removed"] > 0
+
+
 @pytest.mark.checkout
 def test_the_exemptions_are_what_the_manual_says_cannot_be_known():
     manual = (Path(__file__).parents[3] / "docs" / "deploying.md").read_text()
