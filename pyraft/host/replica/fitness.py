@@ -7,12 +7,14 @@ whenever it takes longer than an election timeout to apply what it knows to be c
 
 A heartbeat does not say how far the leader is: its commit index ends where this member's log does. An append says so,
 as do a read and the question whether the group may rest. After a start, a new leader, a lost message or a snapshot the
-member needs one of these. If none comes, it makes a read. A new leader's commit index is stale until it has committed
-an entry of its own term (thesis §6.4), so a member that is behind also has to apply such an entry.
+member needs one of these. If none comes, it makes a read.
 
 Each of them says how far the leader was when it was sent, and on a slow link that is long ago. So a member that
 still gets entries after an election timeout of catching up is fit only after a read that has taken less, or that has
 found nothing more to apply.
+
+A new leader's commit index is stale until it has committed an entry of its own term (thesis §6.4), so a member that is
+behind also has to apply such an entry.
 """
 
 from __future__ import annotations

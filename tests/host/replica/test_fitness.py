@@ -24,7 +24,9 @@ async def problems(hosts: Hosts, *ids: int) -> list[str]:
 async def return_far_behind(hosts: Hosts, *names: str) -> None:
     """Node 3 comes back, and needs a snapshot that takes some twenty seconds."""
     await hosts.start_all(*names, options=SHORT_LOG)
-    await hosts.lead(1)
+    for name in names:  # Node 3 misses no election, so it lacks nothing in the other groups.
+        await hosts.lead(1, name)
+        await hosts.read(3, name)
     hosts.kill(3)
     for _ in range(20):
         await hosts.propose(1, bytes(100_000))
@@ -41,8 +43,7 @@ def test_a_node_that_lacks_what_is_committed_is_neither_ready_nor_green(count):
         assert await hosts.on(3, Health(hosts.hosts[3]).problem())
         assert not await hosts.on(2, Health(hosts.hosts[2]).problem())
         for asked in ((1, 2, 3), (2,)):
-            # The full link may hold up other groups too, and they share a line.
-            assert any("main" in line and ": node 3 " in line for line in await problems(hosts, *asked))
+            assert "group main: node 3 " in "".join(await problems(hosts, *asked))
         await hosts.until(lambda: len(hosts.notebooks[3, "main"].lines) == 20, 60)
         await asyncio.sleep(2)
         assert (await hosts.on(3, Health(hosts.hosts[3]).problem()), await problems(hosts)) == ("", [])
