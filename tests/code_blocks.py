@@ -1,0 +1,55 @@
+"""The code blocks of the manual. A test selects a block by the `title="..."` of its fence, and never by the prose or
+the headings around it. The manuals of old releases have no titles, but they do not change either.
+"""
+
+import shlex
+from dataclasses import dataclass
+from itertools import pairwise
+from pathlib import Path
+
+from markdown_it import MarkdownIt
+
+ROOT = Path(__file__).parent.parent
+
+_CONTINUED = " (continued)"
+
+
+@dataclass(frozen=True)
+class Block:
+    language: str
+    title: str
+    """Without "(continued)". It is empty if the fence has none."""
+    is_continued: bool
+    """The block adds to the earlier one of its title."""
+    heading: str
+    """The nearest heading above the block."""
+    code: str
+
+
+def blocks_in(text, *languages):
+    """Return the fenced blocks of a Markdown text in their order: all, or those in the given languages."""
+    blocks = []
+    heading = ""
+    for token, following in pairwise([*MarkdownIt().parse(text), None]):
+        if token.type == "heading_open":
+            heading = following.content
+        elif token.type == "fence":
+            language, *words = shlex.split(token.info) or [""]
+            title = next((word.removeprefix("title=") for word in words if word.startswith("title=")), "")
+            is_continued = title.endswith(_CONTINUED)
+            blocks.append(Block(language, title.removesuffix(_CONTINUED), is_continued, heading, token.content))
+    return [block for block in blocks if not languages or block.language in languages]
+
+
+def blocks_of(page, *languages):
+    """Return the blocks of a page, whose path is absolute or begins at the project's root."""
+    return blocks_in((ROOT / page).read_text(encoding="utf-8"), *languages)
+
+
+def code_of(page, title):
+    """Return the code of the one block with this title, followed by that of its continuations."""
+    blocks = [block for block in blocks_of(page) if block.title == title]
+    count = sum(not block.is_continued for block in blocks)
+    if count != 1:
+        raise LookupError(f"{page} has {count} blocks with the title {title!r}")
+    return "".join(block.code for block in blocks)
