@@ -11,6 +11,8 @@ from typing import Final
 
 from sortedcontainers import SortedList
 
+from rafttest.sim import pulse
+
 TICK: Final = 100
 """Moments in a tick of a node's clock."""
 
@@ -36,5 +38,6 @@ class Schedule:
             self.now = until
             return False
         self.now, _, action = self._queue.pop(0)
+        pulse.beat()
         action()
         return True

@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, cast
 
 from rafttest.host_sim.system.process import PROCESS, Process
 from rafttest.host_sim.system.real_threads import ANYIO, RealThreads
+from rafttest.sim import pulse
 
 T = TypeVar("T")
 
@@ -284,6 +285,8 @@ class VirtualLoop(_Loop):
         timers = self._timers
         if not timers:
             raise RuntimeError("everybody waits, and nobody for a clock")
+        if timers[0][0] > self._now:
+            pulse.beat()
         now = self._now = max(self._now, timers[0][0])
         while timers and timers[0][0] <= now:
             self._ready.append(heappop(timers)[2])
