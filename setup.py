@@ -82,6 +82,8 @@ MYPY_FLAGS = ["--config-file=", "--follow-imports=silent", "--ignore-missing-imp
 
 # Native functions are exported symbols, which keeps GCC from inlining them; these flags are worth 12 to 29 percent.
 FLAGS = ["-fvisibility=hidden", "-fno-semantic-interposition", "-fno-plt"]
+# Part of -Wall. GCC would spend a minute on the indentation of the generated C.
+FLAGS += ["-Wno-misleading-indentation"]
 
 NO_TRASHCAN = "do { /* no trashcan */"
 
