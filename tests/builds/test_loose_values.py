@@ -9,6 +9,7 @@ import enum
 import inspect
 import subprocess
 import sys
+from dataclasses import is_dataclass
 from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
@@ -112,7 +113,8 @@ def test_each_public_parameter_is_tried():
     lacking = {
         call.__qualname__
         for call in public_calls()
-        for name in inspect.signature(call).parameters
+        # Python 3.11.2 overlooks the __init__ of a compiled dataclass.
+        for name in inspect.signature(call.__init__ if is_dataclass(call) else call).parameters
         if name != "self" and f"{call.__qualname__}({name})" not in tried
     }
     excused = {name for names in NOT_TRIED.values() for name in names.split()}
