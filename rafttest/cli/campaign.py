@@ -5,7 +5,7 @@
 A campaign can continue a file of results: it does not run the seeds in the file again, but counts their results.
 
 A campaign with a time simulates nothing in its own process, so that whatever still runs at the end can be killed. Only
-its first seed always ends: a campaign without any would prove nothing.
+its first seed always ends: a campaign without any would prove nothing. A seed that hangs is a violation.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from typing import Final, Generic, Protocol, TypeVar
 
 from pyraft.user_input import InputError, argument, parse_json, read_lines, typed_list, typed_path, typed_text
 from rafttest.cli.dask import spread_on_cluster
-from rafttest.cli.processes import WorkerDiedError, spread_on_processes
+from rafttest.cli.processes import HANG_SECONDS, WorkerDiedError, spread_on_processes
 from rafttest.cli.progress_bar import ProgressBar
 from rafttest.sim.checker.violation import Violation
 from rafttest.trace.rewrite import replace_file
@@ -259,8 +259,8 @@ class Campaign(Generic[R]):
         self.violations = 0
         self.shrunk = 0
         self.hashes: dict[int, str] = {}
-        self._unfinished: list[str] = []
-        """The arguments of the seeds that were begun and have no result yet."""
+        self._unfinished: dict[str, R] = {}
+        """The seeds that were begun and have no result yet, by their arguments."""
 
     def run(self, wanted: Iterable[R]) -> int:
         """Simulate what is `wanted`; return the exit code."""
@@ -275,10 +275,13 @@ class Campaign(Generic[R]):
                 except (RuntimeError, OSError) as error:
                     print(f"error: {error}", file=sys.stderr)
                     return 2
+                # Nobody sees the clocks of Dask's workers. If a seed hangs there, it becomes the oldest one.
+                oldest = list(self._unfinished.values())[:1]
+                self._run_on_processes(simulate, iter(oldest), may_cut_off=lambda: False)
             elif self.jobs == 1 and self.end is None:
                 self._take_all(simulate(one) for one in runs)
             else:
-                self._take_all(spread_on_processes(self.jobs, simulate, runs, self._may_cut_off))
+                self._run_on_processes(simulate, runs, self._may_cut_off)
         except WorkerDiedError:
             print("error: a worker process has died", file=sys.stderr)
             for arguments in self._unfinished:
@@ -296,7 +299,7 @@ class Campaign(Generic[R]):
                 return
             kept = self.results.kept.get(one.arguments())
             if kept is None:
-                self._unfinished.append(one.arguments())
+                self._unfinished[one.arguments()] = one
                 yield one
             else:
                 self._count(kept)
@@ -306,7 +309,7 @@ class Campaign(Generic[R]):
         left = list(self.simulator.corpus)
         simulate = partial(_simulate, self.simulator.simulate, False)
         runs = iter([case.run for case in left])
-        with closing(spread_on_processes(self.jobs, simulate, runs, self._is_over)) as results:
+        with closing(spread_on_processes(self.jobs, simulate, runs, self._is_over, on_hang=self._hangs)) as results:
             for one, result in results:
                 case = next(case for case in left if case.run.arguments() == one.arguments())
                 left.remove(case)
@@ -316,6 +319,13 @@ class Campaign(Generic[R]):
                     self._show(one, result)
         if left:
             print(f"the time was too short to repeat {len(left)} of {len(self.simulator.corpus)} runs that once failed")
+
+    def _run_on_processes(
+        self, simulate: Callable[[R], tuple[R, Result]], runs: Iterator[R], may_cut_off: Callable[[], bool]
+    ) -> None:
+        self._take_all(
+            spread_on_processes(self.jobs, simulate, runs, self._is_over, on_hang=self._hangs, may_cut_off=may_cut_off)
+        )
 
     def _take_all(self, results: Generator[tuple[R, Result], None, None]) -> None:
         with closing(results):
@@ -329,7 +339,7 @@ class Campaign(Generic[R]):
         return self.seeds > 0 and self._is_over()
 
     def _take(self, one: R, result: Result) -> None:
-        self._unfinished.remove(one.arguments())
+        del self._unfinished[one.arguments()]
         kept = _Kept.of(self.simulator.command, self.commit, one, result)
         self.results.add(kept)
         self._count(kept)
@@ -343,12 +353,18 @@ class Campaign(Generic[R]):
         self.bar.show(f"{self.seeds} seeds, {self.events} events, {self.violations} violations")
 
     def _give_up(self, one: R) -> None:
-        """Count a seed that kills its workers as a violation. It gets no line of results, so it is tried next time."""
-        self._unfinished.remove(one.arguments())
+        self._fail_without_result(one, "kills the workers that run it, also when it runs alone")
+
+    def _hangs(self, one: R) -> None:
+        self._fail_without_result(one, f"hangs: its virtual clock has stood still for {HANG_SECONDS:g} s")
+
+    def _fail_without_result(self, one: R, problem: str) -> None:
+        """Count a seed as a violation. It gets no line of results, so it is tried again next time."""
+        self._unfinished.pop(one.arguments(), None)
         self.seeds += 1
         self.violations += 1
         self.bar.clear()
-        print(f"seed {one.seed} kills the workers that run it, also when it runs alone")
+        print(f"seed {one.seed} {problem}")
         print(f"  again: {self.simulator.command} {one.arguments()}")
 
     def _count(self, kept: _Kept) -> None:

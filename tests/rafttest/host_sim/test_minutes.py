@@ -1,8 +1,10 @@
 """A campaign with `--minutes` ends when its time is over. The clock jumps when a chosen run has begun."""
 
+import asyncio
 import multiprocessing
 import os
 import threading
+import time
 from argparse import ArgumentParser
 from dataclasses import dataclass
 from itertools import count
@@ -11,9 +13,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from rafttest.cli import campaign
+from rafttest.cli import campaign, processes
 from rafttest.cli.campaign import Campaign, Known, Simulator, add_arguments
+from rafttest.host_sim.system.loop import VirtualLoop
 from rafttest.sim.checker.violation import Violation
+from rafttest.sim.schedule import Schedule
 
 
 @dataclass(frozen=True)
@@ -28,12 +32,28 @@ class Run:
         return f"--seed {self.seed}"
 
 
+async def keep_sleeping(virtual_seconds):
+    while True:
+        await asyncio.sleep(virtual_seconds)
+        time.sleep(0.001)
+
+
 def simulate(one, keeps_all):
     (one.folder / f"begun {one.seed}").touch()
-    if one.outcome == "uses up the time":
+    if one.outcome in ("uses up the time", "blocks", "spins", "yields"):
         (one.folder / "over").touch()
-    if one.outcome in ("hangs", "uses up the time"):
+    if one.outcome == "uses up the time":
+        VirtualLoop().run_until_complete(keep_sleeping(1))
+    if one.outcome == "yields":
+        VirtualLoop().run_until_complete(keep_sleeping(0))
+    if one.outcome == "blocks":
         threading.Event().wait()
+    if one.outcome == "spins":
+        sum(count())  # never releases the GIL, as in the compiled core
+    while one.outcome == "is slow":
+        schedule = Schedule()
+        schedule.after(1, lambda: time.sleep(0.001))
+        schedule.step(until=2)
     if one.outcome == "dies":
         os._exit(1)
     if one.outcome == "raises":
@@ -69,6 +89,7 @@ def play(tmp_path, monkeypatch, capsys):
     assert set(multiprocessing.active_children()) <= before
 
 
+@pytest.mark.slow
 def test_a_seed_that_runs_is_cut_off_and_not_counted_and_no_other_begins(play, tmp_path):
     results = tmp_path / "results"
     code, said, begun = play(["passes", "passes", "uses up the time"], "--results", str(results))
@@ -80,7 +101,7 @@ def test_a_seed_that_runs_is_cut_off_and_not_counted_and_no_other_begins(play, t
 
 @pytest.mark.slow
 def test_a_failure_that_waits_behind_a_slow_seed_is_not_lost(play):
-    code, said, begun = play(["passes", "hangs", "fails", "uses up the time"], "--jobs", "2")
+    code, said, begun = play(["passes", "is slow", "fails", "uses up the time"], "--jobs", "2")
     assert (code, begun) == (1, {1, 2, 3, 4})
     assert "seed 3 violates S1" in said
     assert "not counted: --seed 2\n" in said
@@ -97,7 +118,7 @@ def test_shrinking_is_cut_off(play):
 
 @pytest.mark.slow
 def test_the_corpus_is_cut_off_and_the_first_seed_still_runs(play):
-    code, said, begun = play([], "--jobs", "2", corpus=["hangs", "fails", "uses up the time", "passes"])
+    code, said, begun = play([], "--jobs", "2", corpus=["is slow", "fails", "uses up the time", "passes"])
     assert (code, begun) == (1, {101, 102, 103, 1})
     assert "seed 102 violates S1" in said
     assert "too short to repeat 3 of 4 runs" in said
@@ -112,4 +133,40 @@ def test_a_worker_that_dies_is_reported_with_its_seed(play):
 
 def test_an_error_in_a_worker_is_raised(play):
     with pytest.raises(LookupError, match="a fault of the simulator"):
-        play(["hangs", "raises"], "--jobs", "2")
+        play(["is slow", "raises"], "--jobs", "2")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("outcomes", "corpus", "seed"),
+    [
+        (["passes", "blocks"], [], 2),
+        (["passes", "spins"], [], 2),
+        (["passes", "yields"], [], 2),
+        (["blocks"], [], 1),
+        ([], ["blocks"], 101),
+    ],
+)
+def test_a_seed_that_hangs_fails_the_search(play, monkeypatch, outcomes, corpus, seed):
+    monkeypatch.setattr(processes, "HANG_SECONDS", 0.2)
+    code, said, _ = play(outcomes, corpus=corpus)
+    assert code == 1
+    assert f"seed {seed} hangs" in said
+    assert f"again: sim --seed {seed}\n" in said
+    assert "not counted" not in said
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("outcome", "expected"), [("blocks", 1), ("passes", 0)])
+def test_the_oldest_seed_that_a_dask_cluster_has_left_is_run_here(play, monkeypatch, tmp_path, outcome, expected):
+    def finish_one_of_three(address, simulate, runs, *_):
+        first, _, _ = next(runs), next(runs), next(runs)
+        yield simulate(first)
+        (tmp_path / "over").touch()
+
+    monkeypatch.setattr(campaign, "spread_on_cluster", finish_one_of_three)
+    if outcome == "blocks":
+        monkeypatch.setattr(processes, "HANG_SECONDS", 0.2)
+    code, said, begun = play(["passes", outcome], "--dask", "a cluster")
+    assert (code, begun) == (expected, {1, 2})
+    assert "not counted: --seed 3\n" in said
