@@ -22,7 +22,7 @@ from rafttest.interaction.ready import RestlessError
 from rafttest.trace.command import CommandError, Shape, unknown_command
 from rafttest.trace.comparison import significant_lines, unified_diff, visible
 from rafttest.trace.environment import Environment
-from rafttest.trace.file import Directive, MalformedTraceError, Trace, read_trace
+from rafttest.trace.file import SEPARATOR, Directive, MalformedTraceError, Trace, read_trace
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,6 +137,23 @@ def replay(trace: Trace, environment: Environment | None = None) -> Iterator[Out
             raise _unknown(trace, directive, known)
     for directive in trace.directives:
         yield _run(trace, environment, directive)
+
+
+def check_rewritable(trace: Trace) -> None:
+    """Raise MalformedTraceError if new outputs would replace a command or a comment.
+
+    Without a blank line before it, such a line is read as part of the previous output. No real output has one.
+    """
+    names = {name for commands, _ in _ENVIRONMENTS for name in commands}
+    for directive in trace.directives:
+        for line in directive.expected.split("\n"):
+            word = next(iter(line.split()), "")
+            if word in names or word == SEPARATOR or word.startswith("#"):
+                detail = (
+                    f"rewriting would delete {line.strip()!r}, which is read as output of this command; "
+                    f"write one {SEPARATOR} after each command, and a blank line after each output"
+                )
+                raise MalformedTraceError(trace.path, directive.line, detail)
 
 
 def _fresh_environment(trace: Trace) -> Environment:

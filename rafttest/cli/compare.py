@@ -6,9 +6,12 @@ import argparse
 import sys
 
 from pyraft.user_input import argument, typed_path
+from rafttest.cli.replay import UsageError, trace_files
 from rafttest.reference.compare import compare
 from rafttest.reference.compare_generated import compare_generated
 from rafttest.reference.compare_state_traces import compare_state_traces
+from rafttest.replay import check_rewritable
+from rafttest.trace.file import MalformedTraceError, read_trace
 
 
 def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -46,6 +49,13 @@ def run(options: argparse.Namespace) -> int:
         return _refuse("expected a PATH, or --generated N")
     if state_traces and rewrite:
         return _refuse("--rewrite records outputs, and --state-traces looks at none")
+    if rewrite:
+        try:
+            for path in paths:
+                for file in trace_files(path):
+                    check_rewritable(read_trace(file))
+        except (UsageError, MalformedTraceError, OSError) as error:
+            return _refuse(str(error))
     return compare_state_traces(paths) if state_traces else compare(paths, rewrite=rewrite)
 
 

@@ -19,7 +19,7 @@ from pyraft.user_input import argument, typed_path
 from rafttest.cli import recordings
 from rafttest.cli.progress_bar import ProgressBar
 from rafttest.interaction.env import InteractionEnv
-from rafttest.replay import Outcome, replay
+from rafttest.replay import Outcome, check_rewritable, replay
 from rafttest.trace.comparison import visible
 from rafttest.trace.environment import Environment
 from rafttest.trace.file import MalformedTraceError, Trace, read_trace
@@ -77,6 +77,8 @@ def run(options: argparse.Namespace) -> int:
             return _Session(files, rewrite).run()
         if len(files) != 1:
             raise UsageError(f"--state-trace takes one trace, not {len(files)}: its nodes are those of one cluster")
+        if state_trace.exists() and state_trace.samefile(files[0]):
+            raise UsageError(f"--state-trace would overwrite the trace {files[0]}; name another file")
         with state_trace.open("w", encoding="utf-8", newline="\n") as stream:
             return _Session(files, rewrite, InteractionEnv(trace_logger=StateTraceWriter(stream))).run()
     except (UsageError, recordings.MixedError, OSError) as error:
@@ -128,6 +130,8 @@ class _Session:
         return EXIT_DIFFERS if self.counts.differing else EXIT_MATCHES
 
     def _replay(self, trace: Trace) -> None:
+        if self.rewrite:
+            check_rewritable(trace)
         outputs: dict[int, str] = {}
         differs = False
         for outcome in replay(trace, self.environment):

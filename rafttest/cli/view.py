@@ -88,6 +88,9 @@ def run(options: argparse.Namespace) -> int:
         if event is not None and not 0 <= event < len(timeline.events):
             raise _UsageError(f"there is no event {event}; they go from 0 to {len(timeline.events) - 1}")
         target = Path(output if output is not None else f"{timeline.title.replace(' ', '-')}.html")
+        for written in (target, screenshot):
+            if file is not None and written is not None and written.exists() and written.samefile(file):
+                raise _UsageError(f"the output would overwrite {file}; name another file")
         target.write_text(page(timeline), encoding="utf-8", errors="backslashreplace")
         fragment = "" if event is None else f"#event={event}"
         print(f"{visible(str(target))}{fragment}: {len(timeline.events)} events of {len(timeline.nodes)} nodes")

@@ -109,10 +109,17 @@ func (d *directive) readExpected(lines []string, i int) (int, error) {
 	return 0, fmt.Errorf("%d: the output that begins here with two separators does not end", begin)
 }
 
-// truncate removes the directive of that position and everything after it.
+// truncate turns the directive of that position and everything after it into comments, so that nothing is lost.
 func (s *script) truncate(at int) {
-	s.directives = s.directives[:at]
-	s.tail = ""
+	rest := script{directives: s.directives[at:], tail: s.tail}
+	var comments strings.Builder
+	for _, line := range strings.SplitAfter(rest.String(), "\n") {
+		if strings.TrimSpace(line) != "" {
+			comments.WriteString("# ")
+		}
+		comments.WriteString(line)
+	}
+	s.directives, s.tail = s.directives[:at], comments.String()
 }
 
 // String is the text of the trace, verbatim but for the outputs.

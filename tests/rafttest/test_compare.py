@@ -193,7 +193,9 @@ def test_rewriting_records_what_counts_and_cuts_before_a_panic(tmp_path: Path) -
     forgotten = "\n".join(line for line in PANICKING.splitlines() if not line.startswith(("1:", "2:", "1/", "INFO")))
     path = write(tmp_path, forgotten)
     assert compare([str(path)], rewrite=True) == 0
-    assert path.read_text(encoding="utf-8") == MATCHING.replace("INFO log lines do not count", "ok")
+    recorded, _, rest = path.read_text(encoding="utf-8").partition("\n# campaign 3\n")
+    assert recorded == MATCHING.replace("INFO log lines do not count", "ok")
+    assert "\n# raft-state\n" in rest
 
 
 @pytest.mark.long
@@ -207,7 +209,7 @@ def test_rewriting_cuts_before_a_compaction_of_what_is_not_applied(
     assert "no application may do this: compact up to 7, with 6 applied" in capfd.readouterr().out
     kept = path.read_text(encoding="utf-8")
     assert "process-ready 1\n----\nReady MustSync=true:\n" in kept
-    assert "compact" not in kept
+    assert "\n# compact 1 7\n" in kept
 
 
 @pytest.mark.long

@@ -232,6 +232,32 @@ def test_nothing_outside_the_current_folder_is_rewritten(here: Path, shell: Shel
     assert inside.read_text() == BAD
 
 
+@pytest.mark.parametrize("tool", ["replay", "compare"])
+@pytest.mark.parametrize(
+    "rest",
+    [
+        pytest.param("campaign 1\n----\nstabilize\n----\n", id="no blank lines"),
+        pytest.param("ok\ncampain 1\n----\n", id="a misspelt command"),
+        pytest.param("ok\n  campaign 1\n", id="a last command without a separator"),
+        pytest.param("----\n\ncampaign 1\n----\n----\n", id="two separators after each command"),
+        pytest.param("# Now an election.\n\ncampaign 1\n----\n", id="a comment"),
+    ],
+)
+def test_rewriting_deletes_no_command_and_no_comment(here, shell, tool, rest):
+    text = f"add-nodes 1 voters=(1) index=2\n----\n{rest}"
+    path = write(here / "a.txt", text)
+    finished = shell.run(tool, "--rewrite", "a.txt")
+    assert (finished.code, path.read_text()) == (2, text)
+    assert "a.txt:1: rewriting would delete" in finished.err
+
+
+@pytest.mark.parametrize(("tool", "flag"), [("replay", "--state-trace"), ("view", "-o"), ("view", "--screenshot")])
+def test_no_output_replaces_the_input(here, shell, tool, flag):
+    path = write(here / "a.txt", GOOD)
+    assert shell.run(tool, "a.txt", flag, str(path)).code == 2
+    assert path.read_text() == GOOD
+
+
 def test_a_malformed_trace_is_not_rewritten(here: Path, shell: Shell) -> None:
     text = GOOD.replace("Lead:1", "Lead:2") + "\ncampaign 9\n----\nok\n"
     path = write(here / "a.txt", text)
