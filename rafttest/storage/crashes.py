@@ -11,6 +11,8 @@ Equal states are opened once. Every second history begins with a process that is
 is killed before the first change, then before the second, and so on.
 
 The last history is the tour, which is the same for every seed. The power fails after each of its acknowledgements.
+There, and after each change of a name, it also fails with all names on the disk and none of the unsynced data. That
+shows a file that is removed or renamed before what replaces it is durable.
 """
 
 from __future__ import annotations
@@ -90,8 +92,8 @@ def check_crashes(
     Args:
         open_store: A function that opens the store in a given directory, as the same node each time. The directory may
             not exist yet. Another process imports it, so pass a module-level function or its name as `module:function`.
-        states: The number of crash states to try. About 30 more come from a fixed sequence that has every kind of write
-            and the extreme values of every field.
+        states: The number of crash states to try. Some dozens more come from a fixed sequence that has every kind of
+            write and the extreme values of every field.
         seed: The seed for the random writes.
         has_journal: If True, assume a file system like ext4 or XFS. There, directory changes become durable in order,
             and a sync also makes earlier directory changes durable.
@@ -187,13 +189,18 @@ class _Explorer:
         self._try_all(moments, min(portion, self._wanted - self.report.states), chance)
 
     def play_tour(self) -> None:
-        """Record the tour, and lose all that is unsynced after each acknowledgement."""
+        """Record the tour, and lose the unsynced data after each acknowledgement and each change of a name."""
         moments = self._record(_Start(), [Fault()], 1, random.Random(0), plays_tour=True)
-        for moment in _after_new_promises(moments):
+        states: list[tuple[Moment, Arrived]] = [(moment, {}) for moment in _after_new_promises(moments)]
+        for before, moment in pairwise(moments):
+            names = moment.cut.name_changes
+            if names and (names != before.cut.name_changes or _owed(moment) != _owed(before)):
+                states.append((moment, {change.number: change.whole for change in names}))
+        for moment, arrived in states:
             try:
-                self._judge(moment.cut.tree({}), moment.promises)
+                self._judge(moment.cut.tree(arrived), moment.promises)
             except BrokenLawError as broken:
-                self._explain(moment, {}, broken)
+                self._explain(moment, arrived, broken)
 
     def _record(
         self, start: _Start, faults: list[Fault], most: int, chance: random.Random, *, plays_tour: bool = False
