@@ -279,10 +279,14 @@ def test_a_config_does_not_change() -> None:
     assert dataclasses.replace(config, id=2).id == 2
 
 
-def test_a_null_logger_says_nothing() -> None:
+def test_a_null_logger_says_nothing(caplog, capfd) -> None:
+    caplog.set_level(logging.DEBUG)
     logger = NullLogger()
     for say in (logger.debug, logger.info, logger.warning, logger.error):
         say("%d things", 3)
+    RawNode(Config(id=10, storage=MemoryStorage(), logger=logger))
+    assert caplog.records == []
+    assert capfd.readouterr() == ("", "")
 
 
 def test_the_core_logs_to_the_standard_logger(caplog: pytest.LogCaptureFixture) -> None:

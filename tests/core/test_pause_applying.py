@@ -97,7 +97,7 @@ def test_entries_that_apply_has_left_come_again_in_order() -> None:
     count = len(applied)
     while loop.run(1):
         assert len(applied) <= count + 2
-        assert node.status().applied <= driven.applied <= applied[-1]
+        assert node.status().applied <= driven.applied == applied[-1]
         count = len(applied)
     assert applied == list(range(1, 10))
     assert node.status().applied == driven.applied == 9

@@ -32,6 +32,7 @@ def first_violation(*faults, **options):
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_each_program_keeps_the_invariants(program):
     points = ("kills", "power losses", "joint configurations", "snapshots restored", "large writes acknowledged")
+    points += ("starts from a snapshot file of several pieces",)
     counts = Counter()
     for seed in range(1, 20):
         result = run(plain(seed, *draw(seed).faults, program=program, seconds=10.0))

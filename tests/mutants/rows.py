@@ -61,6 +61,7 @@ FILES: Final = (
     "io_storage.toml",
     "readiness.toml",
     "operator.toml",
+    "kit.toml",
 )
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from random import Random
 
 from pyraft import NO_LIMIT, LogWrite, Ready, StorageError
-from pyraft.io import SqliteStorage
+from pyraft.io import SqliteStorage, snapshot_files
 from raftpb import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
 from rafttest.sim.checker.violation import Violation
 
@@ -95,6 +95,9 @@ class Disk:
             self._take_over_files()
         self.log = self._open_and_compare(self._files)
         self._is_new = False
+        piece_bytes = snapshot_files.SYNC_BLOCKS * snapshot_files.BLOCK_BYTES
+        if len(self.saved.snapshot.data) > max(piece_bytes, snapshot_files.INLINE_BYTES):
+            self._count("starts from a snapshot file of several pieces")
         return self.log
 
     def close(self) -> None:

@@ -52,6 +52,8 @@ class Options:
     """The speed of the link to every third machine, also after the faults."""
     async_writes: bool
     """`Config.async_storage_writes`, for a ReadyLoop."""
+    has_small_thresholds: bool
+    """Pieces, inline snapshots and steps of compaction are so small that ordinary data needs several."""
 
 
 def draw(seed: int) -> Options:
@@ -73,4 +75,5 @@ def draw(seed: int) -> Options:
         message_bytes=random.choice((None, None, None, 200 * KIB)),
         narrow_bytes_per_second=random.choice((None, 700 * KIB)),
         async_writes=program == "ready-loop" and random.random() < 0.5,
+        has_small_thresholds=random.random() < 0.5,
     )

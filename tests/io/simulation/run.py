@@ -8,7 +8,7 @@ import os
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -18,7 +18,7 @@ from unittest.mock import patch
 
 from pyraft.host.base.system import System
 from pyraft.host.net.tcp import TcpStreams
-from pyraft.io import network
+from pyraft.io import link, network, pieces, snapshot_files, storage
 from raftpb import ConfChange, ConfChangeType, ConfChangeV2
 from rafttest.host_sim.system.process import PROCESS
 from rafttest.sim.checker.violation import Violation, demand
@@ -53,6 +53,7 @@ COVERAGE_POINTS: Final = (
     "snapshots without every=",
     "snapshots of an earlier state",
     "snapshots in several pieces",
+    "starts from a snapshot file of several pieces",
     "received snapshots that end below the log's end",
     "received snapshots with other members that wait",
     "durable states behind the snapshot at a start",
@@ -80,6 +81,7 @@ def run(options: Options) -> Result:
         tempfile.TemporaryDirectory(dir=_MEMORY if os.access(_MEMORY, os.W_OK) else None) as home,
         patch.object(network, "TcpStreams", partial(TcpStreams, system=system)),
         _logging_to(world),
+        _thresholds(options),
     ):
         cluster = Cluster(world, Path(home))
         try:
@@ -89,6 +91,27 @@ def run(options: Options) -> Result:
         finally:
             world.close()
             cluster.close()
+
+
+@contextmanager
+def _thresholds(options: Options) -> Iterator[None]:
+    """Lower the size thresholds of `pyraft.io` for a run, if its options say so."""
+    has_large_data = options.snapshot_bytes or "large-entry" in options.faults
+    piece_bytes = 20_000 if has_large_data else 100
+    small = [
+        (pieces, "PIECE_BYTES", piece_bytes),
+        (link, "PIECE_BYTES", piece_bytes),
+        (link, "_BYTES_WITHOUT_PAUSE", 300),
+        (snapshot_files, "INLINE_BYTES", 40),
+        (snapshot_files, "SYNC_BLOCKS", 1),
+        (snapshot_files, "BLOCK_BYTES", 100_000 if options.snapshot_bytes else 32),
+        (storage, "_STEP_ENTRIES", 3),
+        (storage, "_STEP_BYTES", 1000),
+    ]
+    with ExitStack() as patches:
+        for module, name, value in small if options.has_small_thresholds else ():
+            patches.enter_context(patch.object(module, name, value))
+        yield
 
 
 async def _play(world: World, cluster: Cluster) -> None:
