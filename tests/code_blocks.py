@@ -4,6 +4,7 @@ the headings around it. The manuals of old releases have no titles, but they do 
 
 import shlex
 from dataclasses import dataclass
+from functools import cache
 from itertools import pairwise
 from pathlib import Path
 
@@ -26,8 +27,8 @@ class Block:
     code: str
 
 
-def blocks_in(text, *languages):
-    """Return the fenced blocks of a Markdown text in their order: all, or those in the given languages."""
+@cache
+def _parse(text):
     blocks = []
     heading = ""
     for token, following in pairwise([*MarkdownIt().parse(text), None]):
@@ -38,7 +39,12 @@ def blocks_in(text, *languages):
             title = next((word.removeprefix("title=") for word in words if word.startswith("title=")), "")
             is_continued = title.endswith(_CONTINUED)
             blocks.append(Block(language, title.removesuffix(_CONTINUED), is_continued, heading, token.content))
-    return [block for block in blocks if not languages or block.language in languages]
+    return blocks
+
+
+def blocks_in(text, *languages):
+    """Return the fenced blocks of a Markdown text in their order: all, or those in the given languages."""
+    return [block for block in _parse(text) if not languages or block.language in languages]
 
 
 def blocks_of(page, *languages):

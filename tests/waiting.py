@@ -13,7 +13,7 @@ SECONDS = 120
 """Only a test that fails waits so long. A busy machine must not reach it."""
 
 
-async def until(condition, *, seconds=SECONDS, every=0.01, check=None, explain=None):
+async def until(condition, *, seconds=SECONDS, every=0.005, check=None, explain=None):
     """`condition` may return an awaitable. That is awaited, and is cancelled when the time is over."""
     try:
         async with asyncio.timeout(seconds) as timeout:

@@ -10,7 +10,8 @@ from dataclasses import dataclass
 
 import aiohttp
 import pytest
-from real_hosts import Cluster, until
+from real_hosts import Cluster
+from waiting import until
 
 from pyraft.__main__ import main
 from pyraft.admin import client, serve_admin

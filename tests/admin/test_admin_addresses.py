@@ -4,7 +4,8 @@ import shutil
 
 import pytest
 from admin_cluster import operated, patient, pyraft  # noqa: F401
-from real_hosts import cluster, run, until
+from real_hosts import cluster, run
+from waiting import until
 
 from pyraft.admin import serve_admin
 from pyraft.host import Secret

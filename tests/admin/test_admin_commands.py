@@ -9,7 +9,8 @@ import sys
 import pytest
 from admin_cluster import http, operated, patient, pyraft  # noqa: F401
 from host_cluster import Notebook
-from real_hosts import QUICK, run, until
+from real_hosts import QUICK, run
+from waiting import until
 
 from pyraft.admin import AdminClient, RefusedError
 from pyraft.host import Versions

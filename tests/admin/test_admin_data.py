@@ -17,7 +17,8 @@ from admin_cluster import http, operated, patient, pyraft  # noqa: F401
 from chromium import Browser
 from msgspec.msgpack import Ext, encode
 from msgspec.structs import replace
-from real_hosts import run, until
+from real_hosts import run
+from waiting import blocking_until, until
 
 from pyraft.admin import AdminClient, server
 from pyraft.admin.paging import Wanted
@@ -229,10 +230,8 @@ def test_the_dashboard_shows_data_as_text(tmp_path):
         with Browser(shutil.which("chromium"), tmp_path / "profile") as browser:
 
             def shows(text):
-                end = time.monotonic() + 30
-                while text not in str(browser.run("document.getElementById('data-rows')?.textContent")):
-                    assert time.monotonic() < end, browser.complaints
-                    time.sleep(0.1)
+                rows = "document.getElementById('data-rows')?.textContent"
+                blocking_until(lambda: text in str(browser.run(rows)), every=0.1, explain=lambda: browser.complaints)
                 assert browser.run("document.images.length") == 0
 
             def choose(what):

@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 from admin_cluster import operated, patient  # noqa: F401
-from real_hosts import QUICK, run, until
+from real_hosts import QUICK, run
+from waiting import until
 
 from pyraft.host.errors import FailedRequestError
 

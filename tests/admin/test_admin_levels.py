@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 from admin_cluster import http, operated, patient  # noqa: F401
 from host_cluster import Notebook
-from real_hosts import QUICK, run, until
+from real_hosts import QUICK, run
+from waiting import until
 
 from pyraft import __version__
 from pyraft.admin import AdminClient, RefusedError, Upgraded

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import sys
-import time
 from pathlib import Path
 
 import pytest
 from admin_cluster import patient, pyraft  # noqa: F401
 from chromium import Browser
+from waiting import blocking_until
 
 from pyraft.admin import client
 from pyraft.processes import Child, Supervisor, free_ports
@@ -34,10 +34,7 @@ class Nodes(Supervisor):
         return asyncio.run(pyraft(*arguments, "--admin", self.admin[id]))
 
     def until(self, condition):
-        deadline = time.monotonic() + 90
-        while not condition():
-            assert time.monotonic() < deadline, self.at(1, "status")
-            time.sleep(0.1)
+        blocking_until(condition, every=0.1, explain=lambda: self.at(1, "status"))
 
     def until_all_answer(self, count):
         def answer():

@@ -9,7 +9,7 @@ import pytest
 import trustme
 from admin_cluster import http, operated, patient, pyraft  # noqa: F401
 from certificates import files
-from real_hosts import until
+from waiting import until
 
 from pyraft.admin import serve_admin
 from pyraft.admin.directory import admin_urls

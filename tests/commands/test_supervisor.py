@@ -4,9 +4,9 @@ import asyncio
 import socket
 import subprocess
 import sys
-import time
 
 import pytest
+from waiting import blocking_until
 
 from pyraft.processes import Child, NodeDiedError, Supervisor, free_ports
 
@@ -16,10 +16,7 @@ def shell(text, log=None, **more):
 
 
 def wait_for_line(cluster, id, line):
-    deadline = time.monotonic() + 60
-    while cluster.tail(id, 1).strip() != line:
-        assert time.monotonic() < deadline, cluster.tail(id)
-        time.sleep(0.005)
+    blocking_until(lambda: cluster.tail(id, 1).strip() == line, every=0.005, explain=lambda: cluster.tail(id))
 
 
 def test_nodes_are_killed_paused_and_started_again_and_none_outlives_the_block(tmp_path):

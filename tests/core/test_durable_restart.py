@@ -1,11 +1,11 @@
 """A durable state machine that restarts as docs/storage.md says, wherever its process has died."""
 
 import json
-import re
 from itertools import count
 from pathlib import Path
 
 import pytest
+from code_blocks import code_of
 
 from pyraft import Config, ConfigError, MemoryStorage, RawNode
 from raftpb import (
@@ -68,7 +68,7 @@ def follow(node, log, machine):
 
 def test_the_manual_s_restart_loses_nothing_after_any_write():
     names = {"RawNode": RawNode, "Config": Config}
-    exec(re.search(r"```python\n(def restart.*?)```", PAGE.read_text(), re.S)[1], names)
+    exec(code_of(PAGE, "restart.py"), names)
     for writes in count():
         log, machine = MemoryStorage(), Machine()
         first_life = follow(names["restart"](2, log, machine), log, machine)

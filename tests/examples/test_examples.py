@@ -6,6 +6,7 @@ import runpy
 from pathlib import Path
 
 import pytest
+from code_blocks import code_of
 from virtual_time import run
 
 from examples import durable_state, etcd_node, large_state, sqlite_storage, tcp_transport
@@ -135,8 +136,8 @@ def test_the_smallest_loop_is_small() -> None:
 
 def test_the_guide_shows_the_calls_of_the_smallest_loop_in_their_order() -> None:
     calls = re.compile(r"(has_ready|ready|apply_snapshot|append|set_hard_state|send|apply|advance)\(")
-    page = (ROOT / "docs" / "ready.md").read_text().partition("## Write the loop")[2]
-    shown = calls.findall(page[page.index("while node.has_ready") : page.index("```\n")])
+    loop = code_of("docs/ready.md", "The Ready loop")
+    shown = calls.findall(loop[loop.index("while node.has_ready") :])
     source = LOOP.read_text()
     body = source[source.index("while self.node.has_ready") : source.index("    def send(")]
     assert calls.findall(body) == shown

@@ -211,12 +211,13 @@ class Nodes:
         return next(iter(leaders)) if len(leaders) == 1 else 0
 
     def until(self, condition: Callable[[], bool], seconds: float = 60) -> None:
-        deadline = time.monotonic() + seconds
-        while not condition():
-            assert time.monotonic() < deadline, f"it did not come to pass; see {self.directory}"
+        from waiting import blocking_until  # not on the path of the nodes, which run this file as a script
+
+        def check() -> None:
             dead = [id for id, one in self.running.items() if not one.is_running()]
             assert not dead, f"node {dead} has ended: {(self.directory / f'log-{dead[0]}').read_text()[-2000:]}"
-            time.sleep(0.02)
+
+        blocking_until(condition, seconds=seconds, check=check, explain=lambda: f"see {self.directory}")
 
     def digests(self, seconds: float = 600) -> set[str]:
         """What the states of all who run add up to."""

@@ -16,7 +16,8 @@ import pytest
 import trustme
 from certificates import files
 from host_cluster import Notebook
-from real_hosts import TICK, free_addresses, until
+from real_hosts import TICK, free_addresses
+from waiting import until
 
 from pyraft.host import (
     BlockingHost,
@@ -70,7 +71,7 @@ def connections():
                 os.close(copy)
                 continue
             with end:
-                if end.family == socket.AF_INET:
+                if end.family == socket.AF_INET and end.type == socket.SOCK_STREAM:
                     yield end
 
 

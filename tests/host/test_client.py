@@ -10,9 +10,10 @@ from pathlib import Path
 import pytest
 import trustme
 from certificates import files
-from real_hosts import QUICK, Cluster, cluster, run, until
+from real_hosts import QUICK, Cluster, cluster, run
 from service_processes import Servers
 from virtual_time import run as run_in_virtual_time
+from waiting import until
 
 from pyraft.host import Client, ClientServer, GroupOptions, NotServedError, serve_clients
 from pyraft.host.net.client_frames import (

@@ -17,8 +17,9 @@ import trustme
 from certificates import files
 from hypothesis import given
 from hypothesis import strategies as st
-from real_hosts import run, until
+from real_hosts import run
 from virtual_time import run as run_in_virtual_time
+from waiting import until
 
 from pyraft.host import (
     Client,

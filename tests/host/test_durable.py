@@ -15,7 +15,8 @@ import pytest
 from durable_sums import KINDS, Kind, Sums, without_owner
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from real_hosts import TICK, free_addresses, run, until
+from real_hosts import TICK, free_addresses, run
+from waiting import until
 
 from pyraft.host import (
     GroupError,

@@ -9,7 +9,8 @@ from types import SimpleNamespace
 
 import pytest
 from durable_sums import KINDS
-from real_hosts import TICK, free_addresses, run, until
+from real_hosts import TICK, free_addresses, run
+from waiting import until
 
 from pyraft.host import GroupOptions, Host, HostOptions, NewerVersionError, Request, SqliteStateMachine, Versions
 from pyraft.host.backup import restore, save

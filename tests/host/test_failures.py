@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 from host_cluster import Events, Notebook
-from real_hosts import TICK, cluster, run, until
+from real_hosts import TICK, cluster, run
+from waiting import until
 
 from examples.large_state import Words
 from pyraft.host import (

@@ -13,7 +13,8 @@ from pathlib import Path
 
 import pytest
 from host_cluster import Notebook
-from real_hosts import TICK, cluster, run, until
+from real_hosts import TICK, cluster, run
+from waiting import until
 
 from pyraft.host import (
     GroupBusyError,

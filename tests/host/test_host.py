@@ -15,10 +15,11 @@ from typing import cast
 
 import pytest
 from host_cluster import Notebook
-from real_hosts import TICK, Cluster, cluster, run, until
+from real_hosts import TICK, Cluster, cluster, run
 from virtual_hosts import Hosts, address, play
 from virtual_time import VirtualLoop
 from virtual_time import run as run_in_virtual_time
+from waiting import until
 
 from pyraft.host import (
     BlockingGroup,

@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from real_hosts import TICK, Cluster, cluster, free_addresses, run, until
+from real_hosts import TICK, Cluster, cluster, free_addresses, run
+from waiting import until
 
 from pyraft.host import DataDirectoryError, NotServedError, cluster_id, normalize_address
 from pyraft.host.log.offline import describe

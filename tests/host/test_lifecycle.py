@@ -12,8 +12,9 @@ from dataclasses import replace
 import pytest
 from durable_sums import Sums
 from host_cluster import Events, Notebook
-from real_hosts import TICK, free_addresses, run, until
+from real_hosts import TICK, free_addresses, run
 from virtual_hosts import play
+from waiting import until
 
 from pyraft.host import (
     BlockingHost,

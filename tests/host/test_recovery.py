@@ -5,7 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from real_hosts import Cluster, cluster, free_addresses, run, until
+from real_hosts import Cluster, cluster, free_addresses, run
+from waiting import until
 
 from pyraft.host import Host, HostOptions, recovery
 from pyraft.host.__main__ import main

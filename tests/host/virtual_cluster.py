@@ -14,6 +14,7 @@ from heapq import heappop
 
 from host_cluster import Events, Notebook
 from virtual_hosts import Hosts, address
+from waiting import until
 
 from pyraft import StepError
 from pyraft.host import GroupOptions, NotServedError
@@ -285,10 +286,7 @@ class Cluster:
         return next(node for id, node in self.nodes.items() if id != leader.id and id not in self.cut)
 
     async def until(self, condition, seconds=60.0):
-        """Wait until something holds. Raises TimeoutError."""
-        async with asyncio.timeout(seconds):
-            while not condition():
-                await asyncio.sleep(TICK_SECONDS / 100)
+        await until(condition, seconds=seconds, every=TICK_SECONDS / 100)
 
     async def until_equal(self):
         """Wait until all notebooks are the same, and return the lines."""

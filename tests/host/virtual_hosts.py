@@ -8,6 +8,7 @@ from random import Random
 from typing import Any, TypeVar
 
 from host_cluster import Notebook
+from waiting import until
 
 from pyraft.host import Group, GroupOptions, Host, HostError, HostOptions, SnapshotStore
 from rafttest.host_sim.system.disk import VirtualDisk
@@ -113,9 +114,7 @@ class Hosts:
         return False
 
     async def until(self, condition: Callable[[], bool], seconds: float = 30.0) -> None:
-        async with asyncio.timeout(seconds):
-            while not condition():
-                await asyncio.sleep(0.02)
+        await until(condition, seconds=seconds, every=0.02)
 
 
 def play(scenario: Callable[[Hosts], Awaitable[None]], size: int = 3) -> None:

@@ -3,11 +3,11 @@
 import json
 import subprocess
 import sys
-import time
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from waiting import blocking_until
 
 from pyraft.processes import free_ports
 
@@ -24,13 +24,18 @@ def last_report(path):
 def test_a_state_of_500_mib_costs_no_election(tmp_path):
     ports, processes = free_ports(4), {}
 
+    def read_reports():
+        return {id: last_report(tmp_path / f"{id}.out") for id in processes}
+
+    def check():
+        assert all(process.poll() is None for process in processes.values())
+
     def wait_for(holds):
-        deadline = time.monotonic() + 240
-        while not holds(reports := {id: last_report(tmp_path / f"{id}.out") for id in processes}):
-            assert time.monotonic() < deadline, reports
-            assert all(process.poll() is None for process in processes.values())
-            time.sleep(0.2)
-        return reports
+        def matching_reports():
+            reports = read_reports()
+            return holds(reports) and reports
+
+        return blocking_until(matching_reports, seconds=240, every=0.2, check=check, explain=read_reports)
 
     with ExitStack() as stack:
         for id in range(1, 5):

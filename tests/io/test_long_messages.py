@@ -6,6 +6,7 @@ import tracemalloc
 from random import Random
 
 import pytest
+from waiting import until
 
 from pyraft import Config, DropReason, MemoryStorage, ProposalDroppedError, RawNode, SnapshotStatus
 from pyraft.host import Limits
@@ -86,11 +87,6 @@ class Member:
     def role(self):
         status = self.node.basic_status()
         return status.soft_state.leader, status.term
-
-
-async def until(holds):
-    while not holds():
-        await asyncio.sleep(0.05)
 
 
 async def elect(one):

@@ -1,7 +1,6 @@
 """docs/guide/own-loop.md, by its own text."""
 
 import os
-import re
 import signal
 import socket
 import subprocess
@@ -10,17 +9,19 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import reduce
+from itertools import dropwhile, takewhile
 from pathlib import Path
 from threading import Event
 
 import pytest
+from code_blocks import blocks_of, code_of
+from waiting import blocking_until
 
 from pyraft.processes import free_ports
 
-PAGE = (Path(__file__).parents[2] / "docs" / "guide" / "own-loop.md").read_text()
-FENCE = re.compile(r'^```(\w*)(?: title="(\S+)(?: \(continued\))?")?\n(.*?)^```', re.MULTILINE | re.DOTALL)
-STEPS, WITH_AIO = map(FENCE.findall, PAGE.split("## Use pyraft.aio instead"))
-NODE = STEPS[-1][2]
+PAGE = "docs/guide/own-loop.md"
+COMPLETE = "node.py (complete)"
+"""The blocks before this one are the steps to it, and those after it change it to use pyraft.aio."""
 MISTYPED = [b"", b"set", b"set a", b"get", b"add", b"add x", b"add 0", b"remove -1", b"add " + b"9" * 5000, b"\xff a"]
 
 
@@ -37,14 +38,15 @@ def patched(text, diff):
 def follow_steps():
     """Return the reader's files at the end, a script that does all that the reader does, and its expected output."""
     files, script, output = {}, "", ""
-    for language, name, text in STEPS:
+    for block in takewhile(lambda block: block.title != COMPLETE, blocks_of(PAGE)):
+        name, text = block.title, block.code
         if name:
             files[name] = f"{files[name]}\n\n{text}" if name in files else text
             script += f"cat >{name} <<'END'\n{files[name]}END\n"
-        elif language == "diff":
+        elif block.language == "diff":
             files["node.py"] = patched(files["node.py"], text)
             script += f"cat >node.py <<'END'\n{files['node.py']}END\n"
-        elif language == "console":
+        elif block.language == "console":
             lines = text.splitlines(keepends=True)
             script += "".join(line[2:] for line in lines if line.startswith("$ "))
             output += "".join(line for line in lines if not line.startswith("$ "))
@@ -53,9 +55,9 @@ def follow_steps():
 
 def test_the_steps_add_up_to_the_complete_program():
     files, _, _ = follow_steps()
-    assert files["node.py"] == NODE
+    assert files["node.py"] == with_raw_node()
     assert max(len(line) for text in (*files.values(), with_aio()) for line in text.splitlines()) <= 88
-    assert ";" not in NODE
+    assert ";" not in with_raw_node()
 
 
 @pytest.mark.long
@@ -85,22 +87,27 @@ def ask(port, command):
 
 
 def retry(port, command):
-    deadline = time.monotonic() + 60
-    while not (answer := ask(port, command)).startswith(b"ok"):
-        assert time.monotonic() < deadline, answer
-        time.sleep(0.05)
-    return answer
+    def good_answer():
+        answer = ask(port, command)
+        return answer.startswith(b"ok") and answer
+
+    return blocking_until(good_answer, every=0.05, explain=lambda: ask(port, command))
+
+
+def with_raw_node():
+    return code_of(PAGE, COMPLETE)
 
 
 def with_aio():
-    return reduce(patched, (diff for _, _, diff in WITH_AIO), NODE)
+    complete, *diffs = dropwhile(lambda block: block.title != COMPLETE, blocks_of(PAGE))
+    return reduce(patched, (diff.code for diff in diffs), complete.code)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("text", [NODE, with_aio()], ids=["RawNode", "aio"])
-def test_nothing_acknowledged_is_lost_when_all_are_killed_under_load(text, tmp_path):
+@pytest.mark.parametrize("program", [with_raw_node, with_aio], ids=["RawNode", "aio"])
+def test_nothing_acknowledged_is_lost_when_all_are_killed_under_load(program, tmp_path):
     base = free_ports(20)[0]
-    (tmp_path / "node.py").write_text(at(text, base).replace("tick_seconds=0.1", "tick_seconds=0.04"))
+    (tmp_path / "node.py").write_text(at(program(), base).replace("tick_seconds=0.1", "tick_seconds=0.04"))
     ports, nodes, acknowledged, stop = [base + 11, base + 12, base + 13], [], [], Event()
 
     def start(*more):
@@ -130,10 +137,7 @@ def test_nothing_acknowledged_is_lost_when_all_are_killed_under_load(text, tmp_p
             for command in (*MISTYPED, b"x" * 100):
                 assert ask(ports[0], command).startswith(b"error: ValueError") or command == b"\xff a"
             clients = [pool.submit(write, client) for client in range(6)]
-            deadline = time.monotonic() + 60
-            while len(acknowledged) < 100:
-                assert time.monotonic() < deadline
-                time.sleep(0.01)
+            blocking_until(lambda: len(acknowledged) >= 100)
             assert [node.poll() for node in nodes] == [None] * 3
             kill()
             stop.set()

@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack
 import pytest
 import trustme
 from certificates import files
+from waiting import until
 
 from pyraft import Config, Duties, MemoryStorage, MisuseError, Peer, RawNode, ReadyLoop, SnapshotStatus
 from pyraft.host import Limits, Secret
@@ -52,11 +53,6 @@ def in_loop(test):
         asyncio.run(main())
 
     return run
-
-
-async def until(holds):
-    while not holds():
-        await asyncio.sleep(0.002)
 
 
 def beat(to=2, from_=1, context=b""):

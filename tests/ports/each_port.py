@@ -13,7 +13,8 @@ import aiohttp
 import pytest
 import trustme
 from certificates import files
-from real_hosts import Cluster, free_addresses, until
+from real_hosts import Cluster, free_addresses
+from waiting import until
 
 from examples.raftexample.node import Node as StoreNode
 from examples.raftexample.settings import parse

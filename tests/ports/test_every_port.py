@@ -10,7 +10,7 @@ from contextlib import ExitStack, suppress
 import aiohttp
 import pytest
 from each_port import OPENERS, TOKEN, opened, trusting
-from real_hosts import until
+from waiting import until
 
 from pyraft.admin import HttpPort, http_port
 from pyraft.host import new_event_loop

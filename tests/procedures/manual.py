@@ -14,6 +14,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
+from code_blocks import code_of
+
 from pyraft.host import HostError, NotServedError
 from pyraft.host.__main__ import main
 from pyraft.host.log.offline import reading
@@ -25,24 +27,13 @@ WRITES |= {"replace", "rmdir", "unlink", "write", "close"}
 """The functions of the system and of the databases after which a command may be killed."""
 
 
-def section(page, heading=""):
-    """Return the text from a heading to the next one; all of the page without a heading."""
-    text = (DOCS / page).read_text()
-    if not heading:
-        return text
-    found = re.search(rf"^##+ {re.escape(heading)}\n(.*?)(?=^##+ |\Z)", text, re.MULTILINE | re.DOTALL)
-    assert found, f"{page} has no section {heading!r}"
-    return found[1]
-
-
-def blocks(text, language):
-    return re.findall(rf"^```{language}\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
-
-
-def commands(text):
-    """Return the lines that the reader is to type."""
-    typed = [line for block in blocks(text, "sh") for line in block.splitlines()]
-    return typed + [line[2:] for block in blocks(text, "console") for line in block.splitlines() if line[:2] == "$ "]
+def commands(page, *titles):
+    """Return the lines that the reader is to type: of a block with prompts, only those after a prompt."""
+    typed = []
+    for title in titles:
+        lines = code_of(page, title).splitlines()
+        typed += [line[2:] for line in lines if line.startswith("$ ")] or lines
+    return typed
 
 
 def fill(line, values):

@@ -22,17 +22,20 @@ from contextlib import suppress
 from itertools import count
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).parents[1]))  # for code_blocks, when this runs as a script
+
 import drawn_states
 import manual
+from code_blocks import code_of
 from deployment import LOGS, MACHINES, PATIENCE, Deployment, simulate
-from manual import blocks, commands, execute, fill, interrupt, refuse, section, succeed
+from manual import commands, execute, fill, interrupt, refuse, succeed
 
 from pyraft.host import HostError, NotServedError, RemovedError
 from pyraft.host.backup import save, save_all
 from pyraft.host.log.offline import reading
 from pyraft.host.survivors import compare
 
-PAGE = "operating.md"
+PAGE = "docs/operating.md"
 
 
 def carry_out(cluster, words, directory, done=""):
@@ -79,7 +82,7 @@ async def change(cluster, name, code, values, lost=()):
 
 async def make_backup(cluster, name, file):
     """Back up on the members in a drawn order, until one succeeds; return what was acknowledged before it began."""
-    (line,) = re.findall(r"await save\(.*\)", section(PAGE, "Make a backup"))
+    (line,) = re.findall(r"await save\(.*\)", code_of(PAGE, "sums.py"))
     random = cluster.random
     for attempt, id in enumerate(random.sample(sorted(cluster.nodes), len(cluster.nodes)) * 4):
         if attempt == len(cluster.nodes):  # a change may have left the group without a quorum
@@ -107,8 +110,8 @@ async def restore(cluster):
     random, name, file = cluster.random, cluster.random.choice(sorted(cluster.layout)), cluster.root / "backup.tar"
     file.write_bytes(b"the backup of yesterday")
     required = await make_backup(cluster, name, file)
-    text = section(PAGE, "Make a backup") + section(PAGE, "Start a new cluster from a backup")
-    verify, restore = (line for line in commands(text) if line.startswith("pyraft "))
+    typed = commands(PAGE, "Verify the backup", "Restore the backup")
+    verify, restore = (line for line in typed if line.startswith("pyraft "))
     succeed(fill(verify, {"sums.tar": file}))
     new = Deployment(cluster.root / "new", random, cluster.network, random.choice(LOGS), cluster.machine, "new", 1)
     new.root.mkdir()
@@ -132,8 +135,9 @@ async def restore(cluster):
 
 
 async def restore_all(cluster):
-    text, random, backup = section(PAGE, "Back up and restore all groups"), cluster.random, cluster.root / "monday"
-    (_, verify, restore), (code,) = commands(text), blocks(text, "py")
+    random, backup = cluster.random, cluster.root / "monday"
+    _, verify, restore = commands(PAGE, "Back up all groups", "Restore all groups")
+    code = code_of(PAGE, "Back up all groups from Python")
     await heal(cluster)
     for name in cluster.layout:
         await cluster.settled(name)
@@ -214,7 +218,7 @@ def recover_all_at_once(cluster, verdicts, seen):
     node = cluster.nodes[id]
     if verdicts != dict.fromkeys(cluster.layout, (id, False)):
         return False
-    (line,) = commands(section(PAGE, "All groups at once"))
+    (line,) = commands(PAGE, "Recover all groups")
     words = fill(line, {"data-1": node.directory})
     choices = compare([node.directory])
     if len({choice.voters for choice in choices}) > 1:
@@ -229,7 +233,7 @@ def recover_all_at_once(cluster, verdicts, seen):
 
 
 def recover_under_new_id(cluster, name, id):
-    copy, line = commands(section(PAGE, "A survivor that was leaving"))
+    copy, line = commands(PAGE, "Recover under a new id")
     new = cluster.nodes[cluster.add_node([name], via=[id])]
     succeed(fill(copy, {"data-1": cluster.nodes[id].directory, "data-9": new.directory}))
     carry_out(cluster, fill(line, {"data-9": new.directory, "orders": name, "9": new.id}), new.directory)
@@ -237,8 +241,8 @@ def recover_under_new_id(cluster, name, id):
 
 
 async def recover(cluster):
-    text = section(PAGE, "Recover from a lost quorum")
-    (show, explain, do), (add,) = commands(text), blocks(text, "py")
+    show, explain, do = commands(PAGE, "Compare the survivors", "Recover one group")
+    add = code_of(PAGE, "Add a member")
     survivors = await lose_a_quorum(cluster)
     required = {name: set().union(*(writes_on(cluster, id, name) for id in survivors)) for name in cluster.layout}
     verdicts = find_verdicts(cluster, survivors, show)
@@ -276,7 +280,7 @@ async def recover(cluster):
 
 
 async def move(cluster):
-    show, line = commands(section(PAGE, "Move nodes"))
+    show, line = commands(PAGE, "Store the new addresses")
     cluster.kill(*cluster.nodes)
     cluster.reconnect()
     moved = [node for node in cluster.nodes.values() if node.directory.exists()]
@@ -297,7 +301,7 @@ async def move(cluster):
 
 
 async def replace(cluster):
-    (code,) = blocks(section(PAGE, "Replace a node"), "py")
+    code = code_of(PAGE, "Replace a member")
     await heal(cluster)
     able = [id for id in cluster.layout["orders"] if drawn_states.can_spare(cluster, id)]
     lost = cluster.random.sample(able, min(1, len(able)))
@@ -325,7 +329,7 @@ async def is_ready(cluster, gate):
 
 async def restart(cluster, between=lambda node: None):
     """A rolling restart. The nodes of a real release beside new ones are in tests/releases."""
-    gate, stop = blocks(section(PAGE, "Restart or upgrade all nodes"), "py")
+    gate, stop = code_of(PAGE, "Check the groups"), code_of(PAGE, "Drain and stop")
     if any(id in cluster.serving(name) for id in cluster.isolated for name in cluster.layout):
         assert not await is_ready(cluster, gate), "the check passes while a member is cut off"
     await heal(cluster)
@@ -351,7 +355,7 @@ async def restart(cluster, between=lambda node: None):
 
 
 async def migrate_log(cluster):
-    (line,) = commands(section(PAGE, "Change the log backend"))
+    (line,) = commands(PAGE, "Migrate the log")
 
     def migrate(node):
         target = cluster.random.choice([log for log in LOGS if log != node.log])

@@ -11,7 +11,7 @@ from itertools import count
 
 import pytest
 from deployment import simulate
-from manual import DOCS, commands, fill, section
+from manual import DOCS, commands, fill
 from test_shardkv_recovery import KEYS, SLOTS, Shards
 
 from examples.shardkv.__main__ import main
@@ -147,7 +147,7 @@ async def type_in(words):
 @pytest.mark.extended
 def test_processes_under_load_while_a_group_joins(tmp_path):
     """With another kind of state: SHARDKV_TEST_STATE=rocksdb."""
-    backup, verify, restore_line = commands(section("shardkv.md", "Back up") + section("shardkv.md", "Restore"))
+    backup, verify, restore_line = commands("docs/shardkv.md", "Back up and verify", "Restore node 1")
     file, options = tmp_path / "store.backup", ["--state", os.environ.get("SHARDKV_TEST_STATE", "sqlite")]
     port = free_ports(12)[0]
     old = Processes(tmp_path / "old", 3, port, port + 3, options=options)

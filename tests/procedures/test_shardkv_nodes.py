@@ -11,8 +11,9 @@ from functools import partial
 
 import pytest
 from deployment import simulate
-from manual import commands, fill, section, succeed
+from manual import commands, fill, succeed
 from test_shardkv_recovery import KEYS, SLOTS, Shards
+from waiting import until
 
 from examples.shardkv import ctl, states
 from examples.shardkv.client import NoSpaceError, ShardClient
@@ -63,11 +64,15 @@ class Store(Shards):
         assert await self.count() == {1}
 
     async def until_status(self, pattern, to=(1, 2, 3)):
-        for _ in range(60):
-            if re.search(pattern, text := await self.say("status", to=to)):
-                return text
-            await asyncio.sleep(1)
-        raise AssertionError(text)
+        text = ""
+
+        async def matches():
+            nonlocal text
+            text = await self.say("status", to=to)
+            return re.search(pattern, text)
+
+        await until(matches, every=1, explain=lambda: text)
+        return text
 
 
 async def add(routes):
@@ -77,7 +82,7 @@ async def add(routes):
 
 @pytest.mark.long
 def test_all_founders_are_replaced(tmp_path):
-    (replace,) = (one for one in commands(section("shardkv.md", "Replace a node")) if "replace" in one)
+    (replace,) = commands("docs/shardkv.md", "Replace node 1")
 
     async def scenario(cluster):
         cluster.kinds[5] = OTHER

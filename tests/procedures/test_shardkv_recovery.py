@@ -8,7 +8,7 @@ from functools import partial
 
 import pytest
 from deployment import Deployment, simulate
-from manual import commands, fill, interrupt, refuse, section, succeed
+from manual import commands, fill, interrupt, refuse, succeed
 
 from examples.shardkv import ctl
 from examples.shardkv.client import ShardClient
@@ -18,7 +18,7 @@ from examples.shardkv.slots import slot_of
 
 SLOTS = 4
 KEYS = [key for key in (b"k%d" % number for number in range(6000)) if slot_of(key) < SLOTS][:12]
-SECTION = ("shardkv.md", "When a group has lost its quorum")
+RECOVERY = ("docs/shardkv.md", "Recover the group", "Add new members")
 
 
 class Shards(Deployment):
@@ -64,7 +64,7 @@ class Shards(Deployment):
 @pytest.mark.slow
 @pytest.mark.parametrize("lagging", [4, pytest.param(5, marks=pytest.mark.long)])
 def test_a_shard_group(lagging, tmp_path):
-    show, recover, members, wait = commands(section(*SECTION))
+    show, recover, members, wait = commands(*RECOVERY)
 
     async def scenario(cluster):
         await cluster.begin(9, "1,4,5", "3,4,5,8,9")
@@ -95,7 +95,7 @@ def test_a_shard_group(lagging, tmp_path):
 
 @pytest.mark.long
 def test_the_meta_group(tmp_path):
-    _, recover, members, wait = commands(section(*SECTION))
+    _, recover, members, wait = commands(*RECOVERY)
 
     async def scenario(cluster):
         cluster.meta = (1, 2, 3, 4)

@@ -11,17 +11,18 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 from contextlib import closing, suppress
-from itertools import count
+from itertools import count, groupby
 from random import Random
 
 import pytest
-from manual import DOCS, blocks, section
+from code_blocks import blocks_of, code_of
+from manual import DOCS
+from waiting import blocking_until
 
 from pyraft.processes import free_ports
 
-PAGE = "operating-the-store.md"
+PAGE = DOCS / "operating-the-store.md"
 CHANGING = re.compile(r"^.* ctl (replace|add|upgrade|recover|advance-revision|backup|restore)\b.*$", re.MULTILINE)
 SECONDS = 240
 
@@ -37,13 +38,6 @@ def ask(port, method, path, seconds):
     return 0
 
 
-def until(condition):
-    end = time.monotonic() + SECONDS
-    while not condition():
-        assert time.monotonic() < end
-        time.sleep(0.02)
-
-
 class Terminal:
     """One bash, into which the page is typed."""
 
@@ -51,7 +45,7 @@ class Terminal:
         self.directory, self.random = directory, random
         self.ports = {}
         """Where each node serves clients."""
-        names = sorted({*re.findall(r"\b9[01]\d\d\b", section(PAGE))})
+        names = sorted({*re.findall(r"\b9[01]\d\d\b", PAGE.read_text())})
         self._free = dict(zip(names, count(free_ports(len(names))[0]), strict=False))
         (directory / "bin").mkdir()
         for name, module in (("raftexample", "examples.raftexample"), ("pyraft", "pyraft")):
@@ -79,7 +73,7 @@ class Terminal:
         done.unlink(missing_ok=True)
         self._shell.stdin.write(f"{{\n{text}\n}} </dev/null\ntouch done\n")
         self._shell.stdin.flush()
-        until(lambda: done.exists() or self._shell.poll() is not None)
+        blocking_until(lambda: done.exists() or self._shell.poll() is not None, seconds=SECONDS)
         assert done.exists(), (self.directory / "log").read_text()[-5000:]
         ports = self.ports | {int(id): int(port) for id, port in re.findall(r"--id (\d+) .*--port (\d+)", text)}
         lost = re.findall(r"NODE(\d+)", " ".join(re.findall(r"^kill -9 .*", text, re.MULTILINE)))
@@ -121,7 +115,7 @@ class Writer:
 def let_one_lag(terminal, writer):
     id, goal = terminal.random.choice(sorted(terminal.ports)), len(writer.keys) + 3
     terminal.type(f"kill -STOP $NODE{id}")
-    until(lambda: len(writer.keys) >= goal)
+    blocking_until(lambda: len(writer.keys) >= goal, seconds=SECONDS)
     terminal.type(f"kill -CONT $NODE{id}")
 
 
@@ -133,13 +127,13 @@ def present(port, keys, query=""):
         answers.update({key: ask(port, "GET", f"/{key}{query}", 30) for key in keys if answers.get(key) != 200})
         return {*answers.values()} <= {200, 404}
 
-    until(is_answered)
+    blocking_until(is_answered, seconds=SECONDS)
     return [key for key in keys if answers[key] == 200]
 
 
 def back_up_and_restore(terminal, writer):
     backup, restore = (
-        line.partition(" #")[0] for line in blocks(section("raftexample.md", "Back up and restore"), "")[0].splitlines()
+        line.partition(" #")[0] for line in code_of("docs/raftexample.md", "Back up and restore").splitlines()
     )
     with writer:
         let_one_lag(terminal, writer)
@@ -156,8 +150,8 @@ def back_up_and_restore(terminal, writer):
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(int(os.environ.get("STORE_SEEDS", "1"))))
 def test_no_section_loses_a_write(seed, tmp_path):
-    texts = re.split(r"^## ", section(PAGE), flags=re.MULTILINE)
-    start, *sections, recovery = filter(None, (blocks(text, "sh") for text in texts))
+    by_heading = groupby(blocks_of(PAGE, "sh"), lambda block: block.heading)
+    start, *sections, recovery = ([block.code for block in blocks] for _, blocks in by_heading)
     with closing(Terminal(tmp_path, Random(seed))) as terminal:
         terminal.type("".join(start).replace("$STORE ctl status", "until $STORE ctl status; do sleep 1; done"))
         writer = Writer(terminal)

@@ -3,11 +3,11 @@
 import json
 import secrets
 import subprocess
-import time
 from contextlib import ExitStack
 
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from waiting import blocking_until
 
 from pyraft.processes import free_ports
 
@@ -89,13 +89,11 @@ class ControlPlane(ExitStack):
         self.processes[name] = process
 
     def until(self, condition):
-        end = time.monotonic() + TIMEOUT
-        while not (result := condition()):
+        def check():
             for name, process in self.processes.items():
                 assert process.poll() is None, (self.home / f"{name}.log").read_text()[-2000:]
-            assert time.monotonic() < end
-            time.sleep(0.3)
-        return result
+
+        return blocking_until(condition, seconds=TIMEOUT, every=0.3, check=check)
 
     def _attempt(self, *arguments, text=""):
         command = [self.programs / "kubectl", self.config, f"--namespace={self.namespace}", *arguments]

@@ -19,12 +19,13 @@ import signal
 import ssl
 import subprocess
 import sys
-import time
 from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from pathlib import Path
 
 import yaml
+from code_blocks import code_of
+from waiting import blocking_until
 
 from pyraft.processes import Child, Supervisor, free_ports
 from pyraft.util.secret_files import write_secret
@@ -80,9 +81,8 @@ class Replicas(Supervisor):
         self.ports = dict(zip(PORTS, map(str, free_ports(len(PORTS))), strict=True))
         self.acknowledged = {}
         self.worker = None
-        guide = (ROOT / "docs" / "guide" / "fastapi.md").read_text()
-        for name, program in re.findall(r"Save this as\s`(\w+\.py)`:\n\n```\w+\n(.*?)^```", guide, re.M | re.S):
-            (folder / name).write_text(program)
+        for name in ("data.py", "shop.py", "web.py"):
+            (folder / name).write_text(code_of("docs/guide/fastapi.md", name))
         shutil.copy(DEPLOY / "backup.sh", folder)
         self.backups = folder / "backups"
         self.backups.mkdir()
@@ -175,13 +175,11 @@ class Replicas(Supervisor):
         self.acknowledged[f"orders/{id}"] = json.loads(body)
 
     def until(self, condition):
-        end = time.monotonic() + PATIENCE
-        while not (result := condition()):
+        def check():
             self.check()
             assert self.worker is None or self.worker.poll() is None, "a call of the worker has failed"
-            assert time.monotonic() < end
-            time.sleep(0.1)
-        return result
+
+        return blocking_until(condition, seconds=PATIENCE, every=0.1, check=check)
 
     def wait_until_ready(self):
         self.until(lambda: all(map(self.is_ready, reversed(self.running()))))  # the newest first: it saves probes

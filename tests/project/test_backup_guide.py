@@ -9,12 +9,12 @@ import sys
 from pathlib import Path
 
 import pytest
+from code_blocks import blocks_of, code_of
 
 from pyraft.processes import free_ports
 
 ROOT = Path(__file__).parents[2]
 GUIDE = ROOT / "docs" / "operating.md"
-CONSOLE = re.compile(r"^```console\n(.*?)^```", re.MULTILINE | re.DOTALL)
 
 COUNTS = re.compile(r"index \d+, \d+ bytes")
 """Another election makes them others."""
@@ -22,12 +22,11 @@ COUNTS = re.compile(r"index \d+, \d+ bytes")
 
 @pytest.mark.long
 def test_the_commands_do_what_the_guide_says(tmp_path: Path) -> None:
-    page = GUIDE.read_text().replace("127.0.0.1:9021", f"127.0.0.1:{free_ports(1)[0]}")
-    program = re.search(r"^```python\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
-    assert program is not None
-    (tmp_path / "sums.py").write_text(program[1])
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    (tmp_path / "sums.py").write_text(code_of(GUIDE, "sums.py").replace("127.0.0.1:9021", address))
+    console = "".join(block.code for block in blocks_of(GUIDE, "console")).replace("127.0.0.1:9021", address)
     environment = {**os.environ, "PYTHONPATH": str(ROOT), "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
-    commands = [part for block in CONSOLE.findall(page) for part in re.split(r"^\$ ", block, flags=re.MULTILINE)[1:]]
+    commands = re.split(r"^\$ ", console, flags=re.MULTILINE)[1:]
     assert len(commands) == 7
     for command in commands:
         line, _, expected = command.partition("\n")

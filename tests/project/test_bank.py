@@ -17,6 +17,7 @@ from random import Random
 
 import pytest
 from installing import install_with_web_servers
+from waiting import blocking_until
 
 from pyraft.processes import Child, Supervisor
 
@@ -180,12 +181,7 @@ class Bank(Supervisor):
         return None, None
 
     def until(self, condition):
-        end = time.monotonic() + PATIENCE
-        while not (result := condition()):
-            self.check()
-            assert time.monotonic() < end
-            time.sleep(0.05)
-        return result
+        return blocking_until(condition, seconds=PATIENCE, every=0.05, check=self.check)
 
     def insist(self, id, path):
         return self.until(lambda: (answer := self.ask(id, path))[0] == 200 and answer[1])

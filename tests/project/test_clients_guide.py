@@ -1,11 +1,12 @@
 """docs/clients.md: its node as a process, and its workers beside it, on a port that is free here."""
 
 import sys
-import time
 from pathlib import Path
 
 import pytest
-from test_manual_steps import DOCS, FENCE, check_command
+from code_blocks import blocks_in
+from test_manual_steps import DOCS, check_command
+from waiting import blocking_until
 
 from pyraft.processes import Child, Supervisor, free_ports
 from pyraft.service import connect
@@ -18,21 +19,18 @@ def test_both_workers_reach_the_node_and_its_leader_runs_the_task(tmp_path, monk
     monkeypatch.setenv("PYRAFT_LISTEN", "127.0.0.1:0")
     monkeypatch.setenv("PYRAFT_CLIENT_LISTEN", address)
     monkeypatch.setenv("PYRAFT_ADDRESSES", address)
-    blocks = FENCE.findall((DOCS / "clients.md").read_text().replace(LOCAL_CLIENTS, address))
-    for _, name, _, text in blocks:
-        if name:
-            with (tmp_path / name).open("a") as file:
-                file.write(text)
-    serve, console = (text for _, name, _, text in blocks if not name)
+    blocks = blocks_in((DOCS / "clients.md").read_text().replace(LOCAL_CLIENTS, address))
+    for block in blocks:
+        if block.title:
+            with (tmp_path / block.title).open("a") as file:
+                file.write(block.code)
+    serve, console = (block.code for block in blocks if not block.title)
     program, *arguments = serve.split()
     node = Child([str(Path(sys.executable).parent / program), *arguments], log=tmp_path / "node.log", cwd=tmp_path)
 
     with Supervisor({1: node}) as supervisor, connect(addresses=address, seconds=120) as client:
         supervisor.start(1)
-        end = time.monotonic() + 120
-        while client.kv.get("leader") != 1:
-            assert time.monotonic() < end
-            time.sleep(0.1)
+        blocking_until(lambda: client.kv.get("leader") == 1, every=0.1)
         for step in console.split("$ ")[1:]:
             command, _, expected = step.partition("\n")
             check_command(command, expected, tmp_path)

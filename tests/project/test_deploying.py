@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 import yaml
+from code_blocks import code_of
 from replicas import DEPLOY, ROOT, Compose, Kubernetes, Systemd, image_command, pod_of_job, resources, unit_values
 
 JOBS = ("recover.yaml", "backup.yaml", "restore.yaml")
@@ -285,12 +286,12 @@ def test_kubernetes_knows_the_manifests():
 
 @pytest.mark.checkout
 def test_the_image_copies_what_there_is_and_does_not_run_as_root():
-    text, guide = (DEPLOY / "Dockerfile").read_text(), (ROOT / "docs" / "guide" / "fastapi.md").read_text()
+    text = (DEPLOY / "Dockerfile").read_text()
     of_checkout = " ".join(re.findall(r"^COPY --from=checkout (.+) \S+$", text, re.M)).split()
     assert {"raftpb", "pyraft", "rafttest", "examples", "setup.py", "pyproject.toml"} <= set(of_checkout)
     assert all((ROOT / name).exists() for name in of_checkout)
     (of_guide,) = re.findall(r"^COPY --chown=shop (.+) \S+$", text, re.M)
-    assert all(re.search(rf"Save this as\s`{name}`", guide) for name in of_guide.split())
+    assert all(code_of("docs/guide/fastapi.md", name) for name in of_guide.split())
     assert "\nCOPY backup.sh ./\n" in text
     pod = resources("kubernetes.yaml")["StatefulSet", "shop"]["spec"]["template"]["spec"]
     assert re.findall(r"^USER (.+)", text, re.M) == [str(pod["securityContext"]["runAsUser"])] != ["0"]

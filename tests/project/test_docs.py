@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from code_blocks import blocks_of
 from virtual_time import run
 
 from pyraft import Config, EncodeError, MemoryStorage
@@ -20,14 +21,13 @@ from raftpb.message import LOCAL_APPEND_THREAD, Message
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
-ANY_BLOCK = re.compile(r'^```python(?: title="[^"]*")?\n(.*?)^```', re.MULTILINE | re.DOTALL)
 TESTED_BY = re.compile(r"^<!-- tested by: (\S+) -->$", re.MULTILINE)
 """Marks a page whose code another test runs."""
 CODE = {
-    f"{path.relative_to(DOCS)}-{number}": text
+    f"{path.relative_to(DOCS)}-{number}": block.code
     for path in sorted(DOCS.rglob("*.md"))
     if not TESTED_BY.search(path.read_text())
-    for number, text in enumerate(ANY_BLOCK.findall(path.read_text()))
+    for number, block in enumerate(blocks_of(path, "python"))
 }
 
 
@@ -52,7 +52,7 @@ MISTYPED = [
 
 def _statements(page: Path) -> list[ast.stmt]:
     """Return the top-level statements of the page's blocks, without excerpts that are indented."""
-    blocks = [text for text in ANY_BLOCK.findall(page.read_text()) if not text.startswith(" ")]
+    blocks = [block.code for block in blocks_of(page, "python") if not block.code.startswith(" ")]
     return [one for text in blocks for one in ast.parse(text).body]
 
 
@@ -77,6 +77,7 @@ MACHINES = [
 
 def _class_of(page: Path, name: str) -> Any:
     """Run the definition of a class and the definitions that it uses, and nothing else of the page."""
+    titles = {block.title for block in blocks_of(page)}
     definitions: list[tuple[set[str], ast.stmt]] = []
     for one in _statements(page):
         if isinstance(one, ast.ClassDef | ast.FunctionDef):
@@ -84,7 +85,7 @@ def _class_of(page: Path, name: str) -> Any:
         elif isinstance(one, ast.Assign):
             definitions.append((set(filter(str.isupper, map(ast.unparse, one.targets))), one))
         elif isinstance(one, ast.Import | ast.ImportFrom):
-            if f'title="{getattr(one, "module", "")}.py"' not in page.read_text():
+            if f"{getattr(one, 'module', '')}.py" not in titles:
                 definitions.append(({alias.asname or alias.name.split(".")[0] for alias in one.names}, one))
     assert _machines_in(page).count(name) == 1, "two state machines of one name: only the last would be tested"
     needed = {name}

@@ -7,7 +7,6 @@ import shutil
 import signal
 import subprocess
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from functools import partial
@@ -16,7 +15,9 @@ from itertools import count
 from pathlib import Path
 
 import pytest
+from code_blocks import blocks_in
 from installing import install_with_web_servers
+from waiting import blocking_until
 
 from pyraft.processes import Child, Supervisor, free_ports
 
@@ -26,7 +27,6 @@ pytestmark = pytest.mark.checkout
 
 INSTALL = ["python3 -m venv env", "env/bin/pip install '../pyraft[service]' fastapi uvicorn flask gunicorn"]
 """The first commands of the page, which the test follows without a package registry."""
-FILE = re.compile(r"Save this as\s`([\w.]+)`:\n\n```\w+\n(.*?)^```", re.M | re.S)
 FLASK = 0
 PATIENCE = 180
 
@@ -40,12 +40,13 @@ class Reader(Supervisor):
         self.base = -(-free_ports(50)[0] // 10) * 10
         tens = {row: str(self.base // 10 + place) for place, row in enumerate(("800", "900", "910", "920"))}
         text = re.sub(r"(?:(?<=1:)|(?<=--port ))(800|900|910|920)", lambda found: tens[found[1]], PAGE.read_text())
-        for name, program in FILE.findall(text):
-            (folder / name).write_text(program)
-        text = FILE.sub("", text).replace("\\\n", "")
-        self.outputs = re.findall(r"^```text\n(.*?)^```", text, re.M | re.S)
-        self.blocks = [block.splitlines() for block in re.findall(r"^```sh\n(.*?)^```", text, re.M | re.S)]
-        (self.change,) = re.findall(r"^```diff\n(.*?)^```", text, re.M | re.S)
+        for block in blocks_in(text):
+            if block.title:
+                (folder / block.title).write_text(block.code)
+        typed = [block.code.replace("\\\n", "") for block in blocks_in(text, "sh") if not block.title]
+        self.blocks = [code.splitlines() for code in typed]
+        self.outputs = [block.code for block in blocks_in(text, "text")]
+        (self.change,) = (block.code for block in blocks_in(text, "diff"))
 
     def edit(self, name):
         """Make the change of the page in a file."""
@@ -78,11 +79,7 @@ class Reader(Supervisor):
         assert self.wait(id, PATIENCE) in (0, -signal.SIGINT)
 
     def until(self, condition):
-        end = time.monotonic() + PATIENCE
-        while not condition():
-            self.check()
-            assert time.monotonic() < end
-            time.sleep(0.25)
+        return blocking_until(condition, seconds=PATIENCE, every=0.25, check=self.check)
 
     def ask(self, id, method, path):
         """Return the answer of a terminal's web server; None if it is an error, or there is none."""
@@ -98,9 +95,7 @@ class Reader(Supervisor):
             self.until(partial(self.ask, id, "POST", "/import"))
 
     def state(self):
-        found = []
-        self.until(lambda: found.append(self.ask(FLASK, "GET", "/")) or found[-1])
-        return found[-1]
+        return self.until(partial(self.ask, FLASK, "GET", "/"))
 
 
 class Load:

@@ -10,10 +10,12 @@ import time
 from contextlib import ExitStack, suppress
 from importlib.metadata import distributions
 from pathlib import Path
-from random import randrange
 
 import pytest
+from code_blocks import blocks_in
 from installing import build_wheel, copy_source, install
+
+from pyraft.processes import free_ports
 
 ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs" / "guide" / "first-service.md"
@@ -38,34 +40,21 @@ def test_nothing_else_is_installed(folder: Path) -> None:
     assert installed == {"pyraft_core", "protobuf", "sortedcontainers", "mypy_extensions", "librt"}
 
 
-def free_base() -> int:
-    """A number after which three ports are free, and three more a thousand above."""
-    while True:
-        base = randrange(20_000, 30_000, 10)
-        try:
-            with ExitStack() as sockets:
-                for port in (*range(base + 1, base + 4), *range(base + 1001, base + 1004)):
-                    sockets.enter_context(socket.create_server(("127.0.0.1", port)))
-                return base
-        except OSError:
-            continue
-
-
 class Reader:
     """Does what the page says, with ports that are free here."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self.base = free_base()
+        self.base = free_ports(8)[0]
         text = re.sub(r"\b([89])00([0-3])\b", self._port, PAGE.read_text())
-        files = re.findall(r'^```python title="(\S+)( \(continued\))?"\n(.*?)^```', text, re.M | re.S)
-        for name, is_continued, program in files:
-            with (folder / name).open("a" if is_continued else "w") as file:
-                file.write(program)
-        self.commands = [block.splitlines() for block in re.findall(r"^```sh\n(.*?)^```", text, re.M | re.S)]
+        for block in blocks_in(text, "python"):
+            if block.title:
+                with (folder / block.title).open("a" if block.is_continued else "w") as file:
+                    file.write(block.code)
+        self.commands = [block.code.splitlines() for block in blocks_in(text, "sh")]
 
     def _port(self, found: re.Match[str]) -> str:
-        return str(self.base + 1000 * (found[1] == "9") + int(found[2]))
+        return str(self.base + 4 * (found[1] == "9") + int(found[2]))
 
     def start(self, command: str, terminals: ExitStack) -> subprocess.Popen[str]:
         """Type a command into a terminal of its own; what still runs when `terminals` close is killed."""

@@ -5,6 +5,7 @@ import sys
 import zipfile
 
 import pytest
+from code_blocks import code_of
 from installing import ROOT, build_wheel, copy_source, install
 
 from pyraft.processes import free_ports
@@ -118,7 +119,8 @@ def test_if_mypyc_refuses_the_source_auto_goes_on_and_1_fails(tmp_path):
 
 
 def test_the_three_uses_run_with_the_commands_of_this_environment(tmp_path):
-    command = [sys.executable, ROOT / "tests/project/three_uses.py", ROOT / "README.md", ROOT / "tests/traces"]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    command = [sys.executable, ROOT / "tests/project/three_uses.py", ROOT / "tests/traces"]
+    loop = code_of("README.md", "loop.py")
+    done = subprocess.run(command, input=loop, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     assert done.stdout.endswith("kept the value\n")

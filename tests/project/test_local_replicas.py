@@ -1,4 +1,4 @@
-"""Follow "Try it on one machine" of docs/deploying.md in one shell, with free ports in place of the page's."""
+"""Follow the console blocks of docs/deploying.md in one shell, with free ports in place of the page's."""
 
 import os
 import re
@@ -9,7 +9,8 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from test_manual_steps import DOCS, FENCE, is_as_shown
+from code_blocks import blocks_in
+from test_manual_steps import DOCS, is_as_shown
 
 from pyraft.processes import free_ports
 
@@ -51,13 +52,12 @@ def run_in_one_shell(commands, directory):
 
 @pytest.mark.long
 def test_three_replicas_are_backed_up_and_restored_as_the_page_shows(tmp_path):
-    section = (DOCS / "deploying.md").read_text().partition("## Try it on one machine")[2].partition("\n## ")[0]
     steps = []
-    for _, name, _, text in FENCE.findall(with_free_ports(section)):
-        if name:
-            (tmp_path / name).write_text(text)
-        else:
-            steps += [step.split("\n", 1) for step in re.split(r"^\$ ", text, flags=re.MULTILINE)[1:]]
+    for block in blocks_in(with_free_ports((DOCS / "deploying.md").read_text())):
+        if block.title:
+            (tmp_path / block.title).write_text(block.code)
+        elif block.language == "console":
+            steps += [step.split("\n", 1) for step in re.split(r"^\$ ", block.code, flags=re.MULTILINE)[1:]]
     assert steps
     # The shipped script must work in this shell too, where the secret's path is relative.
     script = DOCS.parent / "examples" / "deploy" / "backup.sh"

@@ -12,11 +12,11 @@ import sys
 from pathlib import Path
 
 import pytest
+from code_blocks import blocks_of
 
 DOCS = Path(__file__).parents[2] / "docs"
 MARK = "<!-- tested by: test_manual_steps.py -->"
 PAGES = [page for page in sorted(DOCS.rglob("*.md")) if MARK in page.read_text()]
-FENCE = re.compile(r'^```(\w*)(?: title="(\S+)( \(continued\))?")?\n(.*?)^```', re.MULTILINE | re.DOTALL)
 
 
 def is_as_shown(output, expected):
@@ -44,12 +44,13 @@ def check_command(command, expected, directory):
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_each_step_prints_what_the_page_shows(page, tmp_path):
     commands = 0
-    for language, name, is_continued, text in FENCE.findall(page.read_text()):
-        if name:
-            before = (tmp_path / name).read_text() + "\n\n" if is_continued else ""
-            (tmp_path / name).write_text(before + text)
-        elif language == "console":
-            for step in re.split(r"^\$ ", text, flags=re.MULTILINE)[1:]:
+    for block in blocks_of(page):
+        if block.title:
+            file = tmp_path / block.title
+            before = file.read_text() + "\n\n" if block.is_continued else ""
+            file.write_text(before + block.code)
+        elif block.language == "console":
+            for step in re.split(r"^\$ ", block.code, flags=re.MULTILINE)[1:]:
                 command, _, expected = step.partition("\n")
                 check_command(command, expected, tmp_path)
                 commands += 1

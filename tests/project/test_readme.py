@@ -9,12 +9,14 @@ import re
 import subprocess
 import sys
 from collections import deque
+from functools import cache
 from pathlib import Path
 from random import Random
 from types import CodeType
 from typing import Any
 
 import pytest
+from code_blocks import code_of
 
 import pyraft
 import raftpb
@@ -28,23 +30,13 @@ SNAPSHOTS = READY.with_name("snapshots.md")
 NAMES = {name: getattr(package, name) for package in (pyraft, raftpb) for name in package.__all__}
 
 
-def code_of(file: Path, heading: str) -> str:
-    """The first code of a section."""
-    section = file.read_text(encoding="utf-8").partition(f"## {heading}\n")[2]
-    found = re.search(r"```python\n(.*?)```", section, re.DOTALL)
-    assert found is not None
-    return found[1]
-
-
+@cache
 def loop_parts() -> tuple[CodeType, CodeType, CodeType]:
     """What comes before the functions, `while running()`, and the functions: all there is."""
-    text = code_of(READY, "Write the loop")
+    text = code_of(READY, "The Ready loop")
     start, *functions, loop = re.split(r"^(?=while running\(\)|def )", text, flags=re.MULTILINE)
     rest = "".join(functions)
     return compile(start, "start", "exec"), compile(loop, "loop", "exec"), compile(rest, "functions", "exec")
-
-
-START, LOOP, FUNCTIONS = loop_parts()
 
 
 class Member:
@@ -65,9 +57,10 @@ class Member:
         self.scope: dict[str, Any] = {**NAMES, "log": self.log, "Config": self.config, "running": self.running}
         for name in ("feed", "sync", "send", "restore", "apply", "serve", "fail", "keep"):
             self.scope[name] = getattr(self, name)
-        exec(FUNCTIONS, self.scope)
+        start, self.loop, functions = loop_parts()
+        exec(functions, self.scope)
         if founds:
-            exec(START, self.scope)
+            exec(start, self.scope)
         else:
             self.scope["node"] = RawNode(self.config())
 
@@ -82,10 +75,10 @@ class Member:
 
     def round(self) -> None:
         self.left = 1
-        exec(LOOP, self.scope)
+        exec(self.loop, self.scope)
 
     def compact(self, spare: int) -> None:
-        exec(code_of(SNAPSHOTS, "Make a snapshot and compact the log"), self.scope)
+        exec(code_of(SNAPSHOTS, "compact.py"), self.scope)
         self.scope["snapshot_and_compact"](self.node, self.log, self.conf, b" ".join(self.applied), spare)
 
     def running(self) -> bool:
@@ -153,11 +146,9 @@ class Group:
         return {id: member.applied for id, member in self.members.items()}
 
 
-@pytest.mark.parametrize(
-    ("file", "heading"), [(README, "Drive the core from your own loop"), (READY, "Let ReadyLoop run the loop")]
-)
-def test_a_program_prints_what_it_says(file: Path, heading: str, capsys: pytest.CaptureFixture[str]) -> None:
-    text = code_of(file, heading)
+@pytest.mark.parametrize(("file", "title"), [(README, "loop.py"), (READY, "ready_loop.py")])
+def test_a_program_prints_what_it_says(file: Path, title: str, capsys: pytest.CaptureFixture[str]) -> None:
+    text = code_of(file, title)
     exec(compile(text, file.name, "exec"), {})
     assert capsys.readouterr().out == text.rpartition("# ")[2]
 
@@ -276,7 +267,7 @@ def test_an_impossible_change_of_an_older_leader_is_skipped(capsys: pytest.Captu
 def test_the_service_counts_across_a_restart(tmp_path: Path) -> None:
     nodes, clients = (f"127.0.0.1:{port}" for port in free_ports(2))
     environ = {**os.environ, "PYRAFT_LISTEN": nodes, "PYRAFT_CLIENT_LISTEN": clients, "PYRAFT_ADDRESSES": clients}
-    program = [sys.executable, "-W", "error", "-c", code_of(README, "A replicated service")]
+    program = [sys.executable, "-W", "error", "-c", code_of(README, "sell.py")]
     for number in (1, 2):
         with subprocess.Popen([sys.executable, "-m", "pyraft", "serve"], cwd=tmp_path, env=environ) as node:
             try:

@@ -1,7 +1,8 @@
 """The README's three uses, with the commands that are installed beside this Python, in the current directory:
 
-    python three_uses.py README TRACES...
+    python three_uses.py TRACES... <loop.py
 
+Its input is the README's block with the title loop.py.
 It needs only the standard library, so that it can run where nothing but the README's install has been made.
 """
 
@@ -25,8 +26,8 @@ def output_of(*command):
     return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
 
 
-def run_the_loop(readme):
-    program = re.search(r"`python loop.py`:\n\n```python\n(.*?)```", readme.read_text(encoding="utf-8"), re.DOTALL)[1]
+def run_the_loop(program):
+    assert program, "the input is empty"
     Path("loop.py").write_text(program)
     assert output_of(sys.executable, "loop.py") == program.rpartition("# ")[2]
     print("the Ready/Advance loop prints what the README says")
@@ -66,6 +67,6 @@ def run_the_store():
 
 
 if __name__ == "__main__":
-    run_the_loop(Path(sys.argv[1]))
-    print(output_of(SCRIPTS / "rafttest", "replay", *sys.argv[2:]).splitlines()[-1])
+    run_the_loop(sys.stdin.read())
+    print(output_of(SCRIPTS / "rafttest", "replay", *sys.argv[1:]).splitlines()[-1])
     run_the_store()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import re
 import subprocess
 import sys
 from collections.abc import Callable
@@ -13,6 +12,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
+from code_blocks import code_of
 from hypothesis import given
 from hypothesis import strategies as st
 from interpreted import INTERPRETED_PYTHON
@@ -150,8 +150,7 @@ def test_a_planted_difference_is_found_at_its_input(scenario: Path) -> None:
 def test_the_examples_of_the_manual_fail_on_a_difference(
     name: str, scenario: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    page = (Path(__file__).parents[2] / "docs" / "recording.md").read_text()
-    example = re.findall(rf'^```python title="{name}"\n(.*?)^```', page, re.MULTILINE | re.DOTALL)[0]
+    example = code_of("docs/recording.md", name)
     example += "test_the_recording_replays()" if name == "test_recording.py" else ""
     monkeypatch.chdir(tmp_path)
     file = copied(scenario, tmp_path / "recording").rename(tmp_path / "recording" / "node-1-00000001.rec")

@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from code_blocks import code_of
 
 from rafttest import CommandError, ConfigurationEnv, InteractionEnv, MalformedTraceError, QuorumEnv, run_trace
 from rafttest.trace.command import Shape, declare
@@ -15,19 +16,15 @@ from rafttest.view.from_trace import timeline_of_trace
 PAGE = Path(__file__).parents[2] / "docs" / "traces.md"
 
 
-def first_block(language):
-    return re.search(rf"^```{language}\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL)[1]
-
-
 @pytest.mark.slow
 def test_the_example_is_filled_in_and_passes_its_test(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    whole, path, names = first_block("text"), Path("election.txt"), {}
-    exec(first_block("python"), names)
+    whole, path, names = code_of(PAGE, "election.txt"), Path("election.txt"), {}
+    exec(code_of(PAGE, "test_election.py"), names)
     path.write_text(re.sub(r"----\n(.+\n)+", "----\n", whole))
     with pytest.raises(AssertionError, match=r"election.txt:\d+: raft-log 3"):
         names["test_election"]()
-    for line in first_block("sh").splitlines():
+    for line in code_of(PAGE, "Fill in and replay").splitlines():
         subprocess.run([sys.executable, "-m", *shlex.split(line)], check=True, timeout=60)
     assert path.read_text() == whole
     names["test_election"]()
@@ -35,8 +32,7 @@ def test_the_example_is_filled_in_and_passes_its_test(tmp_path, monkeypatch):
 
 def test_the_example_of_a_state_trace_writes_an_election(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    _, example = re.findall(r"^```python\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL)
-    exec(example, {})
+    exec(code_of(PAGE, "state_trace.py"), {})
     assert "BecomeLeader" in Path("run.ndjson").read_text()
 
 

@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 
 import pytest
+from waiting import blocking_until
 
 from pyraft.service import ConflictError, LockLostError, LockTimeoutError, NotServedError, Service, Settings, connect
 
@@ -122,13 +123,6 @@ def test_a_lock_is_free_after_an_error_and_is_not_reentrant(node, client):
             assert lock.is_held
 
 
-def spin_until(condition):
-    end = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < end
-        time.sleep(0.01)
-
-
 @pytest.mark.long
 @pytest.mark.parametrize("interrupt", [True, False])
 def test_a_thread_learns_that_it_has_lost_its_lock(node, client, interrupt):
@@ -136,7 +130,7 @@ def test_a_thread_learns_that_it_has_lost_its_lock(node, client, interrupt):
     try:
         with pytest.raises(LockLostError, match="lock 'lost'"), client.lock("lost", ttl=2, interrupt=interrupt) as lock:
             released = node.hold_up()
-            spin_until(lambda: not interrupt and not lock.is_held)
+            blocking_until(lambda: not interrupt and not lock.is_held)
             has_ended = True
     finally:
         released.set()
@@ -149,7 +143,7 @@ def test_a_client_that_is_closed_interrupts_its_holders(client):
     closing = threading.Thread(target=client.close)
     with pytest.raises(LockLostError), client.lock("closed", ttl=60):
         closing.start()
-        spin_until(lambda: False)
+        blocking_until(lambda: False)
     closing.join()
 
 
@@ -231,7 +225,7 @@ def test_a_thread_inside_the_block_is_interrupted(client, kind, enter):
 
     def work():
         closing.start()
-        spin_until(lambda: False)
+        blocking_until(lambda: False)
 
     with pytest.raises(LockLostError, match=r"closed.*may have been applied") as caught:
         enter(getattr(client, kind)(enter.__name__, ttl=60), work)
@@ -250,7 +244,7 @@ def test_a_lock_that_is_not_lost_leaves_the_error_of_another_as_it_is(node, clie
     closing = threading.Thread(target=other.close)
     with pytest.raises(LockLostError, match="closed"), other.lock("outer", ttl=60), client.lock("inner", ttl=60):
         closing.start()
-        spin_until(lambda: False)
+        blocking_until(lambda: False)
     closing.join()
 
 
@@ -287,7 +281,7 @@ def test_only_the_thread_that_leaves_a_block_that_was_passed_on_learns_of_the_lo
     value, leave = enter(getattr(client, kind)(enter.__name__, ttl=60))
     with ThreadPoolExecutor(2) as pool:
         pool.submit(client.close)
-        spin_until(lambda: not getattr(value, "lock", value).is_held)
+        blocking_until(lambda: not getattr(value, "lock", value).is_held)
         time.sleep(0.02)
         assert isinstance(pool.submit(leave).exception(), LockLostError)
 
@@ -324,7 +318,7 @@ def test_the_loss_reaches_no_other_greenlet_of_the_thread(client, is_main):
 
     def other(lock):
         closing.start()
-        spin_until(lambda: not lock.is_held)
+        blocking_until(lambda: not lock.is_held)
         time.sleep(0.02)
         events.append("undisturbed")
 

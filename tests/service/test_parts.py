@@ -6,6 +6,7 @@ import pickle
 from itertools import pairwise
 
 import pytest
+from waiting import until
 
 from pyraft.blocks import history
 from pyraft.host import NotServedError
@@ -34,12 +35,6 @@ def on_cluster(test, app=None):
 
 def others(nodes, node):
     return [id for id in (1, 2, 3) if id != node.id]
-
-
-async def until(condition):
-    async with asyncio.timeout(600):
-        while not condition():
-            await asyncio.sleep(0.05)
 
 
 either = pytest.mark.parametrize(

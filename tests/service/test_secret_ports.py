@@ -10,7 +10,8 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import aiohttp
 import pytest
 import trustme
-from real_hosts import cluster, free_addresses, run, until
+from real_hosts import cluster, free_addresses, run
+from waiting import until
 
 from pyraft.admin import AdminClient, AdminError, serve_admin
 from pyraft.host import Client, Credential, NotServedError, Secret, TlsFiles, serve_clients

@@ -9,9 +9,9 @@ import subprocess
 import sys
 import time
 from datetime import UTC, datetime
-from pathlib import Path
 
 import pytest
+from code_blocks import code_of
 from shops import Shop, app
 
 from pyraft.service import NotServedError, Service, State, command, query
@@ -189,10 +189,9 @@ def test_the_plugin_disturbs_no_other_project(tmp_path):
 
 @pytest.mark.long
 def test_the_test_in_the_manual_passes(tmp_path):
-    page = (Path(__file__).parents[2] / "docs" / "testing-a-service.md").read_text()
-    blocks = re.findall(r"^```python \S+\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
-    (tmp_path / "shop.py").write_text(next(block for block in blocks if "app = Service(Shop)" in block))
-    assert "1 passed" in (said := run_pytest(tmp_path, blocks[1])), said
+    page = "docs/testing-a-service.md"
+    (tmp_path / "shop.py").write_text(code_of(page, "shop.py"))
+    assert "1 passed" in (said := run_pytest(tmp_path, code_of(page, "test_shop.py"))), said
 
 
 class Counting(State):

@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 import trustme
 from shops import Order, Shop, Shop2, SoldOutError
+from waiting import blocking_until
 
 import pyraft.__main__
 from pyraft.host import DataDirectoryError, TlsFiles
@@ -255,17 +256,17 @@ def test_served_nodes_join_by_themselves_and_serve_forked_workers(tmp_path):
         given = {**os.environ, **environment(tmp_path, addresses=",".join(clients))}
         done = subprocess.run([sys.executable, "-c", FORKING], env=given, capture_output=True, text=True, check=False)
         assert (done.stdout, done.stderr) == ("27\n", "")
-        end = time.monotonic() + 120
-        while not all("this node is a voter" in nodes.tail(id, 1000) for id in (2, 3)):
-            assert time.monotonic() < end, nodes.tail(1)
-            time.sleep(0.1)
+        blocking_until(
+            lambda: all("this node is a voter" in nodes.tail(id, 1000) for id in (2, 3)), explain=lambda: nodes.tail(1)
+        )
         assert nodes.stop(1, 60) == 0
         assert shop.call(Shop.add, "fork") == 28
         with connect(Shop, clients, seconds=2) as impatient, pytest.raises(NotServedError):
             impatient.call(Shop.divide, 0)
-        while not all("has failed on the members [1] too" in nodes.tail(id, 1000) for id in (2, 3)):
-            assert time.monotonic() < end + 120, nodes.tail(2)
-            time.sleep(0.1)
+        blocking_until(
+            lambda: all("has failed on the members [1] too" in nodes.tail(id, 1000) for id in (2, 3)),
+            explain=lambda: nodes.tail(2),
+        )
         assert [nodes.stop(id, 60) for id in (2, 3)] == [0, 0]
         recover(Path(children[2].environment["PYRAFT_DATA_DIR"]))  # the lost member may have acknowledged the call
         nodes.start(2)
@@ -330,9 +331,6 @@ def test_serve_ends_though_a_task_swallows_its_cancellation(tmp_path):
     given = environment(tmp_path, listen=addresses(1)[0])
     with Supervisor({1: Child([*PYRAFT, "serve", "stubborn"], tmp_path / "1.log", tmp_path, given)}) as nodes:
         nodes.start_all()
-        end = time.monotonic() + 120
-        while "it runs" not in nodes.tail(1):
-            assert time.monotonic() < end, nodes.tail(1)
-            time.sleep(0.05)
+        blocking_until(lambda: "it runs" in nodes.tail(1), explain=lambda: nodes.tail(1))
         assert nodes.stop(1, 60) == 0
         assert "go on after they were cancelled" in nodes.tail(1)

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
+from waiting import until
 
 from examples.raftexample.client import Client, UnavailableError, UnknownOutcomeError
 from examples.raftexample.cluster_processes import ClusterProcesses
@@ -74,13 +75,14 @@ class Scenario:
 
     async def until(self, id: int, condition: Callable[[dict[str, Any]], bool]) -> None:
         """Return once `condition` holds for what node `id` tells of itself."""
-        while True:
+
+        async def holds() -> bool:
             try:
-                if condition(await self.status(id)):
-                    return
+                return condition(await self.status(id))
             except (aiohttp.ClientError, OSError):
-                pass  # it is starting
-            await asyncio.sleep(0.05)
+                return False  # it is starting
+
+        await until(holds, every=0.05)
 
     async def restart(self, id: int) -> None:
         """Start a node again, and wait until it serves."""

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from xml.etree import ElementTree
 
 import pytest
 from store_node import run
+from waiting import until
 
 from examples.raftexample.chaos.links import Links
 from examples.raftexample.chaos.rivals import Contest, Read, State, Write, judge
@@ -17,12 +18,6 @@ from examples.raftexample.chaos.timeline import COLOURS, Timeline
 from pyraft.host.net.frames import Kind, Lane, encode_frame, encode_hello
 from pyraft.host.net.nodes import Hello, Node
 from rafttest.linearizability import Operation
-
-
-async def until(is_so: Callable[[], bool]) -> None:
-    async with asyncio.timeout(10):
-        while not is_so():
-            await asyncio.sleep(0.001)
 
 
 @dataclass

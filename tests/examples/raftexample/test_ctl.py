@@ -8,12 +8,12 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from waiting import blocking_until
 
 import pyraft
 from examples.raftexample.__main__ import main as raftexample
@@ -47,11 +47,10 @@ def endpoints(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         command += ["--data-dir", str(folder / "data"), "--tick-ms", "50"]
         process = subprocess.Popen(command, cwd=ROOT, stdout=log, stderr=log, start_new_session=True)
     try:
-        deadline = time.monotonic() + 60
-        while "nodes serve" not in (text := (folder / "log").read_text()):
-            assert process.poll() is None, text
-            assert time.monotonic() < deadline, text
-            time.sleep(0.05)
+        log = folder / "log"
+        blocking_until(lambda: "nodes serve" in log.read_text() or process.poll() is not None, explain=log.read_text)
+        text = log.read_text()
+        assert process.poll() is None, text
         yield text.partition("RAFTEXAMPLE_ENDPOINTS=")[2].partition("\n")[0]
         process.send_signal(signal.SIGINT)
         assert process.wait(60) == 0, (folder / "log").read_text()[-3000:]

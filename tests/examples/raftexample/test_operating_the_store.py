@@ -10,6 +10,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from code_blocks import blocks_of
 
 from pyraft.processes import free_ports
 
@@ -19,7 +20,7 @@ PAGE = ROOT / "docs" / "operating-the-store.md"
 
 def script() -> str:
     """The commands of the page, at ports that are free here; a node that was killed is gone before its directory is."""
-    text = "\n".join(re.findall(r"^```sh\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL))
+    text = "\n".join(block.code for block in blocks_of(PAGE, "sh"))
     ports = sorted(set(re.findall(r":(9\d{3})\b|--port (9\d{3})", text)))
     names = [one or other for one, other in ports]
     for port, name in enumerate(names, free_ports(len(names))[0]):

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from chromium import SHIFT, Browser
 from store_cluster import StoreCluster
+from waiting import blocking_until
 
 from examples.raftexample.client import Client
 from pyraft.admin import write_secret
@@ -54,10 +55,7 @@ def page(cluster: StoreCluster, browser: Browser) -> Browser:
 
 def until(page: Browser, script: str, expected: object) -> None:
     """Wait until an expression has a value on the page."""
-    deadline = time.monotonic() + 20
-    while (found := page.run(script)) != expected:
-        assert time.monotonic() < deadline, f"{script} is {found!r}"
-        time.sleep(0.05)
+    blocking_until(lambda: page.run(script) == expected, every=0.05, explain=lambda: repr(page.run(script)))
 
 
 def text(selector: str) -> str:

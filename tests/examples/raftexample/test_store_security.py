@@ -43,9 +43,9 @@ if not PAGE.exists():
     pytest.skip("needs the checkout", allow_module_level=True)
 
 
-def table(heading: str) -> list[list[str]]:
-    """The cells of the first table below a heading of the page."""
-    text = PAGE.read_text().partition(f"## {heading}\n")[2].partition("\n### ")[0]
+def table() -> list[list[str]]:
+    """The cells of the page's only table."""
+    text = PAGE.read_text()
     rows = re.findall(r"^\| (.*) \|$", text.replace("| |", "| - |"), re.MULTILINE)
     return [[cell.strip() for cell in row.split(" | ")] for row in rows]
 
@@ -77,7 +77,7 @@ REQUESTS: Final = {
 }
 AS_NODE: Final = "speak to nodes as node 2"
 
-HEAD, *ROWS = table("Access control")
+HEAD, *ROWS = table()
 CELLS: Final = [(row[0], what, cell) for row in ROWS for what, cell in zip(HEAD[1:], row[1:], strict=True)]
 
 

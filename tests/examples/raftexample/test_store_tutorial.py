@@ -6,11 +6,12 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
 from contextlib import closing
 from pathlib import Path
 
 import pytest
+from code_blocks import blocks_in, code_of
+from waiting import blocking_until
 
 from pyraft.processes import free_ports
 
@@ -52,10 +53,7 @@ class Terminal:
         code.write_text("")
         self._shell.stdin.write(f"{{\n{command}\n}} </dev/null >output 2>errors\necho $? >code\n")
         self._shell.stdin.flush()
-        deadline = time.monotonic() + SECONDS
-        while not code.read_text():
-            assert time.monotonic() < deadline, command
-            time.sleep(0.02)
+        blocking_until(code.read_text, seconds=SECONDS, explain=lambda: command)
         print(command, errors.read_text())
         complaints = re.findall(r"^ctl: .*\n", errors.read_text(), re.MULTILINE)
         return int(code.read_text()), output.read_text() + "".join(complaints)
@@ -76,7 +74,7 @@ def stable(output):
 
 
 def follow(page, terminal):
-    steps = STEP.findall("".join(re.findall(r"^```console\n(.*?)^```", page, re.MULTILINE | re.DOTALL)))
+    steps = STEP.findall("".join(block.code for block in blocks_in(page, "console")))
     assert len(steps) == page.count("\n$ ") > 0
     for command, expected in steps:
         code, output = terminal.type(command)
@@ -95,10 +93,10 @@ def test_the_tutorial_prints_what_it_shows(tmp_path):
 
 def test_the_requests_of_the_guide_print_what_it_shows(tmp_path):
     page = (DOCS / "raftexample.md").read_text()
-    ((name, program),) = re.findall(r'^```python title="(\S+)"\n(.*?)^```', page, re.MULTILINE | re.DOTALL)
+    program = code_of(DOCS / "raftexample.md", "store_client.py")
     cluster = ",".join(f"http://127.0.0.1:902{node}" for node in "123")
     with closing(Terminal(tmp_path)) as terminal:
-        (tmp_path / name).write_text(terminal.fill(program))
+        (tmp_path / "store_client.py").write_text(terminal.fill(program))
         for node in "123":
             ports = f"--port 912{node} --stream-port 922{node}"
             terminal.type(f"raftexample serve --id {node} --cluster {cluster} {ports} 2>{node}.log &")

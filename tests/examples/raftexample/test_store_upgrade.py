@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import random
-import time
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from store_node import run, serving
+from waiting import until
 
 from examples.raftexample import ctl, node
 from examples.raftexample.chaos.template import Template
@@ -356,8 +356,4 @@ async def put_surely(client: Client, key: str, value: bytes) -> None:
 async def wait_for_writes(load: Load, count: int) -> None:
     """Return when so many more writes were acknowledged."""
     goal = load.counts.writes + count
-    deadline = time.monotonic() + 60
-    while load.counts.writes < goal:
-        load.check()
-        assert time.monotonic() < deadline
-        await asyncio.sleep(0.01)
+    await until(lambda: load.counts.writes >= goal, check=load.check)

@@ -7,7 +7,8 @@ import time
 from pathlib import Path
 
 import pytest
-from real_hosts import TICK, cluster, run, until
+from real_hosts import TICK, cluster, run
+from waiting import until
 
 from pyraft.admin.metrics import Metrics
 from pyraft.host.base.figures import Figures

@@ -14,7 +14,8 @@ from pathlib import Path
 import pytest
 from disk_setup import PLACES, entries, group, killed, reopened, scratch
 from durable_sums import KINDS, Kind
-from real_hosts import TICK, free_addresses, run, until
+from real_hosts import TICK, free_addresses, run
+from waiting import until
 
 from pyraft.host import DataDirectoryError, GroupError, GroupOptions, Host, HostOptions, NotServedError, Request
 from pyraft.host.identity import cluster_id

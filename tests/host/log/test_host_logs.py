@@ -5,7 +5,8 @@ from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
-from real_hosts import cluster, run, until
+from real_hosts import cluster, run
+from waiting import until
 
 from pyraft.host import GroupOptions
 from pyraft.host.log import tail

@@ -12,7 +12,7 @@ from pathlib import Path
 import certificates
 import pytest
 import trustme
-from real_hosts import until
+from waiting import until
 
 from pyraft.host import BlockingHost, Host, HostOptions, TcpStreams, run_stream
 from rafttest.streams import CHECKS, check_streams

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
+from functools import partial
+
+import waiting
 
 from pyraft.host.identity import Identity
 from pyraft.host.membership import Members
@@ -201,11 +203,7 @@ async def alone(limits: Limits = QUICK) -> AsyncIterator[Host]:
         yield one
 
 
-async def until(holds: Callable[[], bool], seconds: float = 10.0) -> None:
-    deadline = time.monotonic() + seconds
-    while not holds():
-        assert time.monotonic() < deadline, "it did not come to pass"
-        await asyncio.sleep(0.005)
+until = partial(waiting.until, seconds=10)
 
 
 class Wire:

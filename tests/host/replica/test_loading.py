@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 from host_cluster import Notebook
-from real_hosts import Cluster, cluster, run, until
+from real_hosts import Cluster, cluster, run
+from waiting import until
 
 from pyraft import MemoryStorage
 from pyraft.host import GroupError, GroupOptions, Host, HostOptions

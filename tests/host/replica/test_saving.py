@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 from durable_sums import Sums
 from host_cluster import life_of
-from real_hosts import TICK, free_addresses, run, until
+from real_hosts import TICK, free_addresses, run
+from waiting import until
 
 from pyraft.host import Group, GroupOptions, Host, HostOptions, NotServedError, Request
 from pyraft.host.base.requests import Batch, Item, Registration

@@ -12,7 +12,8 @@ from pathlib import Path
 
 import pytest
 from durable_sums import Sums
-from real_hosts import TICK, Cluster, cluster, run, until
+from real_hosts import TICK, Cluster, cluster, run
+from waiting import until
 
 from examples.raftexample.settings import parse
 from pyraft.host import Group, GroupOptions, Host, HostOptions, Request

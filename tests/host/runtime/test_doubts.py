@@ -8,8 +8,9 @@ import shutil
 from pathlib import Path
 
 import pytest
-from real_hosts import cluster, run, until
+from real_hosts import cluster, run
 from virtual_hosts import Hosts, address, play
+from waiting import until
 
 from pyraft.host import NotServedError
 from pyraft.host.__main__ import main

@@ -7,8 +7,9 @@ import shutil
 from pathlib import Path
 
 import pytest
-from real_hosts import cluster, run, until
+from real_hosts import cluster, run
 from virtual_hosts import Hosts, address, play
+from waiting import until
 
 from pyraft.host import MemoryLog, NotServedError
 from pyraft.host.backup import restore, save

@@ -7,6 +7,7 @@ from collections import Counter
 
 import pytest
 from virtual_hosts import Hosts, address, play
+from waiting import until
 
 from pyraft.host import GroupOptions, NotServedError
 from pyraft.host.log.interface import NodesRecord
@@ -42,9 +43,7 @@ def all_rest(hosts, names=NAMES):
 
 
 async def until_rest(hosts, names=NAMES):
-    async with asyncio.timeout(60):
-        while not all_rest(hosts, names):
-            await asyncio.sleep(0.2)
+    await until(lambda: all_rest(hosts, names), seconds=60, every=0.2)
 
 
 @pytest.mark.slow

@@ -9,8 +9,9 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from real_hosts import QUICK, TICK, Cluster, cluster, run, until
+from real_hosts import QUICK, TICK, Cluster, cluster, run
 from virtual_hosts import Hosts, play
+from waiting import until
 
 from pyraft.host import GroupOptions, NotLeaderError
 from pyraft.host.runtime.rest import ASK, BEAT, RESTS, WAKE

@@ -1,0 +1,66 @@
+"""What many tests rely on: the reader of code blocks, and waiting."""
+
+import asyncio
+from functools import partial
+
+import pytest
+from code_blocks import Block, blocks_in, code_of
+from virtual_time import run
+from waiting import blocking_until, until
+
+PAGE = """
+# First
+
+~~~python title="a.py"
+# no heading
+~~~
+
+1. In a list:
+
+   ```sh
+   ls
+   ```
+
+## Second
+
+```python title="a.py (continued)"
+more
+```
+"""
+
+
+def test_blocks_have_their_language_title_and_heading():
+    assert blocks_in(PAGE, "sh") == [Block("sh", "", False, "First", "ls\n")]
+    assert blocks_in(PAGE)[2:] == [Block("python", "a.py", True, "Second", "more\n")]
+
+
+def test_a_title_selects_exactly_one_block_and_its_continuations(tmp_path):
+    page = tmp_path / "page.md"
+    page.write_text(PAGE)
+    assert code_of(page, "a.py") == "# no heading\nmore\n"
+    page.write_text(PAGE * 2)
+    for title in ("a.py", "b.py"):
+        with pytest.raises(LookupError, match=title):
+            code_of(page, title)
+
+
+def virtual_until(condition, **options):
+    return run(until(condition, **options))
+
+
+@pytest.mark.parametrize("wait", [virtual_until, blocking_until])
+def test_waiting_ends_with_a_result_a_failed_check_or_the_timeout(wait):
+    def time_out():
+        raise TimeoutError
+
+    assert wait(partial(next, iter([None, 0, "there"]))) == "there"
+    with pytest.raises(TimeoutError):
+        wait(lambda: False, check=time_out)
+    with pytest.raises(AssertionError, match="the reason"):
+        wait(lambda: False, seconds=0, explain=lambda: "the reason")
+
+
+def test_an_async_condition_is_awaited_but_not_for_ever():
+    assert virtual_until(lambda: asyncio.sleep(60, "there")) == "there"
+    with pytest.raises(AssertionError):
+        virtual_until(asyncio.Event().wait)
