@@ -12,6 +12,7 @@ No process outlives the `with` block. Needs a POSIX system.
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import signal
 import socket
@@ -23,6 +24,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
+from functools import cache
 from pathlib import Path
 from random import SystemRandom
 from typing import Final, Generic, Protocol, Self, TypeVar
@@ -32,8 +34,10 @@ __all__ = ["LOOPBACK", "Child", "NodeDiedError", "Process", "Supervisor", "free_
 LOOPBACK: Final = "127.0.0.1"
 
 _STOP_SECONDS: Final = 10.0
-_first_ports = range(10_000, 32_000)
-_recent_ports: Final[deque[int]] = deque(maxlen=2000)
+
+_PORTS: Final = range(10_000, 32_000)
+_BLOCK_SIZE: Final = 50
+_KEPT_BLOCKS: Final = 40
 
 
 class NodeDiedError(Exception):
@@ -56,20 +60,63 @@ class Process(Protocol):
 
 
 def free_ports(count: int) -> list[int]:
-    """Return `count` consecutive port numbers that are not in use, and that no recent call has returned.
+    """Return `count` consecutive port numbers that are not in use, and that no recent call has returned in any process.
 
-    The ports are below the range that the operating system uses for outgoing connections.
+    The ports are below the range that the operating system uses for outgoing connections. No other call returns them
+    until this process has exited, or has used up about 2,000 further ports. To tell other processes so, this process
+    keeps one UDP port from 32000 to 32439 of the loopback address bound for every 50 ports.
 
     Raises:
         OSError: Not enough consecutive free ports were found.
     """
     for _ in range(1000):
-        first = SystemRandom().choice(_first_ports)
-        ports = list(range(first, first + count))
-        if set(ports).isdisjoint(_recent_ports) and all(map(_is_free, ports)):
-            _recent_ports.extend(ports)
-            return ports
+        with suppress(OSError):
+            ports = _pool_of(os.getpid()).take(count)
+            if all(map(_is_free, ports)):
+                return ports
     raise OSError(f"found no {count} free ports at {LOOPBACK}")
+
+
+class _PortPool:
+    """The blocks of ports that one process has claimed.
+
+    A claim is a bound UDP socket, because only one process can bind it, and it ends with that process.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._claims: deque[int] = deque()
+        """File descriptors, the oldest first. Socket objects would warn at exit that they are still open."""
+        self._unused = range(0)
+
+    def take(self, count: int) -> list[int]:
+        """Return the next `count` ports. Raises OSError if new blocks are needed, and the ones drawn are taken."""
+        with self._lock:
+            if len(self._unused) < count:
+                self._unused = self._claim_blocks(math.ceil(count / _BLOCK_SIZE))
+            ports = range(self._unused.start, self._unused.start + count)
+            self._unused = self._unused[len(ports) :]
+            return list(ports)
+
+    def _claim_blocks(self, count: int) -> range:
+        first = SystemRandom().randrange(len(_PORTS) // _BLOCK_SIZE)
+        ports = _PORTS[first * _BLOCK_SIZE : (first + count) * _BLOCK_SIZE]
+        if len(ports) < count * _BLOCK_SIZE:
+            raise OSError("the blocks reach beyond the last port")
+        with ExitStack() as stack:
+            claims = [stack.enter_context(socket.socket(type=socket.SOCK_DGRAM)) for _ in range(count)]
+            for block, claim in enumerate(claims, first):
+                claim.bind((LOOPBACK, _PORTS.stop + block))
+            while len(self._claims) > _KEPT_BLOCKS:
+                socket.close(self._claims.popleft())
+            self._claims.extend(claim.detach() for claim in claims)
+        return ports
+
+
+@cache
+def _pool_of(pid: int) -> _PortPool:
+    """A forked child gets a pool of its own, or it would hand out the same ports as its parent."""
+    return _PortPool()
 
 
 def _is_free(port: int) -> bool:

@@ -14,8 +14,6 @@ from typing import Final
 import pytest
 from hypothesis import HealthCheck, settings
 
-from pyraft import processes
-
 if os.environ.get("PYRAFT_TESTS_ON") == "uvloop":  # .ci/compiled has the command
     asyncio.set_event_loop_policy(importlib.import_module("uvloop").EventLoopPolicy())
 
@@ -39,11 +37,6 @@ os.environ.setdefault("SSL_CERT_DIR", os.devnull)
 # As examples.shardkv.rpc does. It counts only before gRPC is imported, and tests import that first.
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
 
-# A port is free when it is chosen, and is bound only later. So each worker chooses from a range of its own.
-if worker := os.environ.get("PYTEST_XDIST_WORKER"):
-    _share = len(processes._first_ports) // int(os.environ["PYTEST_XDIST_WORKER_COUNT"])
-    _number = int(worker.removeprefix("gw")) % int(os.environ["PYTEST_XDIST_WORKER_COUNT"])
-    processes._first_ports = processes._first_ports[_number * _share : (_number + 1) * _share - 100]
 
 _LONGEST_FIRST: Final = (
     "tests/core/test_core_state",

@@ -21,6 +21,7 @@ from pyraft.host import (
     SqliteStateMachine,
     serve_clients,
 )
+from pyraft.processes import free_ports
 
 if os.environ.get("PYRAFT_TESTS_ON") == "uvloop":
     asyncio.set_event_loop_policy(importlib.import_module("uvloop").EventLoopPolicy())
@@ -79,8 +80,7 @@ async def write():
     return await client.propose(b"x")
 
 
-with socket.create_server(("127.0.0.1", 0)) as reserved:
-    address = f"127.0.0.1:{reserved.getsockname()[1]}"
+address = f"127.0.0.1:{free_ports(1)[0]}"
 options = HostOptions(cluster="c", node=1, founders={1: address}, data_dir=root / "data", log=log, tick_seconds=0.02)
 (may_end, let_end), (is_ready, tell_ready) = os.pipe(), os.pipe()
 

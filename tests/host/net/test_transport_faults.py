@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import socket
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
 from typing import Any
@@ -32,6 +31,7 @@ from transport_hosts import (
 from pyraft.host.net.frames import Kind, Lane, encode_frame, encode_hello
 from pyraft.host.net.limits import Limits
 from pyraft.host.net.nodes import Node, Refusal
+from pyraft.processes import free_ports
 from raftpb import StepError, encode_message
 
 
@@ -120,8 +120,7 @@ class TestReconnecting:
         async def test() -> None:
             patient = Limits(first_retry_seconds=60, last_retry_seconds=60)
             one, two = Host(1, patient), Host(2)
-            with socket.create_server(("127.0.0.1", 0)) as reserved:
-                address = f"127.0.0.1:{reserved.getsockname()[1]}"
+            address = f"127.0.0.1:{free_ports(1)[0]}"
             async with running(one):
                 one.meet(2, address)
                 await until(lambda: "cannot connect" in one.problem(2))
