@@ -14,6 +14,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
+import grimp
 import pytest
 
 ROOT: Final = Path(__file__).parents[2]
@@ -109,17 +110,14 @@ def tree_of(path):
     return ast.parse(path.read_text(encoding="utf-8"))
 
 
-def imports(path: Path) -> Iterator[str]:
-    """Every module that a file imports, wherever it does; `from a import b` is a.b if that is a module."""
-    for node in ast.walk(tree_of(path)):
-        if isinstance(node, ast.Import):
-            yield from (alias.name for alias in node.names)
-        elif isinstance(node, ast.ImportFrom):
-            assert node.level == 0, f"{path}: a relative import"
-            assert node.module is not None
-            for alias in node.names:
-                inner = f"{node.module}.{alias.name}"
-                yield inner if inner in HOUSE else node.module
+@cache
+def graph():
+    return grimp.build_graph("raftpb", "pyraft", include_external_packages=True, cache_dir=None)
+
+
+def imports(module: str) -> set[str]:
+    """Every module that a module imports, wherever it does; of other packages, only the top level."""
+    return graph().find_modules_directly_imported_by(module)
 
 
 def imported_names(path: Path) -> Iterator[tuple[str, str | None]]:
@@ -149,7 +147,7 @@ def found_in(names, find):
 
 def test_the_core_imports_nothing_with_io_or_that_could_tell_two_runs_apart() -> None:
     def from_outside(module):
-        outside = set(imports(HOUSE[module])) - set(CORE)
+        outside = imports(module) - set(CORE)
         return {imported.split(".")[0] for imported in outside} - DETERMINISTIC
 
     assert found_in(CORE, from_outside) == EXCEPTIONS
@@ -175,7 +173,7 @@ def test_importing_the_core_loads_nothing_that_stands_above_it() -> None:
 
 def test_what_is_beside_the_core_needs_only_the_standard_library() -> None:
     def other_packages(module):
-        return {imported.split(".")[0] for imported in set(imports(HOUSE[module])) - set(BESIDE)} - STANDARD
+        return {imported.split(".")[0] for imported in imports(module) - set(BESIDE)} - STANDARD
 
     assert found_in(BESIDE, other_packages) == {}
 
@@ -215,6 +213,6 @@ def forbidden_imports(module):
 
 def test_the_words_on_the_wire_know_nothing_of_raft() -> None:
     allowed = DETERMINISTIC | {"google", "librt", "struct"}
-    for module, path in modules("raftpb").items():
+    for module in modules("raftpb"):
         if module != "raftpb.raft_pb2":
-            assert {imported.split(".")[0] for imported in imports(path)} <= allowed, module
+            assert {imported.split(".")[0] for imported in imports(module)} <= allowed, module

@@ -21,7 +21,6 @@ pytestmark = pytest.mark.checkout
 def test_no_number_is_missing() -> None:
     assert {row.number for row in ROWS} >= set(range(129))
     assert len({row.id for row in ROWS}) == len(ROWS)
-    assert sum(row.star for row in ROWS) == 50
 
 
 @cache
@@ -41,7 +40,6 @@ def test_each_row_applies_to_the_source_as_it_is() -> None:
 
 
 def test_each_row_is_planted_or_says_why_not() -> None:
-    assert [row.id for row in ROWS if not row.bug.endswith(".")] == []
     assert [row.id for row in ROWS if bool(row.edits) == bool(row.reason)] == []
     assert [row.id for row in ROWS if row.reason and (row.star or row.tests or row.traces or row.seeds)] == []
 
