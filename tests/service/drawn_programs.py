@@ -83,6 +83,7 @@ class Writer:
                 self.alias,
                 self.record,
                 self.record,
+                self.rows,
                 self.tagged,
             ]
         return self.choose(*kinds)(depth - 1)
@@ -133,6 +134,22 @@ class Writer:
         return self.choose(f"{one} | {two}", one), lambda: f"{self.choose(one, two)}({value()})"
 
     def record(self, depth):
+        name, forms, value = self.record_class(depth)
+        return name, lambda: self.choose(forms[0], *forms).format(value())
+
+    def rows(self, _):
+        """Records of one class, of which one at any place may differ from the others, as by a further attribute."""
+        name, forms, value = self.record_class(0)
+
+        def draw():
+            rows, what = [forms[0]] * 3, value()
+            rows[self.choose(2, 1, 0)] = self.choose(*reversed(forms))
+            return f"[{', '.join(row.format(what) for row in rows)}]"
+
+        return f"list[{name}]", draw
+
+    def record_class(self, depth):
+        """Return its name, the ways to make one from a value, and a function that draws that value."""
         (inner, value), name = self.type(depth), f"Row{next(self.numbers)}"
         style = self.choose(*RECORDS)
         head, hook = RECORDS[style]
@@ -145,9 +162,9 @@ class Writer:
         more = self.choose("pass", "reason: str = 'none'")
         self.text += head.format(name=f"{name}Child", base=f"({name})") + f"\n    {more}\n"
         forms = [f"{name}({{}})", f"{name}({{}}, 5)", f"changed({name}({{}}), left=1)", f"{name}Child({{}})"]
-        forms += [f"changed({name}({{}}), memo=[1])"] * ("memo" in body)
+        forms += [f"changed({name}({{}}), memo=[1])"] * (style in ("dataclass", "no eq"))
         forms += [f"(lambda row: row.size and row)({name}({{}}))"] * (style == "dataclass")
-        return name, lambda: self.choose(forms[0], *forms).format(value())
+        return name, forms, value
 
 
 @st.composite

@@ -99,6 +99,30 @@ def test_an_argument_and_a_result_raise_an_alarm_exactly_if_they_change(text):
     assert not seen if is_kept else "result" in "".join(seen)
 
 
+SEATS = """
+from dataclasses import dataclass
+from pyraft.service import State, command
+@dataclass
+class Seat:
+    number: int
+class Desk(State):
+    seats: list[Seat] = []
+    @command
+    def store(self, count: int, marked: int) -> None:
+        self.seats = [Seat(number) for number in range(count)]
+        self.seats[marked].memo = "window"
+"""
+
+
+@pytest.mark.parametrize("count", [3, 600])
+@pytest.mark.parametrize("marked", [0, 1, -1])
+def test_an_attribute_that_only_one_of_the_records_has_refuses_the_snapshot(count, marked):
+    module, machine = started(SEATS)
+    call(machine, module.Desk.store, count, marked)
+    with pytest.raises(OSError, match=r"Desk\.seats\[\]\.memo does not come back"):
+        machine.capture()()
+
+
 JUDGE = """
 import hashlib, json, logging, sys, types
 from pyraft.host import Request

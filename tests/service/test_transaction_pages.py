@@ -1,5 +1,6 @@
 """Pages within a transaction: its own writes, and the limit of keys in ranges."""
 
+import asyncio
 from itertools import permutations, product
 
 import pytest
@@ -69,6 +70,38 @@ def test_pages_in_any_order_conflict_only_with_what_they_have_read():
             assert len(runs) == (2 if key in "cg" else 1), (starts, key)
 
     with_keys("abcdefghijk", test)
+
+
+@pytest.mark.parametrize("other_reads", [0, 20])
+@pytest.mark.parametrize("has_writes", [False, True])
+def test_a_page_conflicts_with_each_change_up_to_the_key_that_follows_it(other_reads, has_writes):
+    """The page after "b" has "d", and "f" follows. After many reads the caller judges the changes, and not the node."""
+
+    async def read(tx, change, runs):
+        runs.append(tx)
+        await asyncio.gather(*(tx.get(numbers, f"x{number}") for number in range(other_reads)))
+        await tx.items(numbers, after="b", limit=1)
+        if len(runs) == 1:
+            await change
+        if has_writes:
+            tx.set(numbers, "z", 1)
+        else:
+            await tx.get(numbers, "z")
+
+    async def test(app):
+        async def count_runs(change):
+            runs = []
+            await app.transact(read, change, runs)
+            return len(runs)
+
+        for key in "abcdefgh":
+            expected = 2 if "b" < key <= "f" else 1
+            assert await count_runs(app.kv.set("n/" + key, 1)) == expected, key
+            assert await count_runs(app.kv.delete("n/" + key)) == expected, key
+            if key in "bdfh":
+                await app.kv.set("n/" + key, 0)
+
+    with_keys("bdfh", test)
 
 
 @pytest.mark.slow

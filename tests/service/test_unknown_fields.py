@@ -431,6 +431,35 @@ def test_fields_that_cannot_be_kept_refuse_a_copy_to_another_key(in_one_transact
     assert type(outcome(copy if in_one_transaction else calls_copy, stored)) is UnknownFieldsError
 
 
+@pytest.mark.parametrize("before", [None, {"balance": 0}, {"balance": 0, "tax": 1}], ids=["absent", "old", "new"])
+@pytest.mark.parametrize("in_a_transaction", [True, False])
+def test_a_write_without_a_read_keeps_the_field_that_a_newer_program_writes_meanwhile(before, in_a_transaction):
+    accounts = Table("t/", Account)
+
+    async def write(tx, key):
+        tx.set(accounts, key, Account(5))
+
+    async def main():
+        cluster = await start_cluster(Service(), size=1, replay=False)
+        old, new = cluster.client(), cluster[1]
+        balances = set()
+        for milliseconds in range(12):
+            key = str(milliseconds)
+            if before is not None:
+                await new.kv.set(f"t/{key}", before)
+            call = old.transact(write, key) if in_a_transaction else old.table(accounts).set(key, Account(5))
+            writing = asyncio.ensure_future(call)
+            await asyncio.sleep(milliseconds / 1000)
+            await new.kv.set(f"t/{key}", {"balance": 7, "tax": 2})
+            await writing
+            stored = await new.kv.get(f"t/{key}")
+            assert stored.get("tax") == 2, milliseconds
+            balances.add(stored["balance"])
+        assert balances == {5, 7}, "the rival's writes must reach from before the commit to after it"
+
+    run(main())
+
+
 def test_a_record_that_keeps_unknown_fields_expires_like_any_other():
     async def calls_write_with_ttl(node):
         table = node.table(ORDERS)
