@@ -104,7 +104,8 @@ class Judge(Trace):
 
     def see_answer(self, replica: Replica, cluster_id: str, members: Members) -> None:
         """Check the first call that a cluster serves. It may have begun under a shorter list than it has now."""
-        if cluster_id not in self.serving and 2 * len(members.voters) <= self._shortest_list[cluster_id]:
+        is_checked = cluster_id not in self.serving and cluster_id not in self.with_old_copy
+        if is_checked and 2 * len(members.voters) <= self._shortest_list[cluster_id]:
             self.report("T3", f"{replica} has served a call with the voters {sorted(members.voters)}")
         self.serving.add(cluster_id)
 

@@ -70,7 +70,9 @@ class Load:
         self._judge.see_read(replica, node.host.cluster_id, values, known)
 
     async def _lock(self, replica: Replica, name: str) -> None:
-        async with replica.node.lock(name, ttl=2.0, timeout=1.0) as held:
+        node = replica.node
+        async with node.lock(name, ttl=2.0, timeout=1.0) as held:
+            self._see_answer(replica, node)
             self._judge.see_token(replica, held.token)
 
     def _see_answer(self, replica: Replica, node: Node) -> None:
