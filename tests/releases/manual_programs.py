@@ -7,8 +7,8 @@ have is listed for the newest. test_manuals.py checks that none is left out.
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from manuals import blocks_of
-from released_code import FIRST, FOURTH, SECOND, THIRD
+from manuals import blocks_of, fences_of
+from released_code import FIFTH, FIRST, FOURTH, SECOND, THIRD
 
 
 @dataclass
@@ -38,7 +38,27 @@ class Program(Code):
     """Blocks of the page that are saved as modules."""
     prints: str | None = None
     clock: str = "virtual"
+    needs: str = ""
+    """An optional package, without which the program is skipped."""
 
+
+@dataclass
+class Steps(Code):
+    """A page whose blocks have the names of files as titles, and whose `console` blocks run those files."""
+
+    def blocks(self):
+        return [block.code for block in fences_of(self.release, self.page, "python") if block.title]
+
+
+STEPS = [
+    Steps(FIFTH, f"docs/{name}.md")
+    for name in (
+        *("admin", "changing-a-model", "commands", "differences", "event-loops", "guide/testing-with-traces", "host"),
+        *("jobs", "keys", "locks", "members", "membership", "other-libraries", "reads", "recording"),
+        *("reference/simulators", "simulator", "snapshots", "state-machines", "streams", "tables"),
+        *("testing-a-service", "testing", "threads"),
+    )
+]
 
 _WORDS = "{1: ['hello'], 2: ['hello'], 3: ['hello']}\n"
 _HOST = """
@@ -96,8 +116,49 @@ class Old:
 async with await Host.open(options) as host:
     print(await (await host.open_group("old", Adapter(Old(), lambda result: b"%d" % result))).propose(b"four"))
 """
+_RESTART = """
+from types import SimpleNamespace
+from raftpb import ConfState
+with SqliteStorage("node-1.db") as storage:
+    print(restart(1, storage, SimpleNamespace(applied=1, conf_state=ConfState((1,)))).basic_status().applied)
+"""
+_COUNT_WORDS = """
+words = Words("words")
+async with await Host.open(options) as host:
+    await (await host.open_group("words", words)).propose(b"tea tea")
+    print(words.pairs.get(b"tea"))
+words.close()
+"""
 
 PROGRAMS = [
+    Program(FIFTH, "README.md", (0,), prints=_WORDS),
+    Program(
+        FIFTH,
+        "docs/guide/fastapi.md",
+        (),
+        after=_WEB_OF_0_4,
+        saved={"data.py": 0, "shop.py": 1, "web.py": 2},
+        prints="{'item': 'tea', 'number': 1} {'item': 'tea', 'number': 2} {'sold': 2}\n",
+    ),
+    Program(FIFTH, "docs/operating.md", (1, 4, 2), before=_HOST, follows=_USERNAMES),
+    Program(FIFTH, "docs/ready.md", (1,), prints="[['hello'], ['hello'], ['hello']]\n"),
+    Program(FIFTH, "docs/security.md"),
+    Program(
+        FIFTH,
+        "docs/snapshots.md",
+        (2,),
+        before=_LOOP,
+        follows=Code(FIFTH, "docs/ready.md", (0,)),
+        after=_COMPACT,
+        prints="b'hello' b'read' (1, 2, 3) b'state' True\n",
+    ),
+    Program(
+        FIFTH, "docs/state-machines.md", (4,), _HOST, _COUNT_WORDS, prints="b'2'\n", clock="real", needs="rocksdict"
+    ),
+    Program(FIFTH, "docs/storage.md", after=_RESTART, prints="1\n"),
+    Program(FIFTH, "docs/traces.md", after="test_election()"),
+    Program(FIFTH, "docs/transport.md"),
+    Program(FIFTH, "docs/upgrading.md", before=_HOST, after=_ADAPT, prints="b'4'\n"),
     Program(FOURTH, "README.md", (0,), prints=_WORDS),
     Program(FOURTH, "docs/admin.md", (0,), before=_HOST),
     Program(
@@ -125,7 +186,6 @@ PROGRAMS = [
     Program(FOURTH, "docs/host-simulator.md"),
     Program(FOURTH, "docs/logs.md"),
     Program(FOURTH, "docs/members.md", follows=_WHOLE_HOST),
-    Program(FOURTH, "docs/operating.md", (1, 4, 2), before=_HOST, follows=_USERNAMES),
     Program(
         FOURTH, "docs/ready.md", (0, 1), _LOOP, after=_COMPACT, prints="b'hello' b'read' (1, 2, 3) b'state' True\n"
     ),
@@ -183,15 +243,29 @@ PROGRAMS = [
 
 # Programs of several processes, each kind with a test of its own.
 COUNTERS = [Code(THIRD, "README.md", (1,)), Code(SECOND, "README.md", (0,))]
-BACKUPS = [Code(release, "docs/guide/backup.md") for release in (FOURTH, THIRD, SECOND)]
+BACKUPS = [
+    Code(FIFTH, "docs/operating.md", (3,)),
+    *(Code(release, "docs/guide/backup.md") for release in (FOURTH, THIRD, SECOND)),
+]
 FIRST_SERVICE = Code(FOURTH, "docs/guide/first-service.md")
-OWN_LOOP = Code(FOURTH, "docs/guide/own-loop.md", (0,))
-WORKER = Code(FOURTH, "README.md", (1,))
+FIRST_SERVICE_IN_STEPS = Code(FIFTH, "docs/guide/first-service.md")
+OWN_LOOPS = [Code(FIFTH, "docs/guide/own-loop.md", (7,)), Code(FOURTH, "docs/guide/own-loop.md", (0,))]
+OWN_LOOP_IN_STEPS = Code(FIFTH, "docs/guide/own-loop.md", tuple(range(7)))
+WORKERS = [Code(release, "README.md", (1,)) for release in (FIFTH, FOURTH)]
+CLIENTS = [Code(FIFTH, "docs/clients.md"), Code(FIFTH, "docs/deploying.md")]
+CLIENT_OF_THE_STORE = Code(FIFTH, "docs/raftexample.md")
 SHOP = Code(FOURTH, "docs/service.md", (1,))
 CLIENTS_OF_THE_SHOP = [Code(FOURTH, "docs/service.md", (0,)), Code(THIRD, "docs/service.md", (1,))]
-TESTS_OF_STORAGES = [Code(FOURTH, "docs/storage.md", (1,)), *(Code(THIRD, "docs/storage.md", (one,)) for one in (0, 1))]
+TESTS_OF_STORAGES = [
+    Code(FIFTH, "docs/storage.md", (2,)),
+    Code(FOURTH, "docs/storage.md", (1,)),
+    *(Code(THIRD, "docs/storage.md", (one,)) for one in (0, 1)),
+]
 TEST_OF_THE_SHOP = Code(FOURTH, "docs/service.md", (3,))
-WITH_OWN_TESTS = [*COUNTERS, *BACKUPS, FIRST_SERVICE, OWN_LOOP, WORKER, SHOP, *CLIENTS_OF_THE_SHOP, TEST_OF_THE_SHOP]
+WITH_OWN_TESTS = [
+    *(*STEPS, *COUNTERS, *BACKUPS, FIRST_SERVICE, FIRST_SERVICE_IN_STEPS, *OWN_LOOPS, OWN_LOOP_IN_STEPS),
+    *(*WORKERS, *CLIENTS, CLIENT_OF_THE_STORE, SHOP, *CLIENTS_OF_THE_SHOP, TEST_OF_THE_SHOP),
+]
 
 
 @dataclass
@@ -204,7 +278,7 @@ class Fragment(Code):
 
 FRAGMENTS = [
     Fragment(FOURTH, "docs/admin.md", (1,), own="token"),
-    Fragment(FOURTH, "docs/operating.md", (0, 3)),
+    Fragment(FIFTH, "docs/operating.md", (0, 5)),
     Fragment(
         FOURTH,
         "docs/streams.md",

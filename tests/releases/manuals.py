@@ -7,8 +7,10 @@ import subprocess
 import sys
 import textwrap
 from contextlib import ExitStack
+from functools import cache
 from pathlib import Path
 
+from code_blocks import blocks_in
 from released_code import ROOT, source_of
 
 from pyraft.processes import free_ports
@@ -16,8 +18,7 @@ from pyraft.processes import free_ports
 SECONDS = 120
 RUNNER = Path(__file__).parent / "programs" / "awaiting.py"
 
-_BLOCK = re.compile(r"^ *```py(?:thon)?\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
-_TENS = ("710", "800", "802", "810", "900", "902", "912")
+_TENS = ("710", "800", "802", "810", "900", "902", "912", "922")
 """The ports of the manuals, without their last digit, which is often computed from a node's id."""
 _PORT = re.compile(rf"\b(?:{'|'.join(_TENS)}|910)(?=\d\b|\{{)")
 
@@ -26,8 +27,21 @@ def text_of(release, page):
     return (source_of(release) / page).read_text()
 
 
+@cache
+def fences_of(release, page, *languages):
+    return blocks_in(text_of(release, page), *languages)
+
+
 def blocks_of(release, page):
-    return [textwrap.dedent(block) for block in _BLOCK.findall(text_of(release, page))]
+    """Return the code of a page's blocks of Python."""
+    return [textwrap.dedent(block.code) for block in fences_of(release, page, "python", "py")]
+
+
+def commands_in(console):
+    """Yield each command of a `console` block, with what it prints."""
+    for step in re.split(r"^\$ ", console, flags=re.MULTILINE)[1:]:
+        command, _, printed = step.partition("\n")
+        yield command, printed
 
 
 def pages_of(release):
@@ -52,6 +66,7 @@ class Reader(ExitStack):
             "802"
         ]  # the tutorial's first node serves clients where the others' only one does
         self._environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
+        self._environment["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
         for name, port in (("LISTEN", 9021), ("CLIENT_LISTEN", 8021), ("ADDRESSES", 8021)):  # in place of the defaults
             self._environment[f"PYRAFT_{name}"] = self.here(f"127.0.0.1:{port}")
 
@@ -64,6 +79,23 @@ class Reader(ExitStack):
         (self.folder / name).write_text(self.here(text))
         if re.search(r"^from examples\b", text, re.MULTILINE):  # never installed: the manuals say to use the checkout's
             (self.folder / "examples").symlink_to(ROOT / "examples")
+
+    def save_block(self, block):
+        """Save a block as the file that its title names, or add it to that file."""
+        with (self.folder / block.title).open("a" if block.is_continued else "w") as file:
+            file.write("\n\n" * block.is_continued + self.here(block.code))
+
+    def save_files(self, code):
+        """Save the files of Python that a page shows."""
+        for block in fences_of(code.release, code.page, "python"):
+            if block.title:
+                self.save_block(block)
+
+    def shell(self, command):
+        """Run a command line, and return its `CompletedProcess`."""
+        place = {"cwd": self.folder, "env": self._environment}
+        line = ["bash", "-c", self.here(command)]
+        return subprocess.run(line, **place, stdout=subprocess.PIPE, text=True, timeout=SECONDS, check=False)
 
     def start(self, *arguments):
         """Start Python; it is killed when the reader ends. What it logs goes to the test's own output."""

@@ -3,9 +3,9 @@
 import asyncio
 import inspect
 import re
-import time
 
 from released_code import TODAY, start
+from waiting import until
 
 from examples.raftexample.client import RefusedError, UnknownOutcomeError
 from examples.raftexample.cluster_processes import ClusterProcesses
@@ -47,19 +47,24 @@ class Nodes(ClusterProcesses):
 
     async def until(self, what, condition):
         """Return the first true result of `condition`, which may be async, and is repeated while nodes do not serve."""
-        deadline = time.monotonic() + SECONDS
-        while True:
+        last = None
+
+        async def attempt():
+            nonlocal last
             self.check()
             try:
                 result = condition()
-                if result := await result if inspect.isawaitable(result) else result:
-                    return result
+                last = await result if inspect.isawaitable(result) else result
             except (RefusedError, UnknownOutcomeError) as error:
-                result = error
-            if time.monotonic() > deadline:
-                logs = "\n".join(f"node {id}:\n{self.tail(id, 12)}" for id in self.nodes)
-                raise AssertionError(f"waited in vain for {what}; last: {result!r}\n{logs}")
-            await asyncio.sleep(0.02)
+                last = error
+                return None
+            return last
+
+        def explain():
+            logs = "\n".join(f"node {id}:\n{self.tail(id, 12)}" for id in self.nodes)
+            return f"{what}; last: {last!r}\n{logs}"
+
+        return await until(attempt, seconds=SECONDS, every=0.02, explain=explain)
 
     def errors(self):
         """Return the lines that today's code has logged about a bug, and any version about states that differ."""

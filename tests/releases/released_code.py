@@ -4,7 +4,7 @@ import os
 import subprocess
 import sys
 import tempfile
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 
 import pytest
@@ -13,8 +13,12 @@ FIRST = "ae89cbd"
 SECOND = "1069777"
 THIRD = "bcd9ed3"
 FOURTH = "ca95568"
-RELEASES = (FIRST, SECOND, THIRD, FOURTH)
+FIFTH = "f6ac69f"
+RELEASES = (FIRST, SECOND, THIRD, FOURTH, FIFTH)
 TODAY = "today"
+
+extended = partial(pytest.param, marks=pytest.mark.extended)
+"""A further variant of a test, which `.ci/run` leaves out."""
 
 ROOT = Path(__file__).parents[2]
 REPOSITORY = Path(os.environ.get("PYRAFT_REPOSITORY", ROOT))

@@ -1,13 +1,14 @@
 """A real node of 1069777 tolerates announcements and the new beats, and counts as supporting nothing."""
 
 import asyncio
-import socket
 import subprocess
 
 import pytest
 from released_code import SECOND, start
+from waiting import until
 
 from pyraft.host import ChangeRefusedError, GroupOptions, Host, HostOptions
+from pyraft.processes import free_ports
 
 pytestmark = pytest.mark.long
 
@@ -43,11 +44,6 @@ class Echo:
         pass
 
 
-async def until(condition):
-    while not condition():
-        await asyncio.sleep(0.01)
-
-
 async def beside_the_old_node(founders, old):
     async with asyncio.timeout(120), await Host.open(HostOptions(cluster="c", node=1, founders=founders)) as host:
         leased = await host.open_group("leased", Echo(), options=GroupOptions(lease_reads=True, request_seconds=100))
@@ -71,8 +67,7 @@ async def beside_the_old_node(founders, old):
 
 
 def test_a_node_of_the_second_release_ignores_announcements():
-    with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as two:
-        founders = {id: f"127.0.0.1:{held.getsockname()[1]}" for id, held in ((1, one), (2, two))}
+    founders = {id: f"127.0.0.1:{port}" for id, port in enumerate(free_ports(2), 1)}
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
     with start(SECOND, ["-c", OLD_NODE, *founders.values()], **pipes) as old:
         try:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from api import EXCUSES, complaints
-from released_code import FIRST, FOURTH, RELEASES, REPOSITORY, ROOT, SECOND, THIRD, source_of
+from released_code import FIFTH, FIRST, FOURTH, RELEASES, REPOSITORY, ROOT, SECOND, THIRD, source_of
 
 PAGE = (ROOT / "docs/api/index.md").read_text()
 ROWS = [
@@ -74,7 +74,7 @@ def test_the_examples_import_public_names_alone():
 
 
 def test_the_excuses_do_not_grow_and_the_manual_names_each():
-    most = {FIRST: 6, SECOND: 5, THIRD: 7}
+    most = {FIRST: 6, SECOND: 5, THIRD: 7, FOURTH: 1}
     assert [release for release, excuses in EXCUSES.items() if len(excuses) > most.get(release, 0)] == []
     notes = (ROOT / "docs/upgrading.md").read_text()
     assert [place for excuses in EXCUSES.values() for place, _ in excuses if f"`{place}`" not in notes] == []
@@ -83,7 +83,7 @@ def test_the_excuses_do_not_grow_and_the_manual_names_each():
 def test_an_excuse_counts_for_one_release_and_one_kind_of_break():
     place, kind = "pyraft.host.HostOptions(log)", "parameter default was changed"
     assert complaints(THIRD, EXCUSES[THIRD]) == []
-    assert complaints(FOURTH, {(place, kind)}) == [f"{FOURTH}: {place}: {kind}"]
+    assert complaints(FIFTH, {(place, kind)}) == [f"{FIFTH}: {place}: {kind}"]
     assert complaints(THIRD, {*EXCUSES[THIRD], (place, "removed")}) == [f"{THIRD}: {place}: removed"]
 
 
@@ -115,8 +115,8 @@ PLANTED = [
     ("pyraft/processes.py", "def resume(", "def go_on(", f"{THIRD}: pyraft.processes.Supervisor.resume: public"),
     ("pyraft/admin/commands.py", '"--stale"', '"--old"', f"{THIRD}: pyraft backup --stale: flag removed"),
     ("pyraft/io/transport.py", "def wake(", "def rouse(", f"{FOURTH}: pyraft.io.Transport.wake: public"),
-    ("pyraft/io/storage.py", "int = SNAPSHOT_ENTRIES", "int = 9", f"{FOURTH}: pyraft.io.SqliteStorage.needs_snap"),
-    ("pyraft/admin/commands.py", '"--stale"', '"--old"', f"{FOURTH}: pyraft backup --stale: flag removed"),
+    ("pyraft/io/storage.py", "int = SNAPSHOT_ENTRIES", "int = 9", f"{FIFTH}: pyraft.io.SqliteStorage.needs_snap"),
+    ("pyraft/admin/commands.py", '"--stale"', '"--old"', f"{FIFTH}: pyraft backup --stale: flag removed"),
     (
         "pyraft/core/config.py",
         "max_inflight_bytes: int | None = None",

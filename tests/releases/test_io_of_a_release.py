@@ -1,5 +1,6 @@
-"""The file of `pyraft.io.SqliteStorage` that ca95568 has written opens today, and the transports of both talk."""
+"""The file of `pyraft.io.SqliteStorage` that a release has written opens today, and the transports of all talk."""
 
+import json
 import shutil
 import subprocess
 from contextlib import ExitStack
@@ -9,7 +10,7 @@ from random import Random
 from types import SimpleNamespace
 
 import pytest
-from released_code import FOURTH, TODAY, run, start
+from released_code import FIFTH, FOURTH, TODAY, extended, run, start
 
 from pyraft.host import Secret
 from pyraft.io import SqliteStorage, StorageDamagedError
@@ -22,24 +23,36 @@ PROGRAMS = Path(__file__).parent / "programs"
 
 HARD_STATE = HardState(2**40, 2**63 - 1, 25)
 MEMBERS = ConfState((1, 2, 3), (4,), (1, 2, 5), (5,), True)
-SNAPSHOT = Snapshot(bytes(range(256)) * 100, SnapshotMetadata(MEMBERS, 9, 2))
 TERMS = {index: 2 if index < 20 else 3 for index in range(8, 31)}
 ENTRIES = [
     Entry(EntryType(index % 3), term, index, bytes([term, index]) * (index - 9) ** 3) for index, term in TERMS.items()
 ]
 
 
-@pytest.fixture(scope="module")
-def written(tmp_path_factory):
+def snapshot_of(size):
+    return Snapshot(Random(1).randbytes(size), SnapshotMetadata(MEMBERS, 9, 2))
+
+
+@pytest.fixture(
+    scope="module",
+    params=[(FOURTH, 25_600, 0), (FIFTH, 256 << 10, 0), (FIFTH, 3 << 20, 1)],
+    ids=["format-1", "format-2-inline", "format-2-snapshot-file"],
+)
+def written(request, tmp_path_factory):
+    """The folder with a closed log and a killed one, and the snapshot that both have."""
+    release, size, files = request.param
     folder = tmp_path_factory.mktemp("io")
     for how in ("close", "kill"):
-        run(FOURTH, PROGRAMS / "io_file.py", folder / how / "log.db", how)
-    return folder
+        run(release, PROGRAMS / "io_file.py", folder / how / "log.db", how, size)
+        assert len(list(folder.glob(f"{how}/log.db-snapshot-*"))) == files
+    return folder, snapshot_of(size)
 
 
 def copy(source, folder, suffixes):
     for suffix in suffixes:
         shutil.copy(source / f"log.db{suffix}", folder)
+    for path in source.glob("log.db-snapshot-*"):
+        shutil.copy(path, folder)
     return folder / "log.db"
 
 
@@ -50,25 +63,39 @@ def contents(log):
 
 @pytest.mark.parametrize(
     ("how", "suffixes"),
-    [("close", ["", "-synced"]), ("close", [""]), ("kill", ["", "-wal", "-synced"]), ("kill", ["", "-wal"])],
-    ids=["closed", "closed-alone", "killed", "killed-without-its-count"],
+    [("close", ["", "-synced"]), ("close", [""]), ("kill", ["", "-wal", "-synced"])],
+    ids=["closed", "closed-alone", "killed"],
 )
 def test_the_file_opens_whole_and_takes_more(written, tmp_path, how, suffixes):
-    path, added = copy(written / how, tmp_path, suffixes), Entry(EntryType.EntryNormal, 4, 31, b"today")
+    folder, snapshot = written
+    path, added = copy(folder / how, tmp_path, suffixes), Entry(EntryType.EntryNormal, 4, 31, b"today")
     with SqliteStorage(path, create=False) as log:
-        assert contents(log) == ((HARD_STATE, MEMBERS), SNAPSHOT, 2, ENTRIES)
+        assert contents(log) == ((HARD_STATE, MEMBERS), snapshot, 2, ENTRIES)
         log.save(SimpleNamespace(entries=[added], hard_state=None, snapshot=None, must_sync=True))
     with SqliteStorage(path, create=False) as log:
-        assert contents(log) == ((HARD_STATE, MEMBERS), SNAPSHOT, 2, [*ENTRIES, added])
+        assert contents(log) == ((HARD_STATE, MEMBERS), snapshot, 2, [*ENTRIES, added])
+
+
+def test_a_killed_file_of_format_1_opens_without_its_count(tmp_path):
+    """Format 2 has always refused such a file."""
+    run(FOURTH, PROGRAMS / "io_file.py", tmp_path / "log.db", "kill", 100)
+    (tmp_path / "log.db-synced").unlink()
+    with SqliteStorage(tmp_path / "log.db", create=False) as log:
+        assert contents(log) == ((HARD_STATE, MEMBERS), snapshot_of(100), 2, ENTRIES)
 
 
 def test_a_file_that_has_lost_its_write_ahead_log_is_refused(written, tmp_path):
+    folder, _ = written
     with pytest.raises(StorageDamagedError):
-        SqliteStorage(copy(written / "kill", tmp_path, ["", "-synced"]), create=False)
+        SqliteStorage(copy(folder / "kill", tmp_path, ["", "-synced"]), create=False)
 
 
 @pytest.mark.parametrize("has_secret", [True, pytest.param(False, marks=pytest.mark.extended)], ids=["secret", "open"])
-@pytest.mark.parametrize("versions", [(FOURTH, TODAY), (TODAY, FOURTH)], ids="-leads-".join)
+@pytest.mark.parametrize(
+    "versions",
+    [extended((FOURTH, TODAY)), extended((TODAY, FOURTH)), (FIFTH, TODAY), (TODAY, FIFTH)],
+    ids="-leads-".join,
+)
 def test_a_snapshot_goes_one_way_and_a_proposal_the_other(versions, has_secret):
     arguments = [*(f"127.0.0.1:{port}" for port in free_ports(2)), *([Secret.generate()] if has_secret else [])]
     with ExitStack() as stack:
@@ -79,3 +106,57 @@ def test_a_snapshot_goes_one_way_and_a_proposal_the_other(versions, has_secret):
             stack.callback(nodes[-1].kill)
         expected = f"{sha256(Random(1).randbytes(3 << 20)).hexdigest()} forwarded\n"
         assert [node.stdout.readline() for node in nodes] == [expected, expected]
+
+
+class Members(ExitStack):
+    """Three processes of programs/io_member.py."""
+
+    def __init__(self, folder):
+        super().__init__()
+        self.arguments = [folder, *(f"127.0.0.1:{port}" for port in free_ports(3))]
+        self.processes = {}
+        self.written = []
+
+    def run(self, version, id):
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+        process = self.enter_context(start(version, [PROGRAMS / "io_member.py", id, *self.arguments], **pipes))
+        self.callback(process.kill)
+        self.processes[id] = process
+
+    def kill(self, id):
+        self.processes[id].kill()
+        self.processes.pop(id).wait()
+
+    def ask(self, id, request):
+        print(request, file=self.processes[id].stdin, flush=True)
+        return json.loads(self.processes[id].stdout.readline())
+
+    def write_at_each(self):
+        """Each running member takes a write, and then has all writes so far."""
+        for id in self.processes:
+            self.written.append(f"key-{len(self.written)}")
+            assert self.ask(id, self.written[-1])["keys"] == self.written
+
+    def restart_behind(self, id, version, leader):
+        """Kill a member, and start it when only a snapshot can help it."""
+        self.ask(leader, "lead")
+        self.kill(id)
+        self.write_at_each()
+        for other in self.processes:
+            self.ask(other, "compact")
+        self.run(version, id)
+        self.write_at_each()
+        assert self.ask(id, self.written[-1])["snapshots"] > 0
+
+
+def test_a_group_of_three_versions_is_upgraded_node_by_node(tmp_path):
+    with Members(tmp_path) as members:
+        for id, version in enumerate((FOURTH, FIFTH, TODAY), 1):
+            members.run(version, id)
+        members.write_at_each()
+        members.restart_behind(1, FOURTH, leader=3)
+        members.restart_behind(2, FIFTH, leader=3)
+        members.restart_behind(3, TODAY, leader=1)
+        members.restart_behind(1, FIFTH, leader=2)  # the release converts the file that today's code opens below
+        members.restart_behind(2, TODAY, leader=1)
+        members.restart_behind(1, TODAY, leader=2)

@@ -5,14 +5,14 @@ import builtins
 import re
 import shlex
 import socket
-import time
 from contextlib import suppress
 from pathlib import Path
 
 import manual_programs as listed
 import pytest
-from manuals import RUNNER, SECONDS, Reader, blocks_of, essence, pages_of, text_of
-from released_code import RELEASES
+from manuals import RUNNER, SECONDS, Reader, blocks_of, commands_in, essence, fences_of, pages_of
+from released_code import FIFTH, RELEASES, extended
+from waiting import blocking_until
 
 import pyraft.admin
 import pyraft.host
@@ -20,6 +20,11 @@ import pyraft.service
 import raftpb
 
 pytestmark = pytest.mark.long
+
+
+def variants(codes):
+    """Each manual covers the topics of those before it, so `.ci/run` follows only the newest."""
+    return [code if code.release == RELEASES[-1] else extended(code) for code in codes]
 
 
 @pytest.fixture
@@ -43,48 +48,65 @@ def test_no_block_is_left_out():
         for number, block in enumerate(blocks_of(release, page))
     }
     assert [place for place, block in blocks.items() if block not in run | checked] == []
-    assert (len(blocks), len(run), len(checked)) == (192, 108, 8)
+    assert (len(blocks), len(run), len(checked)) == (312, 213, 8)
 
 
 def test_the_reader_has_the_package_that_the_tests_have(reader):
     assert Path(reader.run("-c", "import pyraft; print(pyraft.__file__, end='')")).samefile(pyraft.__file__)
 
 
-@pytest.mark.parametrize("program", listed.PROGRAMS, ids=str)
+@pytest.mark.parametrize("program", variants(listed.PROGRAMS), ids=str)
 def test_a_program(reader, program):
+    if program.needs:
+        pytest.importorskip(program.needs)
     for name, number in program.saved.items():
         reader.save(name, blocks_of(program.release, program.page)[number])
-    if trace := re.search(r"`(\w+\.txt)`.*\n\n```text\n((?s:.*?))```", text_of(program.release, program.page)):
-        reader.save(*trace.groups())
+    if program.page == "docs/traces.md":
+        reader.save("election.txt", fences_of(program.release, program.page, "text")[0].code)
     earlier = program.follows.blocks() if program.follows else []
     reader.save("program.py", "\n".join([program.before, *earlier, *program.blocks(), program.after]))
     printed = reader.run(RUNNER, "program.py", program.clock)
     assert program.prints in (None, printed)
 
 
-@pytest.mark.parametrize("code", listed.COUNTERS, ids=str)
+@pytest.mark.parametrize("steps", variants(listed.STEPS), ids=str)
+def test_each_step_prints_what_the_page_shows(reader, steps):
+    """`...` stands for any text. A command must succeed, unless it ends with the comment `# fails`."""
+    assert fences_of(steps.release, steps.page, "console")
+    for block in fences_of(steps.release, steps.page):
+        if block.title:
+            reader.save_block(block)
+        elif block.language == "console":
+            for command, expected in commands_in(block.code):
+                done = reader.shell(command)
+                pattern = ".*".join(re.escape(part.strip()) for part in reader.here(expected).split("..."))
+                assert bool(done.returncode) == command.endswith("# fails"), f"$ {command}\n{done.stdout}"
+                assert re.fullmatch(pattern, done.stdout.strip(), re.DOTALL), f"$ {command}\n{done.stdout}"
+
+
+@pytest.mark.parametrize("code", variants(listed.COUNTERS), ids=str)
 def test_three_counters_print_1_2_and_3(reader, code):
     reader.save("counter.py", *code.blocks())
     nodes = [reader.start("counter.py", id) for id in (1, 2, 3)]
     assert sorted(node.stdout.readline() for node in nodes) == ["1\n", "2\n", "3\n"]
 
 
-@pytest.mark.parametrize("code", listed.BACKUPS, ids=str)
+@pytest.mark.parametrize("code", variants(listed.BACKUPS), ids=str)
 def test_the_commands_of_the_guide_to_backups_print_what_it_says(reader, code):
     def without_counts(text):
         """Another election makes them others."""
         return re.sub(r"index \d+, \d+ bytes", "", text)
 
     reader.save("sums.py", *code.blocks())
-    consoles = re.findall(r"^```console\n(.*?)^```", reader.here(text_of(code.release, code.page)), re.M | re.S)
-    commands = re.split(r"^\$ ", "".join(consoles), flags=re.MULTILINE)[1:]
+    consoles = "".join(block.code for block in fences_of(code.release, code.page, "console"))
+    commands = list(commands_in(reader.here(consoles)))
     assert len(commands) >= 6
-    for command in commands:
-        line, _, expected = command.partition("\n")
+    for line, expected in commands:
         arguments = shlex.split(re.sub(r"^pyraft ", "python -m pyraft ", line))[1:]
         assert without_counts(reader.run(*arguments)) == without_counts(expected), line
 
 
+@pytest.mark.extended
 def test_the_first_service_counts_each_increment_once(reader):
     for name, block in zip(("counter.py", "add.py"), listed.FIRST_SERVICE.blocks(), strict=True):
         reader.save(name, block)
@@ -93,22 +115,46 @@ def test_the_first_service_counts_each_increment_once(reader):
     assert reader.run("add.py", 100) == "100\n"
 
 
-def test_the_own_loop_replaces_a_member_and_outlives_a_kill(reader):
-    def retry(id, command):
-        """As the function of that name in the tutorial."""
-        deadline = time.monotonic() + SECONDS
-        address = ("127.0.0.1", int(reader.here(f"810{id}")))
-        while time.monotonic() < deadline:
-            assert [node.poll() for node in nodes.values()] == [None] * len(nodes)
-            with suppress(OSError), socket.create_connection(address, SECONDS) as connection:
-                connection.sendall(f"{command}\n".encode())
-                if (answer := connection.recv(1000).decode()).startswith("ok"):
-                    return answer
-            time.sleep(0.1)
-        raise TimeoutError(command)
+def test_the_first_service_runs_alone_and_on_three_nodes(reader):
+    reader.save_files(listed.FIRST_SERVICE_IN_STEPS)
+    assert [reader.run("single.py") for _ in range(2)] == ["5\n", "10\n"]
+    for id in (1, 2, 3):
+        reader.start("server.py", id)
+    assert reader.run("add.py", 100) == "100\n"
 
-    reader.save("node.py", *listed.OWN_LOOP.blocks())
-    nodes = {id: reader.start("node.py", id, "new") for id in (1, 2, 3, 4)}
+
+def ask_until_ok(reader, nodes, id, command):
+    """As the function `retry` in the tutorial of the own loop."""
+
+    def ask():
+        assert [node.poll() for node in nodes.values()] == [None] * len(nodes)
+        address = ("127.0.0.1", int(reader.here(f"810{id}")))
+        with suppress(OSError), socket.create_connection(address, SECONDS) as connection:
+            connection.sendall(f"{command}\n".encode())
+            answer = connection.recv(1000).decode()
+            return answer.startswith("ok") and answer
+
+    return blocking_until(ask, every=0.1, explain=lambda: command)
+
+
+def test_the_first_steps_of_the_own_loop(reader):
+    reader.save_files(listed.OWN_LOOP_IN_STEPS)
+    assert reader.run("one_node.py").endswith("the state is {'color': 'red'}\n")
+    reader.run("on_disk.py", "color", "red")
+    assert reader.run("on_disk.py", "size", "large").endswith("the state is {'color': 'red', 'size': 'large'}\n")
+    nodes = {id: reader.start("node.py", id, "--first-start") for id in (1, 2, 3)}
+    ask_until_ok(reader, nodes, 1, "set color red")
+    assert ask_until_ok(reader, nodes, 2, "get color") == "ok red\n"
+
+
+@pytest.mark.parametrize("code", variants(listed.OWN_LOOPS), ids=str)
+def test_the_own_loop_replaces_a_member_and_outlives_a_kill(reader, code):
+    def retry(id, command):
+        return ask_until_ok(reader, nodes, id, command)
+
+    reader.save("node.py", *code.blocks())
+    first_start = "--first-start" if code.release == FIFTH else "new"
+    nodes = {id: reader.start("node.py", id, first_start) for id in (1, 2, 3, 4)}
     for number in range(1, 21):
         retry(1, f"set key{number} {number}")
     assert retry(2, "get key7") == "ok 7\n"
@@ -123,8 +169,9 @@ def test_the_own_loop_replaces_a_member_and_outlives_a_kill(reader):
     assert (retry(3, "get color"), retry(4, "get key20")) == ("ok blue\n", "ok 20\n")
 
 
-def test_the_worker_counts_across_a_restart(reader):
-    reader.save("shop.py", *listed.WORKER.blocks())
+@pytest.mark.parametrize("code", variants(listed.WORKERS), ids=str)
+def test_the_worker_counts_across_a_restart(reader, code):
+    reader.save("shop.py", *code.blocks())
     for number in (1, 2):
         node = reader.start("-m", "pyraft", "serve")
         assert reader.run("shop.py") == f"{number}\nno other process is in here\n"
@@ -132,6 +179,24 @@ def test_the_worker_counts_across_a_restart(reader):
         node.wait()
 
 
+def test_the_clients_of_a_service(reader):
+    for code in listed.CLIENTS:
+        reader.save_files(code)
+    reader.start("-m", "pyraft", "serve", "shop:app")
+    assert reader.run("worker.py") == reader.run("async_worker.py") == "hello\n"
+    assert reader.run("colour.py", "green") == "green\n"
+
+
+def test_the_client_of_the_store(reader):
+    reader.save_files(listed.CLIENT_OF_THE_STORE)
+    flags = reader.here("--id 1 --cluster http://127.0.0.1:9021 --port 9121 --stream-port 9221").split()
+    reader.start("-m", "pyraft.examples.raftexample", *flags)
+    ctl = ("-m", "pyraft.examples.raftexample", "ctl", "--endpoints", reader.here("127.0.0.1:9121"))
+    reader.run(*ctl, "--timeout", SECONDS, "put", "colour", "green")
+    assert reader.run("store_client.py") == "written at revision 3\nb'round'\n"
+
+
+@pytest.mark.extended
 def test_the_clients_of_the_shop(reader):
     reader.save("shop.py", *listed.SHOP.blocks())
     reader.start("-m", "pyraft", "serve", "shop:app")
@@ -140,6 +205,7 @@ def test_the_clients_of_the_shop(reader):
     assert reader.run(RUNNER, "clients.py", "real") == "6\n"
 
 
+@pytest.mark.extended
 def test_the_test_of_the_shop_passes(reader):
     reader.save("shop.py", *listed.SHOP.blocks())
     reader.save("test_shop.py", *listed.TEST_OF_THE_SHOP.blocks())

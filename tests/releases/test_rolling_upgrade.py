@@ -3,12 +3,11 @@
 import asyncio
 import random
 from collections import Counter
-from functools import partial
 from pathlib import Path
 
 import pytest
 from mixed_cluster import SECONDS, Nodes, ShardNodes
-from released_code import FOURTH, SECOND, TODAY, run
+from released_code import FIFTH, FOURTH, SECOND, TODAY, extended, run
 
 from examples.raftexample.bookkeeping import Bookkeeping
 from examples.raftexample.client import Client
@@ -21,7 +20,6 @@ from examples.shardkv.slots import slot_of
 from examples.shardkv.survey import survey
 
 pytestmark = pytest.mark.long
-extended = partial(pytest.param, marks=pytest.mark.extended)
 
 
 class Paced(Client):
@@ -82,7 +80,12 @@ class Steps:
 
 
 @pytest.mark.parametrize(
-    ("release", "lease"), [(FOURTH, "read"), extended(FOURTH, "off"), extended(SECOND, "off"), extended(SECOND, "read")]
+    ("release", "lease"),
+    [
+        (FIFTH, "read"),
+        extended(FIFTH, "off"),
+        *(extended(one, lease) for one in (FOURTH, SECOND) for lease in ("off", "read")),
+    ],
 )
 def test_raftexample(tmp_path, release, lease):
     with Nodes(tmp_path, 3, ["--tick-ms", "50", "--snapshot-count", "60", "--lease", lease]) as nodes:
@@ -138,7 +141,7 @@ async def upgrade_raftexample(nodes, release):
         assert {(await client.describe(id))["format"] for id in (1, 2, 3)} == {NEWEST_FORMAT}
 
 
-@pytest.mark.parametrize(("release", "level"), [(FOURTH, 2), extended(SECOND, 1)])
+@pytest.mark.parametrize(("release", "level"), [(FIFTH, 3), extended(FOURTH, 2), extended(SECOND, 1)])
 def test_shardkv(tmp_path, release, level):
     with ShardNodes(tmp_path) as nodes:
         asyncio.run(upgrade_shardkv(nodes, release, level))

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from mixed_cluster import SECONDS, Nodes
-from released_code import FOURTH, THIRD, TODAY, run, start
+from released_code import FIFTH, FOURTH, THIRD, TODAY, extended, run, start
 
 from pyraft import __version__
 from pyraft.admin import AdminClient, AdminError, UnavailableError
@@ -111,6 +111,26 @@ def test_its_directories_and_its_backup_open(tmp_path, how):
         assert nodes.alarms() == []
 
 
+def test_status_shows_the_progress_of_an_upgrade(tmp_path):
+    def releases(version, id):
+        """Return the releases in the table that the command of a version prints for node `id`."""
+        asyncio.run(nodes.status(id))
+        return re.findall(
+            r"^\d +127\.0\.0\.1:\d+ .* (\d+\.\d+\.\d+)", nodes.pyraft(version, id, "status"), re.MULTILINE
+        )
+
+    assert __version__ != "0.4.0"
+    with ShopNodes(tmp_path, 2) as nodes:
+        nodes.run(FIFTH, 1, 2)
+        assert releases(TODAY, 1) == ["0.4.0", "0.4.0"]
+        asyncio.run(nodes.end("stop", 1))
+        nodes.run(TODAY, 1)
+        assert releases(TODAY, 2) == releases(FIFTH, 1) == [__version__, "0.4.0"]
+        asyncio.run(nodes.end("stop", 2))
+        nodes.run(TODAY, 2)
+        assert releases(TODAY, 1) == [__version__, __version__]
+
+
 class Load:
     """A client of each version. Each checks its own writes, its watch, the lock's tokens, expiry and the job."""
 
@@ -148,18 +168,19 @@ class Load:
             assert client.wait(SECONDS) == 0, path.read_text()[-3000:]
 
 
-def test_level_2_with_tables_and_a_secret_is_upgraded_node_by_node_under_load(tmp_path, monkeypatch):
+@pytest.mark.parametrize(("release", "level"), [extended(FOURTH, 2), (FIFTH, 3)])
+def test_one_with_tables_and_a_secret_is_upgraded_node_by_node_under_load(tmp_path, monkeypatch, release, level):
     with ShopNodes(tmp_path, 3, snapshot_entries=60) as nodes, ExitStack() as stack:
         made = "from pyraft.host import Secret; print(text := Secret.generate(), Secret(text).credential())"
-        nodes.secret, credential = run(FOURTH, "-c", made).split(" ", 1)
+        nodes.secret, credential = run(release, "-c", made).split(" ", 1)
         monkeypatch.setenv("PYRAFT_CREDENTIAL", credential)
-        nodes.run(FOURTH, 1, 2, 3)
+        nodes.run(release, 1, 2, 3)
         asyncio.run(nodes.status())
-        asyncio.run(upgrade_from_level_2(nodes, Load(nodes, stack, FOURTH, "tables")))
+        asyncio.run(upgrade_from_0_4(nodes, Load(nodes, stack, release, "tables"), release, level))
         assert nodes.alarms() == []
 
 
-async def upgrade_from_level_2(nodes, load):
+async def upgrade_from_0_4(nodes, load, release, level):
     async def restart(id, how):
         """The others go on meanwhile, so that it needs the leader's snapshot."""
         await nodes.end(how, id)
@@ -168,12 +189,12 @@ async def upgrade_from_level_2(nodes, load):
         await nodes.status(id)
 
     await load.goes_on(2)
-    assert (await nodes.status()).groups[0].level.current == 2
+    assert (await nodes.status()).groups[0].level.current == level
     await restart(1, "stop")  # a snapshot from old to new
     await nodes.lead(1)
     await nodes.end("kill", 2)  # now every write needs both versions
     await load.goes_on()
-    nodes.run(FOURTH, 2)  # a snapshot from new to old
+    nodes.run(release, 2)  # a snapshot from new to old
     await nodes.status(2)
     await nodes.lead(2)
     await load.goes_on(2)

@@ -1,7 +1,7 @@
 """What real processes of the releases have stored opens today, whole, whether they were stopped or killed.
 
 The data of ae89cbd is in test_convert.py; services and priorities are in test_service_of_a_release.py and
-test_service_at_level_2.py; `pyraft.io` is in test_io_of_a_release.py.
+test_stored_service.py; `pyraft.io` is in test_io_of_a_release.py.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 from mixed_cluster import SECONDS, Nodes, ShardNodes
-from released_code import FOURTH, SECOND, THIRD, TODAY, run, start
+from released_code import FIFTH, FOURTH, SECOND, THIRD, TODAY, extended, run, start
 
 from examples.raftexample.client import Client, Once, write_all
 from examples.shardkv.client import ShardClient
@@ -32,7 +32,6 @@ PROGRAMS = Path(__file__).parent / "programs"
 HAS_ROCKSDB = importlib.util.find_spec("rocksdict") is not None
 ROCKSDB = pytest.param("rocksdb", marks=pytest.mark.skipif(not HAS_ROCKSDB, reason="needs rocksdict"))
 GROUPS = ["memory", "sqlite", *(["rocksdb"] if HAS_ROCKSDB else [])]
-extended = partial(pytest.param, marks=pytest.mark.extended)
 
 
 # -- the host: logs, snapshots, durable state machines, backups of groups
@@ -83,7 +82,11 @@ def read_host_data(folder, log, *groups):
 @pytest.mark.parametrize("log", ["sqlite", "segments", ROCKSDB])
 @pytest.mark.parametrize(
     ("release", "how"),
-    [*product([SECOND, THIRD, FOURTH], ["kill"]), *(extended(one, "stop") for one in (SECOND, THIRD, FOURTH))],
+    [
+        *product([SECOND, FIFTH], ["kill"]),
+        *(extended(one, "kill") for one in (THIRD, FOURTH)),
+        *(extended(one, "stop") for one in (SECOND, THIRD, FOURTH, FIFTH)),
+    ],
 )
 def test_a_host(copy_host_data, tmp_path, release, log, how):
     copy_host_data(release, tmp_path, log, how)
@@ -95,7 +98,7 @@ def test_a_host(copy_host_data, tmp_path, release, log, how):
         assert read_host_data(tmp_path, log) == state_after(30, "bank reader 1", "bank reader 1")
 
 
-@pytest.mark.parametrize("release", [SECOND, THIRD, extended(FOURTH)])
+@pytest.mark.parametrize("release", [SECOND, extended(THIRD), extended(FOURTH), FIFTH])
 def test_backups_of_groups(copy_host_data, tmp_path, release):
     copy_host_data(release, tmp_path, "sqlite", "kill")
     for group in GROUPS:
@@ -115,11 +118,12 @@ _RESTORE_HALF = """if True:
 """
 
 
-def test_a_set_of_backups_and_a_directory_that_the_release_has_half_restored(copy_host_data, tmp_path):
-    copy_host_data(FOURTH, tmp_path, "sqlite", "kill")
+@pytest.mark.parametrize("release", [extended(FOURTH), FIFTH])
+def test_a_set_of_backups_and_a_directory_that_the_release_has_half_restored(copy_host_data, tmp_path, release):
+    copy_host_data(release, tmp_path, "sqlite", "kill")
     backups, folder = tmp_path / "set", tmp_path / "restored"
     restore = ["restore", str(backups), str(folder / "data"), "--name", "bank", "--node", "1", "1=127.0.0.1:1"]
-    run(FOURTH, "-c", _RESTORE_HALF, *restore, code=9)
+    run(release, "-c", _RESTORE_HALF, *restore, code=9)
     assert (folder / "data" / "unfinished-log").is_dir()
     assert "DataDirectoryError" in run(TODAY, PROGRAMS / "host_data.py", "read", folder, "", *GROUPS, code=1)
 
@@ -130,11 +134,22 @@ def test_a_set_of_backups_and_a_directory_that_the_release_has_half_restored(cop
     assert pyraft(["verify", str(backups)]) == 1, "the list says that a file is missing"
 
 
-def test_logged_sql_keeps_its_results(tmp_path):
+def test_a_directory_that_the_release_has_restored_takes_the_log_of_its_first_start(copy_host_data, tmp_path):
+    copy_host_data(FIFTH, tmp_path, "sqlite", "kill")
+    folder = tmp_path / "restored"
+    place = [folder / "data", "--name", "bank", "--node", 1, "1=127.0.0.1:1"]
+    run(FIFTH, "-m", "pyraft", "restore", tmp_path / "set", *place)
+    assert not (folder / "data" / "raft.db").exists()
+    assert read_host_data(folder, "sqlite", *GROUPS) == state_after(30, "bank reader 1")
+    assert (folder / "data" / "raft.db").exists()
+
+
+@pytest.mark.parametrize("release", [extended(FOURTH), FIFTH])
+def test_logged_sql_keeps_its_results(tmp_path, release):
     def tables(version, mode, state):
         return json.loads(run(version, PROGRAMS / "sql_requests.py", mode, tmp_path, state).splitlines()[-1])
 
-    written = tables(FOURTH, "write", "state")
+    written = tables(release, "write", "state")
     assert written["uses"] == [["juice"]]
     assert written["notes"] == [
         ["counts", "0 1 0"],
@@ -211,11 +226,14 @@ async def retry(nodes, retries):
     ("release", "level", "how"),
     [
         *product([SECOND], [3, 4], ["kill"]),
-        *product([THIRD], [4, 5], ["kill"]),
+        extended(THIRD, 4, "kill"),
+        (THIRD, 5, "kill"),
         *(extended(SECOND, level, "stop") for level in (3, 4)),
         *(extended(THIRD, level, "stop") for level in (4, 5)),
         extended(FOURTH, 6, "stop"),
-        (FOURTH, 6, "kill"),
+        extended(FOURTH, 6, "kill"),
+        extended(FIFTH, 6, "stop"),
+        (FIFTH, 6, "kill"),
     ],
 )
 def test_raftexample(tmp_path, release, level, how):
@@ -236,12 +254,30 @@ def test_raftexample(tmp_path, release, level, how):
         assert nodes.errors() == []
 
 
+def test_a_store_that_is_recovered_from_a_directory_of_the_release_skips_the_lost_revisions(tmp_path):
+    """The node notices the recovery by the release's file `store-origin`."""
+
+    async def write():
+        async with Client(nodes.urls) as client:
+            return await nodes.until("a write", partial(client.put, 1, "key", b"value"))
+
+    with Nodes(tmp_path, 2, ["--tick-ms", "50"]) as nodes:
+        nodes.run(FIFTH, 1, 2)
+        before = asyncio.run(write())
+        asyncio.run(nodes.until("the origin", (nodes.nodes[1].data / "store-origin").exists))
+        asyncio.run(nodes.end("kill", 1, 2))
+        assert pyraft(["recover", str(nodes.nodes[1].data), "--yes"]) == 0
+        nodes.run(TODAY, 1)
+        assert asyncio.run(write()) > before + 10**6
+        assert nodes.errors() == []
+
+
 async def read_pairs(nodes):
     async with Client(nodes.urls) as client:
         return (await nodes.until("the keys", partial(client.read_all, 1)))[1]
 
 
-@pytest.mark.parametrize("release", [SECOND, THIRD, extended(FOURTH)])
+@pytest.mark.parametrize("release", [SECOND, extended(THIRD), extended(FOURTH), FIFTH])
 def test_a_file_of_ctl_backup(tmp_path, release):
     pairs = []
     for version, command in ((release, "backup"), (TODAY, "restore")):
@@ -270,7 +306,7 @@ class ShardNodesWithSnapshots(ShardNodes):
         return arguments if self.is_founded else [PROGRAMS / "shard_node.py", *arguments[3:]]
 
 
-@pytest.mark.parametrize("how", ["stop", "kill"])
+@pytest.mark.parametrize("how", [extended("stop"), "kill"])
 def test_shardkv(tmp_path, how):
     with ShardNodesWithSnapshots(tmp_path, 2) as nodes:
         nodes.run(SECOND, 1, 2)
@@ -280,7 +316,7 @@ def test_shardkv(tmp_path, how):
 
 @pytest.mark.parametrize("how", ["stop", "kill"])
 @pytest.mark.parametrize("state", ["memory", "sqlite", ROCKSDB])
-@pytest.mark.parametrize("release", [THIRD, FOURTH])
+@pytest.mark.parametrize("release", [THIRD, FOURTH, FIFTH])
 @pytest.mark.extended
 def test_shardkv_with_each_kind_of_state(tmp_path, release, state, how):
     with ShardNodes(tmp_path, 2) as nodes:
@@ -290,28 +326,37 @@ def test_shardkv_with_each_kind_of_state(tmp_path, release, state, how):
         assert nodes.errors() == []
 
 
-def test_shardkv_and_its_backup_file(tmp_path):
+@pytest.mark.parametrize(("release", "restorer"), [(FOURTH, TODAY), extended(FIFTH, TODAY), (FIFTH, FIFTH)])
+def test_shardkv_and_its_backup_file(tmp_path, release, restorer):
+    """The shards of ca95568 are at level 2, and those of f6ac69f at level 3."""
     backup = tmp_path / "store.backup"
 
     def back_up():
-        run(FOURTH, "-m", "examples.shardkv", "backup", backup, "--servers", nodes.servers[0])
+        run(release, "-m", "examples.shardkv", "backup", backup, "--servers", nodes.servers[0])
 
     with ShardNodes(tmp_path, 2) as nodes:
-        nodes.run(FOURTH, 1, 2, more=SHORT_LOG)
+        nodes.run(release, 1, 2, more=SHORT_LOG)
         expected = asyncio.run(restart_shardkv(nodes, "kill", back_up))
         assert nodes.errors() == []
 
-    async def pairs():
+    async def contents():
         async with Routes(nodes.servers, SECONDS) as routes:
-            return {key: value async for key, value in ShardClient(routes, SECONDS).pairs()}
+            pairs = {key: value async for key, value in ShardClient(routes, SECONDS).pairs()}
+            return pairs, routes.map
 
     (tmp_path / "restored").mkdir()
     with ShardNodes(tmp_path / "restored", 1) as nodes:
         node = nodes.nodes[1]
         place = ["--data-dir", node.data, "--cluster", f"1=127.0.0.1:{node.peer_port}", "--servers", *nodes.servers]
-        run(TODAY, "-m", "examples.shardkv", "restore", backup, "--id", 1, *place)
-        nodes.run(TODAY, 1)
-        assert asyncio.run(pairs()) == expected
+        run(restorer, "-m", "examples.shardkv", "restore", backup, "--id", 1, *place)
+        nodes.run(restorer, 1)
+        pairs, slots = asyncio.run(contents())
+        assert (pairs, slots.level) == (expected, 3)
+        assert slots.origin
+        if restorer != TODAY:  # its log has the command `begin`, which must give the same map again
+            asyncio.run(nodes.end("kill", 1))
+            nodes.run(TODAY, 1)
+            assert asyncio.run(contents()) == (pairs, slots)
         assert nodes.errors() == []
 
 

@@ -1,4 +1,4 @@
-"""A worker of ca95568 and one of today write the same records in turn."""
+"""A worker of a release and one of today write the same records in turn."""
 
 import json
 import subprocess
@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from released_code import FOURTH, TODAY, start
+from released_code import FIFTH, FOURTH, TODAY, start
 
 from pyraft.processes import Child, Supervisor, free_ports
 from pyraft.service import connect
@@ -17,7 +17,10 @@ pytest.importorskip("pydantic")
 pytestmark = pytest.mark.long
 
 WORKER = Path(__file__).parent / "programs" / "table_worker.py"
-either_first = pytest.mark.parametrize(("first", "second"), [(FOURTH, TODAY), (TODAY, FOURTH)])
+each_release = pytest.mark.parametrize("release", [FOURTH, FIFTH])
+either_first = pytest.mark.parametrize(
+    ("first", "second"), [(FOURTH, TODAY), (TODAY, FOURTH), (FIFTH, TODAY), (TODAY, FIFTH)]
+)
 
 
 def ask(process, *request):
@@ -43,7 +46,7 @@ def address(tmp_path_factory):
 def workers(address):
     with ExitStack() as stack:
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-        processes = {one: stack.enter_context(start(one, [WORKER, address], **pipes)) for one in (FOURTH, TODAY)}
+        processes = {one: stack.enter_context(start(one, [WORKER, address], **pipes)) for one in (FOURTH, FIFTH, TODAY)}
         yield {version: partial(ask, process) for version, process in processes.items()}
 
 
@@ -80,8 +83,11 @@ def test_both_count_in_the_same_field(workers, stored, key, kind, first, second)
 
 
 @pytest.mark.parametrize("kind", ["Camel", "Aliased"])
-def test_aliases_that_come_with_the_new_library_leave_the_releases_records_readable_for_it(workers, stored, key, kind):
-    count_in_turn(key, stored, (workers[FOURTH], "Plain"), (workers[TODAY], kind))
+@each_release
+def test_aliases_that_come_with_the_new_library_leave_the_releases_records_readable_for_it(
+    workers, stored, key, kind, release
+):
+    count_in_turn(key, stored, (workers[release], "Plain"), (workers[TODAY], kind))
 
 
 @either_first
@@ -92,8 +98,11 @@ def test_each_keeps_the_fields_that_only_the_other_knows(workers, stored, key, w
 
 
 @pytest.mark.parametrize(("wide", "narrow"), [("Wide", "Plain"), ("WideData", "Data")])
-def test_a_program_that_has_removed_a_field_moves_what_the_release_has_stored(workers, stored, key, wide, narrow):
-    workers[FOURTH]("create", wide, key)
+@each_release
+def test_a_program_that_has_removed_a_field_moves_what_the_release_has_stored(
+    workers, stored, key, wide, narrow, release
+):
+    workers[release]("create", wide, key)
     workers[TODAY]("move", narrow, key, f"{key}-moved")
     assert stored(key) is None
-    assert workers[FOURTH]("read", wide, f"{key}-moved") == [1, 7, "top", "line"]
+    assert workers[release]("read", wide, f"{key}-moved") == [1, 7, "top", "line"]

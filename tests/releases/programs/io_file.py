@@ -1,7 +1,11 @@
-"""Runs on ca95568: `io_file.py FILE close|kill` writes a log of `pyraft.io`, which test_io_of_a_release.py knows."""
+"""Runs from ca95568 on, and writes a log of `pyraft.io` that test_io_of_a_release.py knows.
+
+io_file.py FILE close|kill SNAPSHOT_BYTES
+"""
 
 import os
 import sys
+from random import Random
 from types import SimpleNamespace
 
 from pyraft.io import SqliteStorage
@@ -22,7 +26,7 @@ def entries(term, first, last):
 log = SqliteStorage(sys.argv[1])
 save([Entry(EntryType.EntryNormal, 1, 1, b"replaced by the leader's snapshot")], HardState(1, 1, 0))
 save(entries(2, 6, 12), HardState(2, 2, 10), Snapshot(b"received", SnapshotMetadata(ConfState((1, 2)), 5, 2)))
-log.keep_snapshot(9, ConfState((1, 2, 3), (4,), (1, 2, 5), (5,), True), bytes(range(256)) * 100, keep=2)
+log.keep_snapshot(9, ConfState((1, 2, 3), (4,), (1, 2, 5), (5,), True), Random(1).randbytes(int(sys.argv[3])), keep=2)
 save(entries(2, 13, 40))
 save(entries(3, 20, 30), HardState(3, 2, 25))
 save(hard_state=HardState(2**40, 2**63 - 1, 25))

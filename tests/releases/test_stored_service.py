@@ -1,12 +1,13 @@
-"""What a service of ca95568 has stored opens today, whole: tables, locks, jobs, skipped calls, and its secret."""
+"""What a release's service has stored at level 2 or 3 opens today: tables, locks, jobs, skipped calls, its secret."""
 
 import json
 import shutil
 import ssl
+from functools import cache
 from pathlib import Path
 
 import pytest
-from released_code import FOURTH, TODAY, run
+from released_code import FIFTH, FOURTH, TODAY, extended, run
 
 from pyraft.host import Secret
 from pyraft.host.__main__ import main as pyraft
@@ -16,6 +17,7 @@ from pyraft.processes import free_ports
 pytestmark = pytest.mark.long
 
 DEPOT = Path(__file__).parent / "programs" / "depot.py"
+LEVELS = {FOURTH: 2, FIFTH: 3}
 
 
 def depot(version, mode, folder, form, addresses):
@@ -24,10 +26,10 @@ def depot(version, mode, folder, form, addresses):
     return json.loads(line)
 
 
-def write(folder, form):
+def write(release, folder, form):
     addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
-    (seen,) = depot(FOURTH, "write", folder, form, addresses)
-    assert (seen["level"], seen["notes"], len(seen["keys"])) == (2, [["early", "late"]] * 2, 30)
+    (seen,) = depot(release, "write", folder, form, addresses)
+    assert (seen["level"], seen["notes"], len(seen["keys"])) == (LEVELS[release], [["early", "late"]] * 2, 30)
     assert seen["expiring"] == ["table/text/early", "table/text/late"]
     assert {name: len(lock[2]) for name, lock in seen["locks"].items()} == {"early": 1, "late": 0}
     assert [job[2][5] for job in seen["jobs"].values()] == ["done", "done", "failed", "failed"]
@@ -36,35 +38,44 @@ def write(folder, form):
 
 @pytest.fixture(scope="module")
 def written(tmp_path_factory):
-    """The folder, the nodes' addresses, and what the release saw. Only a copy of the folder may be opened."""
-    folder = tmp_path_factory.mktemp("depot")
-    return folder, *write(folder, "snapshots")
+    """A function that returns the folder, the nodes' addresses, and what a release saw. Open only a copy of it."""
+
+    @cache
+    def by(release):
+        folder = tmp_path_factory.mktemp("depot")
+        return folder, *write(release, folder, "snapshots")
+
+    return by
 
 
-def test_snapshots_later_entries_and_the_marks_of_a_call_that_waits_for_its_verdict(written, tmp_path):
-    folder, addresses, seen = written
+@pytest.mark.parametrize("release", LEVELS)
+def test_snapshots_later_entries_and_the_marks_of_a_call_that_waits_for_its_verdict(written, tmp_path, release):
+    folder, addresses, seen = written(release)
     (group,) = describe(folder / "data-1").groups
     assert 0 < group.snapshot < group.last
     shutil.copytree(folder, tmp_path, dirs_exist_ok=True)
     assert depot(TODAY, "read", tmp_path, "snapshots", addresses) == [seen] * 3
 
 
-def test_a_whole_log_with_a_verdict_of_founders_without_ids(tmp_path):
-    addresses, seen = write(tmp_path, "log")
+@pytest.mark.parametrize("release", [extended(FOURTH), FIFTH])
+def test_a_whole_log_with_a_verdict_of_founders_without_ids(tmp_path, release):
+    addresses, seen = write(release, tmp_path, "log")
     assert 0 in [describe(tmp_path / f"data-{number}").groups[0].snapshot for number in (1, 2, 3)]
     assert depot(TODAY, "read", tmp_path, "log", addresses) == [seen] * 3
 
 
-def test_the_same_log_gives_the_same_digest(tmp_path):
+@pytest.mark.parametrize("release", LEVELS)
+def test_the_same_log_gives_the_same_digest(tmp_path, release):
     """Otherwise a cluster of both versions reports that its states differ. The digest covers all replies, too."""
     addresses = [f"127.0.0.1:{free_ports(1)[0]}"]
-    (written,) = depot(FOURTH, "write", tmp_path, "digest", addresses)
+    (written,) = depot(release, "write", tmp_path, "digest", addresses)
     assert written["index"] == 1024
     assert depot(TODAY, "read", tmp_path, "digest", addresses) == [written]
 
 
-def test_a_backup(written, tmp_path):
-    folder, addresses, seen = written
+@pytest.mark.parametrize("release", [extended(FOURTH), FIFTH])
+def test_a_backup(written, tmp_path, release):
+    folder, addresses, seen = written(release)
     for name in ("secret", "credential"):
         shutil.copy(folder / name, tmp_path)
     place = [str(tmp_path / "data-1"), "--name", "pyraft", "--node", "1", f"1={addresses[0]}"]
@@ -72,8 +83,9 @@ def test_a_backup(written, tmp_path):
     assert depot(TODAY, "read", tmp_path, "snapshots", addresses[:1]) == [seen]
 
 
-def test_the_authority_that_the_release_has_printed_vouches_for_a_node_of_today(written):
-    folder, _, _ = written
+@pytest.mark.parametrize("release", LEVELS)
+def test_the_authority_that_the_release_has_printed_vouches_for_a_node_of_today(written, release):
+    folder, _, _ = written(release)
     to_node, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     node = Secret.from_file(folder / "secret").for_node(3).context(is_server=True)
     client = ssl.create_default_context(cafile=folder / "authority")
@@ -85,10 +97,27 @@ def test_the_authority_that_the_release_has_printed_vouches_for_a_node_of_today(
     assert set(sides[0].getpeercert()["subjectAltName"]) == {("DNS", "node-3"), ("DNS", "pyraft")}
 
 
-def test_the_logged_programs_still_say_what_a_call_means(written, tmp_path):
-    folder, addresses, _ = written
+@pytest.mark.parametrize("release", [extended(FOURTH), FIFTH])
+def test_the_logged_programs_still_say_what_a_call_means(written, tmp_path, release):
+    folder, addresses, _ = written(release)
     shutil.copytree(folder, tmp_path, dirs_exist_ok=True)
     changed = tmp_path / "changed.py"
     changed.write_text(DEPOT.read_text().replace("times: int = 1", "times: int = 2"))
     said = run(TODAY, changed, "read", tmp_path, "snapshots", *addresses, code=1)
     assert "another default for times" in said
+
+
+def test_a_directory_that_the_release_has_restored_from_a_list_without_ids(written, tmp_path):
+    folder, (address, *_), seen = written(FIFTH)
+    for name in ("secret", "credential"):
+        shutil.copy(folder / name, tmp_path)
+    place = [tmp_path / "data-1", "--name", "pyraft", "--node", address, address]
+    run(FIFTH, "-m", "pyraft", "restore", folder / "backup", *place)
+    assert depot(TODAY, "read", tmp_path, "log", [address]) == [seen]
+
+
+def test_the_same_class_announces_the_same_digest_version(tmp_path):
+    """Otherwise the members of a cluster of both versions would not compare their states."""
+    program = DEPOT.with_name("own_digest.py")
+    old, new = (int(run(version, program, tmp_path).splitlines()[-1]) for version in (FIFTH, TODAY))
+    assert old == new != 0
