@@ -13,5 +13,7 @@ Real nodes and clients run on the virtual cluster of `rafttest.service`. One see
     failing       a second cluster, whose commands fail
     reports       a third cluster, with reports and expiry beside writers
     pages         its transactions that read pages around their own writes
+    rivals        a fourth cluster, in which a rival writes between the steps of a reader or a writer
+    thresholds    small values for pages, pieces, batches and windows
     run           one seed from beginning to end
 """

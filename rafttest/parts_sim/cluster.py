@@ -12,12 +12,15 @@ from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import patch
 
+from msgspec.structs import astuple
+
 from pyraft.host import GroupOptions, LogStore, MemoryLog, SnapshotStore, backup
 from pyraft.host.log.interface import Record, Write
 from pyraft.host.snapshots import new_directory
 from pyraft.host.snapshots.files import Files
-from pyraft.service import Service, Settings
+from pyraft.service import Service, Settings, snapshots
 from pyraft.service.machine import Machine
+from pyraft.service.parts import saved
 from pyraft.service.parts.state import PartsState
 from pyraft.service.schema import Schema
 from rafttest.host_sim.system.disk import VirtualDisk
@@ -39,6 +42,10 @@ class SimulatedCluster(Cluster):
         self.before_restore: Callable[[], None] = lambda: None
         self.after_restore: Callable[[int], None] = lambda _: None
         """Called around the loss of the `entries` that a backup lacks; the second with the backup's index."""
+        self.installed: set[ClusterNode] = set()
+        """The nodes whose logs have named a snapshot that they got from a leader."""
+        self._slowed: set[int] = set()
+        """The machines whose slow link or disk may still delay something."""
         self._judge = judge
         self._tick = options.tick
         self._replayed: dict[int, tuple[int, Machine]] = {}
@@ -68,17 +75,29 @@ class SimulatedCluster(Cluster):
         """Start all members at the same time."""
         await asyncio.gather(*(node.restart() for node in self.members))
 
-    def undisturbed_leader(self) -> ClusterNode | None:
-        """Return the leader if all members run and follow it, and no fault delays a message or a write."""
-        is_delayed = self.late or self.network.cut or self._loop.now < self._loop.late_until
-        leader = None if self.is_changing or is_delayed else self._leader()
-        if leader is None or any(not node.is_up or node._vm.is_paused for node in self.members):
-            return None
-        group = leader.node.group
-        is_followed = all(
-            (one.node.group.leader, one.node.group.term) == (leader.id, group.term) for one in self.members
-        )
-        return leader if is_followed else None
+    def note_slow_disks(self) -> None:
+        """Call this when a disk has become slow. A write that begins then can outlast the fault."""
+        self._slowed.update(one.id for one in self.members if one._vm.disk.slow_seconds)
+
+    def working_members(self) -> list[ClusterNode]:
+        """Return the leader, and then the members that follow it with no fault on them or between the two. The list
+        is empty if there is no leader, or it has a fault itself. Call this at least once in a tick.
+        """
+        if self._loop.now >= self._loop.late_until:
+            self._slowed.clear()
+        self._slowed.update(machine for machine, seconds in self.network.link_seconds.items() if seconds)
+        delayed = self._slowed.union(self.late)
+        sound = [one for one in self.members if one.is_up and not one._vm.is_paused and one.id not in delayed]
+        leader = self._leader()
+        if leader is None or leader not in sound:
+            return []
+        working = [leader]
+        for one in sound:
+            follows = (one.node.group.leader, one.node.group.term) == (leader.id, leader.node.group.term)
+            is_linked = self.network.cut.isdisjoint({(one.id, leader.id), (leader.id, one.id)})
+            if one is not leader and follows and is_linked and not one.node.group.closed:
+                working.append(one)
+        return working
 
     def new_joiner(self, service: Service) -> ClusterNode:
         """Return a further member, which is not started yet."""
@@ -156,7 +175,12 @@ class SimulatedCluster(Cluster):
                 index = record.snapshot.metadata.index
                 loaded = Machine(self._newest_schema())
                 with _snapshots_of(node).open(record.group, record.snapshot) as reader:
-                    loaded.install(reader.read("state"))
+                    data = reader.read("state")
+                try:
+                    loaded.install(data)
+                except ValueError as error:
+                    self._judge.report("P14", f"the snapshot of node {node.id} at index {index} does not load: {error}")
+                    return
                 got, expected = _contents(loaded), _contents(self._replay(node, index))
                 for name in (name for name in expected if got[name] != expected[name]):
                     detail = f"has the {name} {got[name]}; the log gives {expected[name]}"
@@ -164,6 +188,16 @@ class SimulatedCluster(Cluster):
                 applied = node.node.group.status().applied if node.is_up else 0
                 if any(later in self._history.entries for later in range(index + 1, applied + 1)):
                     self._judge.note(f"snapshot {index}", "commands during a snapshot")
+                if node.is_up and applied < index:
+                    self.installed.add(node)
+                self._note_thresholds(loaded)
+
+    def _note_thresholds(self, loaded: Machine) -> None:
+        pairs = _parts_of(loaded).keys.pairs
+        if len(pairs) > 1 and sum(len(key) + len(pair[0]) for key, pair in pairs.items()) > saved._PIECE_BYTES:
+            self._judge.note("pieces", "snapshots with keys in several pieces")
+        if any(isinstance(field, list) and len(field) > snapshots._SLICE for field in astuple(loaded.states[""])):
+            self._judge.note("slices", "snapshots with a field in slices")
 
     def _newest_schema(self) -> Schema:
         return max((node.service.schema for node in self), key=lambda schema: schema.versions.newest)

@@ -13,6 +13,7 @@ import msgspec
 from pyraft.service import ChangeRefusedError, HostError, Node
 from pyraft.service.levels import LEVELS
 from pyraft.service.parts.state import PartsState
+from rafttest.host_sim.fault_loop import COMMON_FAULTS
 from rafttest.host_sim.system.machine import VirtualMachine
 from rafttest.host_sim.system.process import Process
 from rafttest.parts_sim.cluster import SimulatedCluster
@@ -25,6 +26,9 @@ from rafttest.service.faults import NodeFaults
 _FIRST_CLIENT: Final = 1001
 _MOST_MEMBERS: Final = 4
 _HIGHEST_LATENCY: Final = 1.0
+_AWAY_SECONDS: Final = 4.0
+"""Longer than most leases, together with the lateness that is allowed."""
+_INSTALL_TICKS: Final = 20
 _LEAST_DOWNTIME: Final = 2.0
 """The seconds that a restore takes. Epochs are whole seconds of the wall clock."""
 
@@ -73,9 +77,12 @@ class Nemesis(NodeFaults[ClusterNode]):
             "members": self._change_members,
             "restore": self._restore,
             "level": self._raise_level,
+            "away": self._stay_away,
+            "reload": self._reload,
         }
         for name, cause in causes.items():
             self.add(name, cause)
+        self.add("slow-disk", self._slow_down_a_disk, COMMON_FAULTS["slow-disk"].mean_seconds)
         self.begin(self._faults)
 
     async def heal(self) -> bool:
@@ -131,6 +138,10 @@ class Nemesis(NodeFaults[ClusterNode]):
             service = services[2]
         await node.restart(service)
 
+    def _slow_down_a_disk(self) -> None:
+        self.slow_disk()
+        self._cluster.note_slow_disks()
+
     async def _transfer(self) -> None:
         async with self._some_node("transfers") as node:
             with suppress(HostError):
@@ -140,6 +151,41 @@ class Nemesis(NodeFaults[ClusterNode]):
         async with self._some_node("snapshots") as node:
             with suppress(HostError):
                 await node.run(node.node.group.snapshot(seconds=self._options.pace))
+
+    async def _reload(self) -> None:
+        """Kill a node just after it has made a snapshot."""
+        async with self._some_node("reloads") as node:
+            try:
+                await node.run(node.node.group.snapshot(seconds=self._options.pace))
+            except HostError:
+                return
+            await self._kill_and_restart(node, "restarts from an own snapshot")
+
+    async def _stay_away(self) -> None:
+        """Keep a member down until it needs a snapshot, and kill it again just after it has got one."""
+        cluster, options = self._cluster, self._options
+        if len(cluster.members) < 3:
+            return
+        async with self._some_node("long absences") as node:
+            node.kill()
+            await asyncio.sleep(_AWAY_SECONDS * options.pace)
+            for other in list(cluster.members):
+                with suppress(HostError):
+                    await other.run(other.node.group.snapshot(seconds=options.pace))
+            cluster.installed.discard(node)
+            await self.restart(node)
+            with suppress(TimeoutError):  # another fault may keep the snapshot from coming
+                async with asyncio.timeout(_INSTALL_TICKS * options.tick):
+                    await self.until(lambda: node in cluster.installed)
+            if node in cluster.installed:
+                await self._kill_and_restart(node, "restarts from an installed snapshot")
+
+    async def _kill_and_restart(self, node: ClusterNode, point: str) -> None:
+        await self.wait(0.05)
+        self.check(node)
+        node.kill(loses_power=self._random.random() < 0.5)
+        self._judge.note(f"kill {node.id}", point)
+        await self.restart(node)
 
     async def _upgrade(self) -> None:
         if "rollback" in self._faults:  # a node that goes back during an upgrade stops, and is meant to

@@ -2,9 +2,10 @@
 
     allowed = the length, by the slowest clock + half a second + some ways through the network + excused time
 
-Time is excused at level 1, without a leader, and while a member is down, paused, cut off, changed, or has a slow link
-or disk; so are the next few ticks and ways, in which the members find each other again. Nothing depends on the number
-of writes. If all members are gone at once, as in a restore, nobody knows the time since the last step, and leases are
+Time is excused while no leader has a working quorum. A member does not work while it is down, paused, cut off from the
+leader, or has a slow link or disk; nor for the next few ticks and ways, in which it catches up. The faults of a
+minority excuse nothing. At level 1, and while more leases are due than one step handles, each step of time excuses its
+own commit. If all members are gone at once, as in a restore, nobody knows the time since the last step, and leases are
 timed anew.
 """
 
@@ -28,6 +29,7 @@ _LEASE_WAYS: Final = 8
 """Two round trips until a lease begins, and two until it ends: one for a step that is under way, one for the next."""
 _TURN_WAYS: Final = _LEASE_WAYS + 4
 """The leader then asks for the job's lock, and claims the turn."""
+_STEP_WAYS: Final = 2
 _RECOVERY_TICKS: Final = 3
 _RECOVERY_WAYS: Final = 6
 _RETRY_SECONDS: Final = 1.0
@@ -68,6 +70,10 @@ class Deadlines:
         """By job: its next turn, its period, and the lock and the process of the last turn."""
         self._running: list[Node] = []
         """The members that were up at the last look."""
+        self._recovered_at: dict[tuple[Node, int], float] = {}
+        """By working member and term: the time from which it counts for a quorum."""
+        self._steps: int | None = None
+        """The number of steps at the last look, if those that follow excuse their commits."""
         self._dead: set[int] = set()
         """The tokens of dead holders that have a deadline."""
 
@@ -101,8 +107,7 @@ class Deadlines:
 
     async def enforce(self, cluster: SimulatedCluster) -> None:
         """Report what is too late, until cancelled."""
-        loop, tick = virtual_loop(), self._options.tick
-        last_seen, recovered_at = None, 0.0
+        tick = self._options.tick
         while True:
             await asyncio.sleep(tick / 2)
             self._note_latency(cluster.latency)
@@ -110,18 +115,42 @@ class Deadlines:
                 if held.until and not process.is_alive and held.token not in self._dead:
                     self._note_death(held)
             self._note_running([one.node for one in cluster.members if one.is_up])
-            leader = cluster.undisturbed_leader()
-            seen = leader and leader.node.level > 1 and (leader.node.group.term, self._running)
-            if not seen or seen != last_seen:
-                recovered_at = loop.now + _RECOVERY_TICKS * tick + _RECOVERY_WAYS * self._way
-            last_seen = seen
-            is_excused = leader is None or loop.now < recovered_at
-            self._put_off_turns(is_excused)
-            for deadline in self._all():
-                deadline.way = max(deadline.way, self._way)
-                deadline.excused += tick / 2 * is_excused
-            if leader is not None and not is_excused:
-                self._check(leader.state(PartsState))
+            working = [one.node for one in cluster.working_members()]
+            self._note_working(working)
+            if working and self._has_quorum(working[0]):
+                self._put_off_turns(is_excused=False)
+                self._excuse(self._count_costly_steps(working[0]) * _STEP_WAYS * self._way)
+                self._check(working[0].state(PartsState), is_member_away=len(working) < len(cluster.members))
+            else:
+                self._put_off_turns(is_excused=True)
+                self._excuse(tick / 2)
+                self._steps = None
+
+    def _note_working(self, working: list[Node]) -> None:
+        soonest = virtual_loop().now + _RECOVERY_TICKS * self._options.tick + _RECOVERY_WAYS * self._way
+        keys = [(node, node.group.term) for node in working]
+        self._recovered_at = {key: self._recovered_at.get(key, soonest) for key in keys}
+
+    def _has_quorum(self, leader: Node) -> bool:
+        recovered = {node.id for (node, _), at in self._recovered_at.items() if at <= virtual_loop().now}
+        conf_state = leader.group.members.conf_state
+        halves = (conf_state.voters, conf_state.voters_outgoing)
+        return all(2 * len(recovered.intersection(voters)) > len(voters) for voters in halves if voters)
+
+    def _count_costly_steps(self, leader: Node) -> int:
+        """Return the number of steps since the last look whose commits may have made leases longer."""
+        state = leader.state(PartsState)
+        steps = 0 if self._steps is None else state.leases.steps - self._steps
+        is_behind = state.leases.is_behind() or state.holds.is_behind()
+        if is_behind and leader.level > 1:
+            self._judge.note("behind", "steps that left leases to the next")
+        self._steps = state.leases.steps if is_behind or leader.level == 1 else None
+        return steps
+
+    def _excuse(self, seconds: float) -> None:
+        for deadline in self._all():
+            deadline.way = max(deadline.way, self._way)
+            deadline.excused += seconds
 
     def _all(self) -> list[_Deadline]:
         return self._leases + [deadline for deadline, *_ in self._turns.values()]
@@ -153,13 +182,15 @@ class Deadlines:
             elif held.until and process.is_alive:
                 deadline.length = max(deadline.length, now - deadline.begin + self._options.tick / 2)
 
-    def _check(self, state: PartsState) -> None:
+    def _check(self, state: PartsState, is_member_away: bool) -> None:
         now, judge = virtual_loop().now, self._judge
         for deadline in self._all():
             if deadline.is_over(state):
                 self._leases.remove(deadline)
                 if deadline.point and not deadline.excused:
                     judge.note(f"timed {deadline.law}", deadline.point)
+                if is_member_away and not deadline.excused:
+                    judge.note(f"timed {deadline.law}", "leases timed while a member is away")
                 continue
             late = now - deadline.begin - deadline.length / (1 - judge.drift) - deadline.excused
             if late > (allowed := _SPARE_SECONDS + deadline.ways * deadline.way):

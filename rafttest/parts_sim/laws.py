@@ -44,7 +44,8 @@ LAWS: Final[Mapping[str, str]] = {
     "leader.",
     "P8": "After the faults, locks are granted, jobs run and keys expire.",
     "P9": "No call raises an error that it does not document, and no node fails.",
-    "P10": "A key is deleted soon after its expiry time, even under a heavy write load.",
+    "P10": "A key is deleted soon after its expiry time, even under a heavy write load or while a minority of the "
+    "members is away.",
     "P11": "Each run of a job starts soon after it is due.",
     "P12": "If a lock holder dies, the lock is released soon after its `ttl` has passed.",
     "P13": "After a restore, no revision number is reused, and every watch from before the restore raises "
@@ -66,6 +67,9 @@ LAWS: Final[Mapping[str, str]] = {
     "P24": "Without faults, a slow transaction commits within 12 attempts, even if other clients keep writing its key.",
     **FAILING_LAWS,
     **REPORT_LAWS,
+    "P34": "A program that writes a record keeps the fields that it does not know, even if a newer program writes them "
+    "at the same time.",
+    "P35": "The pages of a table that nobody changes contain each of its keys exactly once and in order.",
 }
 
 SHOWN: Final = ("crashes", "locks held", "turns", "keys written")
@@ -107,6 +111,19 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "reports beside writers": "one has read whole tables, and committed",
     "reports that expiry has defeated": "one has raised ContentionError, because keys kept expiring in its range",
     "pages around own writes": "a transaction has read one after its own inserts and deletions",
+    "pages around a rival's change": "a transaction has read one, and read on after another's commit",
+    "writes beside a newer model": "two programs with different classes have written one record at once",
+    "leases timed while a member is away": "one ended with no time excused, while a member was of no use to the leader",
+    "restarts from an own snapshot": "a node was killed just after it had made one",
+    "restarts from an installed snapshot": "a node was killed just after it had got one from the leader",
+    "snapshots with keys in several pieces": "the keys and values were larger than one piece",
+    "snapshots with a field in slices": "a list of the state was longer than one slice",
+    "digests of a window": "members were compared by a digest that covers a part of the state",
+    "steps that left leases to the next": "more leases began or ended than one step of time handles",
+    "pages cut by their size": "one had fewer keys than its limit, and more followed",
+    "batches of several answers": "a watch has put one together, because an answer holds only so many changes",
+    "watches beyond the history": "one went on from a revision that the replicated history had forgotten",
+    "watches that fell too far behind": "one raised HistoryLostError without a restore",
 }
 
 TABLES: Final = "t/"
@@ -261,6 +278,16 @@ class Judge(Trace):
             if seen != due[: len(seen)]:
                 got, expected = ([one.revision for one in changes] for changes in (seen, due))
                 self.report("P5", f"a watch of {prefix!r} after {after} has the revisions {got}; expected {expected}")
+
+    def has_lagging_watches(self) -> bool:
+        """Return True if a watch that is still being read has not brought a change that is known."""
+        for watch in self._watches:
+            if watch.is_open and watch.process.is_alive:
+                reached = watch.brought[-1].revision if watch.brought else watch.after
+                changes = watch.timeline.changes.values()
+                if any(one.revision > reached and one.key.startswith(watch.prefix) for one in changes):
+                    return True
+        return False
 
     # -- restores
 

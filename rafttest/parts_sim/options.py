@@ -9,7 +9,7 @@ from typing import Final
 
 from rafttest.host_sim.fault_loop import COMMON_SHARES
 
-FAULTS: Final[Mapping[str, float]] = {
+_MAIN_FAULTS: Final[Mapping[str, float]] = {
     **COMMON_SHARES,
     "stop": 0.6,
     "transfer": 0.6,
@@ -24,9 +24,16 @@ FAULTS: Final[Mapping[str, float]] = {
     "restore": 0.25,  # a new cluster begins with a backup
     "level": 0.25,  # the cluster begins at level 1, and an operator raises it
 }
+_FURTHER_FAULTS: Final[Mapping[str, float]] = {
+    "away": 0.2,  # a member is down for long, catches up by a snapshot, and starts from that
+    "reload": 0.15,  # a node makes a snapshot, and starts from it
+    "thresholds": 0.3,  # pages, pieces, batches and windows are small
+}
+"""They have a random stream of their own, so a new row changes only the seeds that get it."""
+FAULTS: Final[Mapping[str, float]] = {**_MAIN_FAULTS, **_FURTHER_FAULTS}
 """Each kind, and the share of the seeds that have it."""
-_INTERRUPTING: Final = (*COMMON_SHARES, "stop", "transfer", "late", "members", "restore")
-"""They excuse lateness. Some seeds leave them out, so that long leases are timed from beginning to end."""
+_INTERRUPTING: Final = (*COMMON_SHARES, "stop", "transfer", "late", "members", "restore", "reload")
+"""They can excuse lateness. Some seeds leave them out, so that long leases are timed from beginning to end."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,10 +65,12 @@ class Options:
         return 0.1 * self.pace
 
 
-def draw_options(random: Random) -> Options:
+def draw_options(seed: int) -> Options:
     """Return the options of a seed."""
+    random, further = Random(f"{seed} options"), Random(f"{seed} further faults")
     is_quiet = random.random() < 0.25
-    faults = [name for name, share in FAULTS.items() if random.random() < share]
+    faults = [name for name, share in _MAIN_FAULTS.items() if random.random() < share]
+    faults += [name for name, share in _FURTHER_FAULTS.items() if further.random() < share]
     latency = random.choice((0.0005, 0.005, 0.005, 0.025, 0.025, 0.05, 0.1, 0.3, 1.0))
     pace = max(1.0, 10 * latency)
     return Options(

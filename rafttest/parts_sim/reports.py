@@ -82,6 +82,8 @@ class _ReportRun:
         self._callers = callers
         self._tables = _TABLES[: plan.tables]
         self._commits = 0
+        self._began: dict[int, float] = {}
+        """By writer: when the transaction began that it is waiting for."""
         # Reports share their locks. But after expiry has spoiled a run, each tries with a lock of its own.
         runs = plan.reports if plan.has_expiry else 1
         self._longest_wait = runs * plan.tables * (plan.run_seconds + _SPARE_SECONDS)
@@ -97,8 +99,10 @@ class _ReportRun:
                 await asyncio.gather(*(self._report(number) for number in range(self._plan.reports)))
             await asyncio.sleep(_SPARE_SECONDS)
             after = await self._count_commits()
-            if after < 0.7 * before:
+            if before == 0 or after < 0.7 * before:
                 self._judge.report("P32", f"writers made {before} commits before the reports, and {after} after them")
+            for began in self._began.values():
+                self._check_wait(began)
             for task in load:
                 task.cancel()
 
@@ -121,16 +125,19 @@ class _ReportRun:
                 tx.set(table, "w", number)
 
         while True:
-            began = virtual_loop().now
+            self._began[number] = virtual_loop().now
             try:
                 await caller.transact(write)
                 self._commits += 1
             except ContentionError:
                 self._judge.note(f"writer {number} gives up")
-            waited = virtual_loop().now - began
-            if waited > self._longest_wait:
-                self._judge.report("P31", f"a writer waits {waited:.2f} s for reports of {self._plan.run_seconds} s")
+            self._check_wait(self._began.pop(number))
             await asyncio.sleep(_LATENCY)  # A lone node answers in no time.
+
+    def _check_wait(self, began: float) -> None:
+        waited = virtual_loop().now - began
+        if waited > self._longest_wait:
+            self._judge.report("P31", f"a writer waits {waited:.2f} s for reports of {self._plan.run_seconds} s")
 
     async def _visit(self) -> None:
         """Keep keys expiring. They are written by `kv`, which no lock holds up."""

@@ -14,6 +14,7 @@ from unittest.mock import AsyncMock, patch
 
 from pyraft.service import HostError, LockLostError, NewerVersionError
 from pyraft.service.levels import LEVELS
+from rafttest.host_sim.thresholds import lowered
 from rafttest.parts_sim.cluster import SimulatedCluster
 from rafttest.parts_sim.failing import play_failing
 from rafttest.parts_sim.faults import Nemesis
@@ -21,6 +22,8 @@ from rafttest.parts_sim.lateness import Deadlines
 from rafttest.parts_sim.laws import MOST_DRIFT, TABLES, Judge
 from rafttest.parts_sim.options import FAULTS, Options, draw_options
 from rafttest.parts_sim.reports import play_reports
+from rafttest.parts_sim.rivals import play_rivals
+from rafttest.parts_sim.thresholds import draw_short_history, draw_thresholds
 from rafttest.parts_sim.transactions import Transactions
 from rafttest.parts_sim.workload import Sum, Workload
 from rafttest.service.judged import Result, run_judged
@@ -37,17 +40,17 @@ class PartsRun(Seed):
 
     def options(self) -> Options:
         """Return the options of the run. Raises ValueError for an unknown fault."""
-        drawn = draw_options(Random(f"{self.seed} options"))
+        drawn = draw_options(self.seed)
         seconds = self.seconds(drawn.seconds, drawn.tick)
         return replace(drawn, seconds=seconds, faults=self.faults(drawn.faults, FAULTS))
 
 
 def simulate(one: PartsRun, keeps_all: bool = False) -> Result:
-    """Run a seed: faults first, then a time without; then its clusters with commands that fail, and with reports. It
-    stops at the first violation.
+    """Run a seed: faults first, then a time without; then its clusters with commands that fail, with reports, and
+    with rivals. It stops at the first violation.
     """
     result = simulate_parts(one, keeps_all)
-    for simulate_next in (simulate_failing, simulate_reports):
+    for simulate_next in (simulate_failing, simulate_reports, simulate_rivals):
         if result.violation is not None:
             break
         later = simulate_next(one, keeps_all)
@@ -65,7 +68,9 @@ def simulate_parts(one: PartsRun, keeps_all: bool = False) -> Result:
     """Run only the seed's cluster with keys, locks and jobs."""
     options = one.options()
     judge = Judge(MOST_DRIFT if "clocks" in options.faults else 0.0)
-    return _simulate(one, judge, lambda: _play(one.seed, options, judge), keeps_all)
+    thresholds = draw_thresholds(Random(f"{one.seed} thresholds")) if "thresholds" in options.faults else {}
+    with lowered(thresholds):
+        return _simulate(one, judge, lambda: _play(one.seed, options, judge), keeps_all)
 
 
 def simulate_failing(one: PartsRun, keeps_all: bool = False) -> Result:
@@ -79,6 +84,15 @@ def simulate_reports(one: PartsRun, keeps_all: bool = False) -> Result:
     judge, random = Judge(0.0), Random(f"{one.seed} reports")
     play = partial(play_reports, judge, random)
     return run_judged(play, judge, one.options(), law_of=_law_of, keeps_all=keeps_all, seed=one.seed)
+
+
+def simulate_rivals(one: PartsRun, keeps_all: bool = False) -> Result:
+    """Run only the seed's cluster with rivals. Of the faults it has only the small thresholds."""
+    judge, random, options = Judge(0.0), Random(f"{one.seed} rivals"), one.options()
+    thresholds = draw_thresholds(random) | draw_short_history(random)
+    play = partial(play_rivals, judge, random)
+    with lowered(thresholds if "thresholds" in options.faults else {}):
+        return run_judged(play, judge, options, law_of=_law_of, keeps_all=keeps_all, seed=one.seed)
 
 
 def _simulate(one: PartsRun, judge: Judge, play: Callable[[], Coroutine[Any, Any, None]], keeps_all: bool) -> Result:
@@ -132,6 +146,7 @@ async def _check_the_end(
 
     async def expire() -> bool:
         items, watched = await first.kv.items(), judge.begin_watch("", 0)
+        watched.is_open = False  # nobody reads it beyond the items
         watch = first.kv.watch(after=watched.after)
         while judge.timeline.revision < items.revision:
             judge.see(watched, await anext(watch))
@@ -140,10 +155,17 @@ async def _check_the_end(
     async def end_watches() -> bool:
         return not judge.has_old_watches()
 
+    async def catch_up() -> bool:
+        return not judge.has_lagging_watches()
+
     async def agree() -> bool:
         for node in cluster.members:
             judge.compare(node.id, node.state(Sum).changes, node.state(Sum).total)
-        return len({node.node.machine.digest(is_whole=True) for node in cluster.members}) == 1
+        machines = [node.node.machine for node in cluster.members]
+        digests = {(machine.digest(is_whole=True), machine.digest()) for machine in machines}
+        if machines[0].has_partial_digest:
+            judge.note("partial digest", "digests of a window")
+        return len(digests) == 1
 
     await demand("P8", "no upgrade", upgrade)
     await demand("P8", "the lock is not granted", lambda: first.run(lock()))
@@ -151,6 +173,7 @@ async def _check_the_end(
     await demand("P8", "the job does not run", run_job)
     await demand("P8", "keys do not expire, or a watch does not bring it", lambda: first.run(expire()))
     await demand("P13", "a watch from before the restore goes on", end_watches)
+    await demand("P5", "a watch does not bring the last changes", catch_up)
     judge.check_watches()
     await demand("P6", "the members differ", agree)
 

@@ -44,12 +44,17 @@ class Sum(State):
 
     changes: int = 0
     total: int = 0
+    numbers: list[int] = []  # noqa: RUF012
+    totals: dict[int, int] = {}  # noqa: RUF012
+    """These two grow, so that snapshots have slices and digests have windows."""
 
     @command
     def add(self, number: int) -> None:
         """Add a number."""
         self.changes += 1
         self.total = (3 * self.total + number) % 1_000_003
+        self.numbers.append(number)
+        self.totals[number] = self.total
 
 
 class SignedSum(Sum):

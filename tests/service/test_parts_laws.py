@@ -12,16 +12,16 @@ import test_failing_laws
 import virtual_time
 
 from pyraft.blocks import History, Keyspace, Leases, now
-from pyraft.service import NotServedError
+from pyraft.service import NotServedError, snapshots
 from pyraft.service.machine import Machine
-from pyraft.service.parts import contention, jobs, locks, timing
+from pyraft.service.parts import contention, jobs, keys, locks, saved, timing
 from pyraft.service.parts.attempt import Attempt, HotName
 from pyraft.service.parts.feeds import Feeds
 from pyraft.service.parts.state import PartsState
 from pyraft.service.parts.timing import milliseconds
 from pyraft.service.snapshot_file import CapturedFile
 from rafttest.parts_sim.laws import LAWS, Judge
-from rafttest.parts_sim.run import PartsRun, simulate, simulate_parts, simulate_reports
+from rafttest.parts_sim.run import PartsRun, simulate, simulate_parts, simulate_reports, simulate_rivals
 
 
 def holder_relies_on_more_than_its_lease(patch):
@@ -103,6 +103,42 @@ def renewal_counts_from_its_answer(patch):
 
 def commits_of_steps_count_for_nothing(patch):
     patch.setattr(Leases, "make_up", lambda self, uncounted: None)
+
+
+def stop_time_while(patch, condition):
+    step = timing._step
+
+    async def stepping(node, term):
+        return not condition(node) and await step(node, term)
+
+    patch.setattr(timing, "_step", stepping)
+
+
+def nothing_expires_while_a_member_is_away(patch):
+    stop_time_while(patch, lambda _: not all(one.is_up for one in asyncio.get_running_loop().clusters[0].members))
+
+
+def nothing_expires_at_level_1(patch):
+    stop_time_while(patch, lambda node: node.level == 1)
+
+
+def watch_of_a_prefix_stalls(patch):
+    wait = keys._wait_for_changes
+
+    def waiting(caller, prefix, after):
+        return asyncio.Event().wait() if prefix else wait(caller, prefix, after)
+
+    patch.setattr(keys, "_wait_for_changes", waiting)
+
+
+def snapshot_has_only_the_first_piece_of_the_keys(patch):
+    encode_rows = saved._encode_rows
+    patch.setattr(saved, "_encode_rows", lambda pairs: islice(encode_rows(pairs), 1))
+
+
+def snapshot_has_its_slices_in_reverse(patch):
+    slices = snapshots._slices
+    patch.setattr(snapshots, "_slices", lambda value: reversed(list(slices(value))))
 
 
 def pause_of_a_job_is_too_long(patch):
@@ -227,7 +263,15 @@ def with_snapshots(options):
 
 def is_timed(options):
     """Nothing excuses lateness."""
-    return set(options.faults) <= {"snapshot", "clients", "clocks", "upgrade", "rollback"}
+    return set(options.faults) <= {"snapshot", "clients", "clocks", "upgrade", "rollback", "away", "thresholds"}
+
+
+def is_timed_with_an_absence(options):
+    return is_timed(options) and has(options, "away") and options.nodes == 3
+
+
+def splits_snapshots(options):
+    return has(options, "thresholds") and options.snapshot_entries < 100
 
 
 def restores(options):
@@ -255,6 +299,7 @@ BUGS = [
     ("P3", first_step_after_a_grant_counts, lambda options: options.ttl > 2 and options.every > 1),
     ("P4", snapshot_forgets_the_turns, lambda options: with_snapshots(options) and options.nodes == 1),
     ("P5", watch_skips_a_revision, lambda options: options.clients),
+    ("P5", watch_of_a_prefix_stalls, lambda options: options.clients),
     ("P6", new_program_migrates_when_it_loads, lambda options: with_snapshots(options) and has(options, "rollback")),
     ("P7", holder_is_not_interrupted, lambda options: options.ttl < 1 and options.nodes > 1 and has(options, "cut")),
     ("P8", leader_counts_no_time, lambda options: options.nodes == 1 and not options.clients),
@@ -264,6 +309,10 @@ BUGS = [
         commits_of_steps_count_for_nothing,
         lambda options: is_timed(options) and options.long_lease and options.nodes > 1 and options.latency > 0.01,
     ),
+    ("P10", nothing_expires_while_a_member_is_away, is_timed_with_an_absence),
+    ("P10", nothing_expires_at_level_1, lambda options: has(options, "level")),
+    ("P11", nothing_expires_while_a_member_is_away, is_timed_with_an_absence),
+    ("P12", nothing_expires_while_a_member_is_away, is_timed_with_an_absence),
     ("P11", pause_of_a_job_is_too_long, lambda options: is_timed(options) and options.every > options.pace),
     (
         "P12",
@@ -278,6 +327,8 @@ BUGS = [
         lambda options: options.snapshot_entries < 100 and options.thread_seconds > 0.01,
     ),
     ("P14", sound_snapshot_raises_an_alarm, lambda options: options.snapshot_entries < 100),
+    ("P14", snapshot_has_only_the_first_piece_of_the_keys, splits_snapshots),
+    ("P14", snapshot_has_its_slices_in_reverse, splits_snapshots),
     ("P15", written_keys_are_not_checked, contends),
     ("P16", only_written_keys_are_checked, contends),
     ("P17", ranges_are_not_checked, contends),
@@ -319,9 +370,19 @@ def page_is_cut_before_own_deletions(patch):
     patch.setattr(Attempt, "_fetch_pages", one_page)
 
 
+def writer_never_returns(patch):
+    commit = Attempt.commit
+
+    def committing(self, *arguments):
+        return asyncio.Event().wait() if self.writes_below("accounts/w0") else commit(self, *arguments)
+
+    patch.setattr(Attempt, "commit", committing)
+
+
 REPORT_BUGS = [
     ("P30", report_never_locks),
     ("P31", lock_is_kept_for_the_next_run),
+    ("P31", writer_never_returns),
     ("P32", writers_queue_for_the_lock_of_a_report),
     ("P33", page_is_cut_before_own_deletions),
 ]
@@ -336,8 +397,89 @@ def test_a_law_of_reports_fails_for_a_planted_bug(law, plant, monkeypatch):
     assert any(found is not None and found.law == law for found in violations)
 
 
+def key_after_a_page_is_not_judged(patch):
+    judge = Attempt._judge
+
+    def judging(self, changed):
+        ends = {span.last for span in self._ranges.spans}
+        return judge(self, [key for key in changed if key not in ends])
+
+    patch.setattr(Attempt, "_judge", judging)
+
+
+def batch_ends_with_its_first_answer(patch):
+    patch.setattr(keys, "is_cut", lambda events: False)
+
+
+def short_page_counts_as_the_last(patch):
+    page = keys._page
+
+    async def paging(caller, prefix, after, limit):
+        revision, pairs, more = await page(caller, prefix, after, limit)
+        return revision, pairs, more and len(pairs) == limit
+
+    patch.setattr(keys, "_page", paging)
+
+
+def forgotten_changes_are_not_noted(patch):
+    patch.setattr(Feeds, "_note_forgotten", lambda *_: None)
+
+
+RIVAL_BUGS = [
+    ("P5", batch_ends_with_its_first_answer),
+    ("P5", forgotten_changes_are_not_noted),
+    ("P18", key_after_a_page_is_not_judged),
+    ("P34", written_keys_are_not_checked),
+    ("P35", short_page_counts_as_the_last),
+]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("law", "plant"), RIVAL_BUGS)
+def test_a_law_fails_for_a_planted_bug_beside_a_rival(law, plant, monkeypatch):
+    plant(monkeypatch)
+    runs = islice((one for one in map(PartsRun, count(1)) if has(one.options(), "thresholds")), 30)
+    assert any(found is not None and found.law == law for found in (simulate_rivals(one).violation for one in runs))
+
+
+POINTS_OF_SNAPSHOTS_AND_LEASES = {
+    "leases timed while a member is away",
+    "restarts from an own snapshot",
+    "restarts from an installed snapshot",
+    "snapshots with keys in several pieces",
+    "snapshots with a field in slices",
+    "digests of a window",
+    "steps that left leases to the next",
+}
+POINTS_OF_PAGES_AND_WATCHES = {
+    "pages cut by their size",
+    "batches of several answers",
+    "watches beyond the history",
+    "watches that fell too far behind",
+}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("simulate_one", "points"),
+    [
+        pytest.param(simulate_parts, POINTS_OF_SNAPSHOTS_AND_LEASES, marks=pytest.mark.extended),
+        (simulate_rivals, POINTS_OF_PAGES_AND_WATCHES),
+    ],
+)
+def test_seeds_cross_the_thresholds_and_restart_from_snapshots(simulate_one, points):
+    runs = (one for one in map(PartsRun, count(1)) if has(one.options(), "thresholds", "away", "reload"))
+    missing = set(points)
+    for result in map(simulate_one, islice(runs, 20)):
+        assert result.violation is None
+        missing -= result.counts.keys()
+        if not missing:
+            break
+    assert not missing
+
+
 def test_each_law_has_a_planted_bug():
-    assert {law for law, *_ in (*BUGS, *REPORT_BUGS, *test_failing_laws.BUGS)} == LAWS.keys()
+    assert {law for law, *_ in (*BUGS, *REPORT_BUGS, *RIVAL_BUGS, *test_failing_laws.BUGS)} == LAWS.keys()
 
 
 @pytest.mark.long
@@ -370,14 +512,14 @@ def test_a_run_with_a_restore_keeps_the_laws():
 
 @pytest.mark.long
 def test_a_snapshot_right_after_a_restore_raises_no_false_alarm():
-    result = simulate_parts(PartsRun(940022))
+    result = simulate_parts(PartsRun(940022, ("away", "reload", "thresholds")))
     assert result.violation is None
     assert "restores" in result.counts
 
 
 @pytest.mark.long
 def test_a_key_expires_in_time_after_all_members_have_restarted_on_a_slow_network():
-    assert simulate_parts(PartsRun(940035)).violation is None
+    assert simulate_parts(PartsRun(940035, ("away", "reload", "thresholds"))).violation is None
 
 
 def test_a_question_for_the_time_that_has_waited_for_a_quorum_does_not_lengthen_the_wait():
