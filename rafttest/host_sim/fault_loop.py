@@ -159,6 +159,15 @@ class FaultLoop(ABC):
         machine.process.loses_power = True
         machine.process.doom_after_steps(self._random.randint(1, 60))
 
+    def reload(self, machine: VirtualMachine, origin: str) -> None:
+        """Perhaps kill a process that has just `made` or `installed` a snapshot, so that the next one loads it."""
+        share = 0.5 if origin == "installed" else 0.15  # Far more are made than installed.
+        if self.is_over() or self._random.random() >= share:
+            return
+        self.expect_death(machine)
+        machine.process.loses_power = self._random.random() < 0.4
+        machine.process.doom_after_steps(self._random.randint(1, 30))
+
     def pause(self, machine: VirtualMachine | None = None) -> None:
         """Let a process stand still for a while, as on a virtual machine that is moved."""
         machine = machine or self.choose()

@@ -14,6 +14,7 @@ from pyraft.host import GroupOptions, Limits
 from pyraft.host.options import Unset
 from rafttest.host_sim.calls import Choices, Settings, draw_settings
 from rafttest.host_sim.fault_loop import COMMON_FAULTS
+from rafttest.host_sim.thresholds import is_small
 
 TICK_SECONDS: Final = 0.1
 
@@ -67,6 +68,12 @@ _RESERVED: Final[Mapping[str, tuple[float, float]]] = {
     "promises": (1.0, 0.3),
 }
 """Faults that only the seeds in `_RESERVED_PLACES` can have."""
+_SMALL: Final[Mapping[str, tuple[float, float]]] = {
+    "thresholds": (1.0, 1.0),
+    "reload": (1.0, 0.8),
+    "files": (1.0, 0.5),
+}
+"""Faults that only the seeds of `thresholds.is_small` can have."""
 FAULTS: Final[Mapping[str, tuple[float, float]]] = {
     **_TUNED,
     **{
@@ -75,6 +82,7 @@ FAULTS: Final[Mapping[str, tuple[float, float]]] = {
         if name not in _TUNED and name != "slow-link"  # `--without` knows that one as "latency".
     },
     **_RESERVED,
+    **_SMALL,
 }
 """By name: seconds between two of a kind, on average, and the share of the seeds that have them.
 
@@ -83,6 +91,9 @@ hold for a whole run, or not at all:
 
     mistake    founders get different lists
     durable    state machines are durable
+    files      state machines that are not durable write their snapshots as files
+    thresholds blocks, pieces, pages and batches are small
+    reload     a node is killed soon after it has made or installed a snapshot
     silence    after so many seconds no client asks for a while, and groups come to rest
     clocks     those of the machines run at different rates
     timings    groups read by lease, and each process has a timing and a promise of its own
@@ -162,7 +173,7 @@ def draw(seed: int, *, is_slow: bool = False) -> Options:
     place = seed % len(_THEMES)
     faults = {}
     for name, (seconds, likely) in FAULTS.items():
-        if name in _RESERVED and place not in _RESERVED_PLACES:
+        if name in _SMALL or (name in _RESERVED and place not in _RESERVED_PLACES):
             continue
         own = Random(f"{seed} {name}")  # a new kind of fault leaves the others as they are
         if own.random() < likely:
@@ -212,10 +223,26 @@ def draw(seed: int, *, is_slow: bool = False) -> Options:
             snapshot_grace_seconds=2.0,
         ),
     )
+    if is_small(seed):
+        return _with_small_sizes(options)
     if is_tiny and Random(f"{seed} tail").random() < 0.2:
         least = Unset(options.group.snapshot_entries)
         return replace(options, reads_back=True, group=replace(options.group, snapshot_entries=least))
     return options
+
+
+def _with_small_sizes(options: Options) -> Options:
+    """Add small thresholds, and what leads up to them: snapshots of each kind, and several groups."""
+    random = Random(f"{options.seed} small")
+    shares = {name: share for name, (_, share) in _SMALL.items()} | {"durable": 0.2, "many": 0.2}
+    added = {name: FAULTS[name][0] for name, share in shares.items() if random.random() < share}
+    group = replace(
+        options.group,
+        snapshot_entries=random.choice((5, 12, 30)),
+        catch_up_entries=random.choice((0, 3)),
+        slow_follower_bytes=random.choice((0, 300)),
+    )
+    return replace(options, faults={**options.faults, **added}, group=group, reads_back=random.random() < 0.5)
 
 
 def promises_nothing(options: Options, node: int) -> bool:

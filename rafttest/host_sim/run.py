@@ -25,6 +25,7 @@ from rafttest.host_sim.options import Options, draw
 from rafttest.host_sim.simulation import Simulation
 from rafttest.host_sim.slow.plan import draw as draw_plan
 from rafttest.host_sim.slow.run import run_plan
+from rafttest.host_sim.thresholds import draw_thresholds, lowered
 from rafttest.sim.checker.violation import Violation
 
 _LOOK_SECONDS: Final = 1.0
@@ -93,8 +94,12 @@ def run(
         assert result.violation is None
         ```
     """
-    with _quiet():
-        return _run(draw(seed) if options is None else options, application or Ledger(), keeps_all, observer)
+    options = draw(seed) if options is None else options
+    application = application or Ledger()
+    # Another application may have so large a state that it could not be sent in tiny blocks within the time limits.
+    is_lowered = "thresholds" in options.faults and type(application) is Ledger
+    with _quiet(), lowered(draw_thresholds(options.seed) if is_lowered else {}):
+        return _run(options, application, keeps_all, observer)
 
 
 def run_slow(seed: int) -> HostResult:

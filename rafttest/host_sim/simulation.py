@@ -18,6 +18,7 @@ from rafttest.host_sim.checker.installed import MembersHistory
 from rafttest.host_sim.checker.leases import Leases
 from rafttest.host_sim.checker.logs import Logs
 from rafttest.host_sim.checker.meetings import Meetings
+from rafttest.host_sim.checker.reloads import Reloads
 from rafttest.host_sim.observer import HostObserver
 from rafttest.host_sim.options import Options
 from rafttest.host_sim.slow.system import BusyLoop
@@ -54,6 +55,7 @@ class Simulation:
         self.members_histories: defaultdict[str, MembersHistory] = defaultdict(MembersHistory)
         self.histories: dict[str, History] = {}
         self.meetings = Meetings()
+        self.reloads = Reloads(next((kind for kind in ("durable", "files") if kind in options.faults), "bytes"))
         self.applied_at: dict[str, list[float]] = {}
         """By group, when each request of its history was first applied."""
         self.used: set[GroupOptions] = set()
@@ -76,6 +78,8 @@ class Simulation:
         """The number of the last request."""
         self.on_event: Callable[[int, str, str], None] = lambda *_: None
         """Is called with node, group and name of each event of a listener; faults aim at them."""
+        self.on_snapshot: Callable[[int, str], None] = lambda *_: None
+        """Is called with a node that has a new snapshot, and with `made` or `installed`."""
         self.on_transfer: Callable[[Group, int], None] = lambda *_: None
         """Is called with a member that begins a transfer of the leadership, and the target."""
         self.on_joint: Callable[[str, Members], None] = lambda *_: None

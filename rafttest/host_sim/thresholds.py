@@ -1,10 +1,88 @@
-"""Thresholds: small values for the sizes at which the host splits its work, so that a short run crosses them."""
+"""Thresholds: small values for the sizes at which the host splits its work, so that a short run crosses them.
+
+These are constants of modules, which all nodes of a run share. `calls.settings` draws the sizes that are options.
+A constant that compiled code reads must be declared as `int`, not as `Final`.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pkgutil import resolve_name
+from random import Random
+from typing import Final
 from unittest.mock import patch
+
+
+@dataclass(frozen=True, slots=True)
+class Threshold:
+    """A constant, its small values, and the modules below `pyraft.host` in which it is set."""
+
+    name: str
+    values: tuple[int, ...]
+    modules: tuple[str, ...]
+
+
+_USERS_OF_BLOCKS: Final = tuple(
+    f"snapshots.{name}" for name in ("manifest", "file_writer", "partial", "store", "archive")
+)
+
+THRESHOLDS: Final = (
+    # Snapshots. `net.transfer` only takes a timeout from the size of a block, and keeps the real one.
+    Threshold("BLOCK_BYTES", (64, 100, 256), _USERS_OF_BLOCKS),
+    Threshold("SYNC_BLOCKS", (1, 2), ("snapshots.file_writer", "snapshots.partial")),
+    Threshold("PIECE_BYTES", (16, 50), ("net.snapshot_frames", "net.transfer")),
+    Threshold("_WINDOW_SHARE", (1,), ("net.transfer",)),
+    # Logs
+    Threshold("MEMORY_BYTES", (0, 300), ("log.tail",)),
+    Threshold("_STEP", (1, 100), ("log.tail",)),
+    Threshold("_LEAST_PAGE", (1, 2), ("snapshots.policy",)),
+    Threshold("_MOST_PAGE", (1, 3), ("snapshots.policy",)),
+    Threshold("_PAGE_ENTRIES", (1, 3), ("replica.snapshots.making",)),
+    Threshold("_PAGE_BYTES", (1, 200), ("recovery",)),
+    # Applying and reading
+    Threshold("EVERY", (3, 16), ("replica.machine.digests", "replica.applier", "replica.skipping.twin")),
+    Threshold("_ENTRIES", (1, 5), ("replica.machine.machine_owner",)),
+    Threshold("_APPLIED_BYTES", (1, 200), ("replica.core_config",)),
+    Threshold("_READYS", (1, 2), ("base.turns",)),
+    Threshold("_MOST_ROUNDS", (2, 4), ("replica.requests.reads",)),
+    # Frames
+    Threshold("BATCH_MESSAGES", (1, 2), ("net.frames", "net.message_lane")),
+    Threshold("_NODES_A_FRAME", (1, 2), ("net.frames",)),
+    Threshold("_WORK_A_TURN", (1, 3), ("net.connection",)),
+    Threshold("FRAME_REQUESTS", (1, 2), ("client",)),
+    # Many groups
+    Threshold("_LOADS", (1,), ("host",)),
+    Threshold("_SLICE", (1, 3), ("runtime.clock",)),
+    Threshold("_CROWD", (1, 3), ("runtime.clock",)),
+    Threshold("_MOST_AWAKE", (1, 3), ("runtime.clock",)),
+    Threshold("_LEAST_ROOM", (1, 2), ("runtime.clock",)),
+    Threshold("_GROUPS_A_LIST", (1, 3), ("runtime.rest",)),
+    Threshold("_GROUPS_A_TICK", (1, 3), ("runtime.placement",)),
+    Threshold("_GROUPS_A_NOTE", (1, 3), ("base.announcements",)),
+)
+_SHARE: Final = 0.75
+"""The share of the thresholds that one run lowers. A small one may keep the work from reaching another."""
+
+
+def is_small(seed: int) -> bool:
+    """Return True if the seed has small thresholds, and restarts after snapshots.
+
+    Every ninth one has. The corpus and the planted bugs rely on what the others do.
+    """
+    return seed % 9 == 8
+
+
+def draw_thresholds(seed: int) -> dict[str, int]:
+    """Return the values of a seed, for `lowered`."""
+    values: dict[str, int] = {}
+    for one in THRESHOLDS:
+        random = Random(f"{seed} threshold {one.name}")  # A new row leaves the others as they are.
+        if random.random() < _SHARE:
+            value = random.choice(one.values)
+            values |= {f"pyraft.host.{module}.{one.name}": value for module in one.modules}
+    return values
 
 
 @contextmanager
@@ -14,6 +92,8 @@ def lowered(values: Mapping[str, int]) -> Iterator[None]:
     A module that imports a constant has its own copy, which needs its own entry. Compiled code does not see a changed
     `Final` constant.
     """
+    for name in values:
+        resolve_name(name)  # A module that was first imported after a change would keep the small value for ever.
     with ExitStack() as stack:
         for name, value in values.items():
             stack.enter_context(patch(name, value))

@@ -6,12 +6,18 @@ import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from random import Random
+from typing import Final
 
+from pyraft.host.identity import group_number
+from pyraft.service import Node
+from rafttest.host_sim.checker.reloads import Reloads
 from rafttest.replica_sim.copies import Copies
 from rafttest.replica_sim.judge import Judge
 from rafttest.replica_sim.names import Names
 from rafttest.service.faults import NodeFaults
 from rafttest.service.replicas import Replica, Replicas
+
+_LOOK_SECONDS: Final = 0.05
 
 
 class Nemesis(NodeFaults[Replica]):
@@ -26,6 +32,7 @@ class Nemesis(NodeFaults[Replica]):
         self._judge = judge
         self._names = names
         self._drops_names = False
+        self._reloads = Reloads("files")
         self.add("stop", self._stop, 2.5)
         self.add("name-missing", self._drop_names, 4.0)
         self.add("name-wrong", self._mislead_name, 2.5)
@@ -37,6 +44,8 @@ class Nemesis(NodeFaults[Replica]):
         for replica in self._cluster.all:
             self.run_beside(self.start(replica))
         self.begin(faults)
+        if "reload" in faults:
+            self.run_beside(self._reload_snapshots())
         await asyncio.sleep(seconds)
         self._names.is_slow = self._drops_names = False
         await self.end()
@@ -65,7 +74,26 @@ class Nemesis(NodeFaults[Replica]):
         if self._drops_names and not node.cluster_id and self._random.random() < (0.8 if node.number == 1 else 0.1):
             others = [one for one in self._cluster.all if one is not node]
             self.run_beside(self._withhold_records(others, self._random.uniform(1.0, 4.0)))
+        points = self._reloads.points_of_start(node.volume)
         await node.restart()
+        for reached in points.values():
+            self._judge.counts.update(reached)
+
+    async def _reload_snapshots(self) -> None:
+        """Kill some of the replicas that have a new snapshot, until the faults are over."""
+        seen: dict[tuple[Node, str], int] = {}
+        while not self.is_over():
+            await asyncio.sleep(_LOOK_SECONDS)
+            for replica in self.free_nodes():
+                group = replica.node.group
+                status = group.status()
+                for origin in ("installed", "made"):
+                    count = status.events.get(f"snapshot_{origin}", 0)
+                    if count > seen.get((replica.node, origin), 0):
+                        seen[replica.node, origin] = count
+                        self._reloads.note(replica.volume, group_number(group.name), status.snapshot_index, origin)
+                        if not self.is_busy(replica):
+                            self.reload(replica._vm, origin)
 
     async def start(self, replica: Replica) -> None:
         """Start a replica that is down."""

@@ -5,6 +5,8 @@ from __future__ import annotations
 from enum import Enum
 from typing import Final
 
+from rafttest.host_sim.checker.reloads import reload_points
+
 LAWS: Final = {
     "T1": "A second cluster is never bootstrapped while a listed replica has data, or while the operator follows the "
     "manual.",
@@ -38,7 +40,7 @@ class Exemption(Enum):
     ABSENT_REPLICA = "Whether an absent replica will return."
     """From T5: the check may fail until the operator removes a member that has no replica."""
     OLD_COPY = "Whether a volume is an old copy of a present member's."
-    """From T2, T5 and T6, in that cluster: the copy runs, and not all other volumes know of a later start."""
+    """From T2, T3, T5 and T6, in that cluster: the copy runs, and not all other volumes know of a later start."""
 
     @property
     def point(self) -> str:
@@ -70,5 +72,6 @@ COVERAGE_POINTS: Final = {
     "tokens given": "a caller held the lock",
     "checks red after mistakes": "the check failed on what a careless operator had left",
     "replicas stopped as the check passed": "and the others served",
+    **reload_points("files"),
     **{one.point: one.value for one in Exemption},
 }

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
 from typing import Final
 
@@ -36,7 +36,10 @@ MISTAKES: Final = {
     "fork": 0.15,
 }
 """Only the seeds with the fault `careless` have any of these."""
-FAULTS: Final = {**COMMON_SHARES, **_NAMES, **_PROCEDURES, "careless": 0.45, **MISTAKES}
+_USUAL: Final = {**COMMON_SHARES, **_NAMES, **_PROCEDURES, "careless": 0.45, **MISTAKES}
+_SMALL: Final = {"thresholds": 1.0, "reload": 1.0}
+"""Only the seeds of `thresholds.is_small` have these."""
+FAULTS: Final = {**_USUAL, **_SMALL}
 """Each kind, and the share of the seeds that have it."""
 
 
@@ -59,9 +62,14 @@ class Options:
         return "careless" in self.faults
 
 
+def with_small_sizes(options: Options) -> Options:
+    """Return the options with small thresholds, frequent snapshots, and restarts after them."""
+    return replace(options, snapshot_entries=8, faults=(*options.faults, *_SMALL))
+
+
 def draw_options(random: Random) -> Options:
     """Return the options of a seed."""
-    faults = [name for name, share in FAULTS.items() if random.random() < share]
+    faults = [name for name, share in _USUAL.items() if random.random() < share]
     return Options(
         listed=random.choice((1, 2, 3, 3, 3, 3, 3, 3, 4, 5)),
         seconds=random.uniform(8.0, 25.0),

@@ -13,13 +13,14 @@ from typing import Final, cast
 
 from pyraft.host import GroupOptions
 from pyraft.service import Service
+from rafttest.host_sim.thresholds import draw_thresholds, is_small, lowered
 from rafttest.replica_sim.faults import Nemesis
 from rafttest.replica_sim.inspection import inspect
 from rafttest.replica_sim.judge import Judge
 from rafttest.replica_sim.load import Load, Numbers
 from rafttest.replica_sim.mistakes import Mistakes
 from rafttest.replica_sim.names import Names
-from rafttest.replica_sim.options import FAULTS, TICK_SECONDS, Options, draw_options
+from rafttest.replica_sim.options import FAULTS, TICK_SECONDS, Options, draw_options, with_small_sizes
 from rafttest.replica_sim.procedures import Procedures
 from rafttest.replica_sim.repair import Repair, explain
 from rafttest.replica_sim.site import Site
@@ -41,6 +42,8 @@ class ReplicasRun(Seed):
     def options(self) -> Options:
         """Return the options of the run. Raises ValueError for an unknown fault."""
         drawn = draw_options(Random(f"{self.seed} options"))
+        if is_small(self.seed):
+            drawn = with_small_sizes(drawn)
         seconds = self.seconds(drawn.seconds, TICK_SECONDS)
         return replace(drawn, seconds=seconds, faults=self.faults(drawn.faults, FAULTS))
 
@@ -51,7 +54,8 @@ def simulate(one: ReplicasRun, keeps_all: bool = False) -> Result:
     judge = Judge(options.is_careless)
     names = Names(Random(f"{one.seed} names"))
     play = partial(_play, one.seed, options, judge, names)
-    with names.in_use():
+    thresholds = draw_thresholds(one.seed) if "thresholds" in options.faults else {}
+    with names.in_use(), lowered(thresholds):
         return run_judged(
             play, judge, options, law_of=lambda _: "T6", keeps_all=keeps_all, seed=one.seed, latency=options.latency
         )

@@ -78,7 +78,13 @@ def test_no_test_is_skipped_because_of_the_build():
 @pytest.mark.long
 @pytest.mark.parametrize(
     "command",
-    ["sim --seed 3", "sim-host --seed 2 --until 40", "sim-host --parts --seed 1", "sim-host --replicas --seed 1"],
+    [
+        "sim --seed 3",
+        "sim-host --seed 2 --until 40",
+        "sim-host --seed 17 --until 40",
+        "sim-host --parts --seed 1",
+        "sim-host --replicas --seed 1",
+    ],
 )
 def test_a_seed_has_the_same_history_in_both_builds(command):
     def hash_in(python, hash_seed):

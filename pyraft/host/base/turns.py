@@ -21,7 +21,7 @@ from pyraft import DrivenNode, Duties, NodeProxy, RawNode, ReadyLoop, WritableSt
 from pyraft.host.base.apply_queue import ApplyQueue
 from pyraft.host.errors import ApplyError
 
-_READYS: Final = 256
+_READYS: int = 256
 """Readys that a turn takes at most; then those who were answered, and the network, come first."""
 _TURN_SECONDS: Final = 0.005
 """After so long they come first as well: a node that catches up has much to apply."""

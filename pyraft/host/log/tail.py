@@ -23,7 +23,7 @@ from raftpb.errors import with_cause
 MEMORY_BYTES: int = 16 << 20
 """Bytes of entries that the tails of all groups of a store may have."""
 
-_STEP: Final = 4096
+_STEP: int = 4096
 """Bytes of entries that are counted, and forgotten, together."""
 
 Read = Callable[[int, int, int], list[Entry]]

@@ -30,7 +30,7 @@ _BACKLOG_BYTES: Final = 4096
 
 _GOODBYE_SECONDS: float = 1.0  # not Final, so that a test can change it in the compiled build too
 
-_WORK_A_TURN: Final = 1024
+_WORK_A_TURN: int = 1024
 """After so many messages of one peer the loop's other work comes first."""
 
 

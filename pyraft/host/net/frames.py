@@ -27,7 +27,7 @@ CONTROL_BYTES: Final = 2**20
 """The longest frame that is no MESSAGES."""
 BATCH_BYTES: Final = 256 * 1024
 """Messages go into one frame up to so many bytes; a longer one has a frame of its own."""
-BATCH_MESSAGES: Final = 1024
+BATCH_MESSAGES: int = 1024
 """The most messages in a frame."""
 NOTE_BYTES: Final = 64 * 1024
 """The longest note."""

@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from rafttest.host_sim.checker.reloads import reload_points
+
 COVERAGE_POINTS: Final[Mapping[str, str]] = {
     # processes
     "crashes in the midst of a step": "the rest of what a process does at once reaches nobody",
@@ -71,6 +73,7 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "crashes while a snapshot arrived": "what has arrived is checked, and the rest is sent",
     "crashes while a snapshot was installed": "the log may name it or not, and the state is the old one",
     "crashes while a state was saved": "a durable state machine has the commit or not",
+    **reload_points("bytes", "files", "durable"),
     # clients
     "sessions that were forgotten": "more clients than a group remembers",
     "requests answered at another attempt": "applied once, though asked for several times",

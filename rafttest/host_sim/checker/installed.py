@@ -7,6 +7,8 @@ and its connections.
 from __future__ import annotations
 
 from pyraft.host import Group, Host, Members
+from pyraft.host.identity import group_number
+from pyraft.host.snapshots.saved import owner_of
 from rafttest.host_sim.checker.history import History
 
 
@@ -36,6 +38,12 @@ def find_wrong_state(index: int, place: int, history: History) -> str:
     """Return why a state machine with `place` requests is not that of `index`; empty if it is."""
     expected = sum(one.index <= index for one in history.applied)
     return "" if place == expected else f"its state machine has {place} requests, and the log has {expected}"
+
+
+def find_wrong_owner(saved: bytes, directory: int, group: str) -> str:
+    """Return why a durable state does not name this data directory and group as its owner; empty if it does."""
+    owner, expected = owner_of(saved), f"{directory:x}/{group_number(group):x}"
+    return "" if owner == expected else f"its state has the owner {owner!r}, not {expected!r}"
 
 
 def find_unnoticed_members(host: Host, group: Group, heard: Members) -> str:

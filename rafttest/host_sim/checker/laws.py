@@ -44,4 +44,6 @@ LAWS: Final[Mapping[str, str]] = {
     "that is being removed, must promise to withhold its vote for at least as long as the leader does.",
     "H29": "After installing a snapshot, a node has the state and the membership as of the snapshot's index. It has "
     "told its listener about those members, and uses them as its peers.",
+    "H30": "A durable state names its node's data directory and its group as its owner, from the moment that it is "
+    "installed or saved. Without an owner, it would be accepted next to the log of another cluster.",
 }

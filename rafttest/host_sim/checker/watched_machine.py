@@ -97,6 +97,23 @@ class WatchedMachine(Watched):
         self.take(data)
 
 
+class FileWatchedMachine(Watched):
+    """A FileStateMachine whose state is in memory."""
+
+    def capture(self) -> _Captured:
+        """As FileStateMachine."""
+        self.on_use("capture")
+        return _Captured(self.keep()(), self.on_use)
+
+    def install_files(self, reader: SnapshotReader) -> None:
+        """As FileStateMachine."""
+        self.on_use("install_files")
+        with reader.open(_FILE) as file:
+            data = file.read()
+        self.versions.check(data[_NUMBER])
+        self.take(data)
+
+
 class DurableWatchedMachine(Watched):
     """A DurableStateMachine, whose state is in `database`. It leaves the check of its version to the host."""
 
@@ -179,15 +196,21 @@ class _PlainWithDigest(_WithDigest, WatchedMachine):
     """A StateMachine with digests."""
 
 
+class _FilesWithDigest(_WithDigest, FileWatchedMachine):
+    """A FileStateMachine with digests."""
+
+
 class _DurableWithDigest(_WithDigest, DurableWatchedMachine):
     """A DurableStateMachine with digests."""
 
 
 def watch(
-    inner: StateMachine, history: History, process: Process, database: Database | None
-) -> WatchedMachine | DurableWatchedMachine:
+    inner: StateMachine, history: History, process: Process, database: Database | None, uses_files: bool = False
+) -> WatchedMachine | FileWatchedMachine | DurableWatchedMachine:
     """Return `inner` as `history` sees it; with a `database` it is durable."""
     has_digest = isinstance(inner, HasDigest)
+    if database is None and uses_files:
+        return (_FilesWithDigest if has_digest else FileWatchedMachine)(inner, history, process)
     if database is None:
         return (_PlainWithDigest if has_digest else WatchedMachine)(inner, history, process)
     return (_DurableWithDigest if has_digest else DurableWatchedMachine)(inner, history, process, database)

@@ -8,12 +8,13 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from pyraft.host import Host, LogError, Members, NewerVersionError, Versions
+from pyraft.host.identity import group_number
 from rafttest.host_sim.calls import Settings, Site, SiteEndedError, World
 from rafttest.host_sim.calls.lifecycle import DrawnFailureError
 from rafttest.host_sim.calls.world import OWN_TASK
 from rafttest.host_sim.checker.bounds import find_early_snapshot
 from rafttest.host_sim.checker.history import History
-from rafttest.host_sim.checker.installed import find_unnoticed_members, find_wrong_state
+from rafttest.host_sim.checker.installed import find_unnoticed_members, find_wrong_owner, find_wrong_state
 from rafttest.host_sim.checker.watched_machine import Watched, watch
 from rafttest.host_sim.options import NEWEST_VERSION
 from rafttest.host_sim.simulation import GROUP, Simulation
@@ -73,8 +74,12 @@ class Program(Site):
         """Serve until the host is closed, or has failed."""
         self.host.failure.add_done_callback(lambda failed: self._fail(failed.result()))
         self._sim.count("processes with unworkable options", int(not self.settings.is_workable))
+        points = self._sim.reloads.points_of_start(self._disk)
         await self.start()
         if not self.is_closing:
+            for name in self.host.groups:
+                for point in points.get(group_number(name), ()):
+                    self._sim.count(point)
             self.is_ready = True
             self._sim.note(f"serve {self.id}")
         while not self.is_closing:
@@ -126,7 +131,8 @@ class Program(Site):
         database = None
         if "durable" in sim.options.faults:
             database = Database(self._disk, name, self.process, partial(self._report, "H14"))
-        machine = watch(sim.application.make_machine(), history, self.process, database)
+            database.on_write = partial(self._check_owner, name)
+        machine = watch(sim.application.make_machine(), history, self.process, database, "files" in sim.options.faults)
         machine.on_use = partial(self._note_use, machine, name)
         machine.on_applied = partial(self._note_applied, machine, name)
         machine.on_upgrade = partial(sim.meet, "upgrade", name)
@@ -134,6 +140,10 @@ class Program(Site):
         self._jobs[machine] = []
         self._heard_members[name] = Members()
         return machine
+
+    def _check_owner(self, name: str, saved: bytes) -> None:
+        if problem := find_wrong_owner(saved, self._disk.directory, name):
+            self._report("H30", f"in group {name}, {problem}")
 
     def _note_applied(self, machine: Watched, name: str, requests: int) -> None:
         sim = self._sim
@@ -211,6 +221,9 @@ class Program(Site):
         sim.count("snapshots installed", int(event == "snapshot_installed"))
         if event in ("snapshot_made", "snapshot_installed"):
             sim.meet(event.replace("_", " "), name)
+            origin = event.removeprefix("snapshot_")
+            sim.reloads.note(self._disk, group_number(name), arguments[0], origin)
+            sim.on_snapshot(self.id, origin)
         super().heard(name, event, *arguments)
         sim.on_event(self.id, name, event)
 

@@ -80,6 +80,8 @@ class Nemesis(FaultLoop):
             self._targets = self._random.sample(_EVENTS, self._random.choice((2, 4, len(_EVENTS))))
             self._targets += ["members_changed"] * ("change" in self._sim.options.faults)
             self._sim.on_event = self._aim
+        if "reload" in self._sim.options.faults:
+            self._sim.on_snapshot = lambda node, origin: self.reload(self._cluster.nodes[node].vm, origin)
         if "joint" in self._sim.options.faults:
             self._sim.on_joint = self._group_faults.prolong_joint
         faults = self._sim.options.faults

@@ -21,6 +21,8 @@ class Database:
     """See the module. `misuse` is called with what a host must not do."""
 
     def __init__(self, disk: VirtualDisk, group: str, process: Process, misuse: Callable[[str], None]) -> None:
+        self.on_write: Callable[[bytes], None] = lambda _: None
+        """Is called with what the host has saved, after each commit and each install."""
         self._disk = disk
         self._commits = disk.states.setdefault(group, [(b"", b"")])
         self._process = process
@@ -56,6 +58,7 @@ class Database:
             raise ProcessEndedError
         self._check_disk()
         self._commits.append((saved, state))
+        self.on_write(saved)
         self._free_at = asyncio.get_running_loop().time() + self._disk.wait(seconds)
 
     def sync(self) -> None:

@@ -17,10 +17,10 @@ from typing import Protocol
 from pyraft import NO_LIMIT, WritableStorage
 from pyraft.host import LogStore
 from pyraft.host.identity import Identity
-from pyraft.host.log.interface import GroupRecord, Record
+from pyraft.host.log.interface import GroupRecord, Record, Write
 from pyraft.host.log.tail import Memory, TailStorage
 from pyraft.host.log.transaction import needs_sync
-from raftpb import Entry
+from raftpb import Entry, Snapshot
 from rafttest.host_sim.system.files import VirtualFiles
 
 
@@ -109,6 +109,17 @@ class VirtualDisk:
     def read(self, group: int) -> WritableStorage:
         """Return the log of a group, as it is written; a store must be open."""
         return self._store.load(group)
+
+    def snapshots(self) -> dict[int, Snapshot]:
+        """Return the snapshots that the logs name, by group. No store needs to be open."""
+        named = {}
+        for commit in self._commits:
+            for record in commit.records:
+                if isinstance(record, Write) and record.snapshot is not None:
+                    named[record.group] = record.snapshot
+                elif isinstance(record, GroupRecord) and record.is_destroyed:
+                    named.pop(record.group, None)
+        return named
 
     def sync(self) -> None:
         """Make durable what is there."""

@@ -19,6 +19,7 @@ from pyraft.host.options import Unset
 from pyraft.host.replica.leadership import Leadership
 from pyraft.host.replica.leading.transfers import Transfers
 from pyraft.host.replica.machine.machine_owner import MachineOwner
+from pyraft.host.replica.machine.owned_state import OwnedState
 from pyraft.host.replica.snapshots.making import Snapshots
 from pyraft.host.runtime.network import HostNetwork
 from pyraft.host.snapshots import policy
@@ -408,6 +409,16 @@ def the_members_of_a_snapshot_do_not_become_peers(patch: pytest.MonkeyPatch) -> 
     return Ledger(), replace(ABSENCES, clients=0)
 
 
+def an_installed_state_gets_no_owner(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
+    patch.setattr(OwnedState, "install_files", lambda self, reader: self.machine.install_files(reader))
+    return Ledger(), replace(ABSENCES, faults={**ABSENCES.faults, "durable": 1.0})
+
+
+def a_saved_state_gets_no_owner(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
+    patch.setattr(OwnedState, "save", lambda self, saved: self.machine.save(saved))
+    return Ledger(), replace(CALM, faults={"durable": 1.0})
+
+
 WRONG = {
     members_disagree: "H7",
     a_host_fails: "H8",
@@ -435,6 +446,8 @@ WRONG = {
     a_snapshot_does_not_reach_the_state_machine: "H29",
     a_snapshot_loses_the_priorities: "H29",
     the_members_of_a_snapshot_do_not_become_peers: "H29",
+    an_installed_state_gets_no_owner: "H30",
+    a_saved_state_gets_no_owner: "H30",
 }
 
 

@@ -16,6 +16,7 @@ from pyraft.host import Group
 from rafttest.__main__ import main
 from rafttest.host_sim import HostResult, draw, run
 from rafttest.host_sim.checker.coverage_points import COVERAGE_POINTS
+from rafttest.host_sim.checker.reloads import reload_points
 from rafttest.host_sim.corpus import HOST_CORPUS, HostCase
 from rafttest.host_sim.options import FAULTS
 from rafttest.host_sim.seeded_run import SeededRun, shrink, simulate
@@ -96,7 +97,8 @@ def test_what_once_failed_does_not_fail_again(case: HostCase) -> None:
 def test_every_coverage_point_is_counted_somewhere() -> None:
     sources = [path for path in Path(hosts.__file__).parent.rglob("*.py") if path.stem != "coverage_points"]
     text = "".join(path.read_text() for path in sources)
-    assert [name for name in COVERAGE_POINTS if f'"{name}"' not in text] == []
+    composed = reload_points("bytes", "files", "durable")  # test_thresholds.py reaches each of these.
+    assert [name for name in COVERAGE_POINTS if f'"{name}"' not in text and name not in composed] == []
 
 
 # -- the command

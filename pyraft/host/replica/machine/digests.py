@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from typing import Final
 
-EVERY: Final = 1024
+EVERY: int = 1024
 QUIET_TICKS: Final = 50
 _KEPT: Final = 16
 

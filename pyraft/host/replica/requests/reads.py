@@ -26,7 +26,7 @@ Waiters = list[asyncio.Future[None]]
 
 _MOST_TIMEOUTS: Final = 16
 """The longest back-off, in election timeouts."""
-_MOST_ROUNDS: Final = 64
+_MOST_ROUNDS: int = 64
 """With so many questions unanswered, new readers wait for the back-off, too."""
 
 

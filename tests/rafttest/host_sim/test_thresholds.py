@@ -1,0 +1,69 @@
+"""Seeds with small thresholds cross them, restart nodes from each kind of snapshot, and leave the constants alone."""
+
+import re
+import runpy
+from dataclasses import replace
+from pathlib import Path
+from pkgutil import resolve_name
+
+import pytest
+
+from rafttest.host_sim import draw, run
+from rafttest.host_sim.checker.reloads import reload_points
+from rafttest.host_sim.thresholds import THRESHOLDS, draw_thresholds, is_small, lowered
+from rafttest.replica_sim.run import ReplicasRun, simulate
+
+ROOT = Path(__file__).parents[3]
+SEEDS = [seed for seed in range(200) if is_small(seed)]
+
+
+def check_reached(results, points):
+    """Take results until all points were reached. Any change of the host changes what one seed meets."""
+    missing = set(points)
+    for result in results:
+        assert result.violation is None
+        missing -= result.counts.keys()
+        if not missing:
+            return
+    pytest.fail(f"no seed has {sorted(missing)}")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["bytes", "files", "durable"])
+def test_hosts_restart_after_each_kind_of_snapshot(kind):
+    faults = {"thresholds": 1.0, "reload": 1.0, "absence": 0.2}
+    if kind != "bytes":
+        faults[kind] = 1.0
+    options = replace(draw(8), founders=3, seconds=8.0, latency=0.002, thread_seconds=0.002, faults=faults)
+    group = replace(options.group, snapshot_entries=30, catch_up_entries=0, slow_follower_bytes=0)
+    options = replace(options, group=group, clients=0, remote_clients=0)
+    check_reached((run(seed, options=replace(options, seed=seed)) for seed in SEEDS), reload_points(kind))
+
+
+@pytest.mark.slow
+def test_replicas_restart_after_each_kind_of_snapshot():
+    check_reached((simulate(ReplicasRun(seed, ("careless",), 100)) for seed in SEEDS), reload_points("files"))
+
+
+def test_the_real_values_are_back_after_a_run_that_raises():
+    values = draw_thresholds(8)
+
+    def current():
+        return {name: resolve_name(name) for name in values}
+
+    before = current()
+    with pytest.raises(LookupError) as raised, lowered(values):
+        raise LookupError(current())
+    assert raised.value.args == (values,)
+    assert current() == before != values
+
+
+@pytest.mark.checkout
+def test_compiled_code_sees_each_small_value():
+    """The compiler puts the value of a `Final` constant into the code, so the builds would have different histories."""
+    compiled = set(runpy.run_path(str(ROOT / "setup.py"))["HOST_MODULES"])
+    for one in THRESHOLDS:
+        paths = [f"pyraft/host/{module.replace('.', '/')}.py" for module in one.modules]
+        if compiled.intersection(paths):
+            source = "".join((ROOT / path).read_text() for path in paths)
+            assert re.search(rf"^{one.name}: int = ", source, re.MULTILINE), one
