@@ -12,7 +12,6 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import Final
 
 from pyraft import CompactedError, MemoryStorage, SnapshotOutOfDateError, UnavailableError
 from pyraft.host.errors import LogError
