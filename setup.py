@@ -437,7 +437,7 @@ class ProfiledBuild(build_ext):
         if self.extensions and sys.platform == "linux" and not problem_of_compiler("-flto=auto", "-shared", "-fPIC"):
             group = next(one for one in self.extensions if one.name.endswith("__mypyc"))
             group.extra_compile_args = [*group.extra_compile_args, "-flto=auto"]
-            group.extra_link_args = [*group.extra_link_args, "-flto=auto", "-O3", *FLAGS]
+            group.extra_link_args = [*group.extra_link_args, "-flto=auto", "-O3", "-g0", *FLAGS]
 
     def _build_with(self, compile_args: list[str], link_args: list[str]) -> None:
         for extension in self.extensions:
