@@ -23,8 +23,8 @@ from rafttest.sim import pulse
 R = TypeVar("R")
 T = TypeVar("T")
 
-HANG_SECONDS: Final = 30.0
-"""When the time is over, a seed hangs if its virtual clock stands still for so long."""
+HANG_SECONDS: Final = 20.0
+"""When the time is over, a seed hangs if its virtual clock has stood still for so long."""
 
 _AHEAD: Final = 64
 """Results that may wait for an earlier one: no process waits for a slow seed."""
@@ -49,8 +49,8 @@ def spread_on_processes(
     """Run `wanted` in at most `jobs` processes; yield the results in the order of the seeds.
 
     Once `is_over()` and `may_cut_off()`, no seed begins. One that still runs is killed as soon as its virtual clock
-    moves, and has no result. If its clock stands still for HANG_SECONDS once `is_over()`, it is killed and given to
-    `on_hang`.
+    moves, and has no result. One whose clock has stood still for HANG_SECONDS is killed and given to `on_hang`, but
+    only once `is_over()`: until then it may still end.
 
     All that have ended are yielded, also before an error is raised: that of `simulate`, or WorkerDiedError. No process
     is left when the generator ends or is closed.
@@ -84,9 +84,9 @@ def spread_on_processes(
                         ended[place] = worker.receive()
                     except Exception as error:
                         failure = error
-                elif is_late:
+                else:
                     has_moved = worker.check_clock()
-                    hangs = worker.still_seconds >= HANG_SECONDS
+                    hangs = is_late and worker.still_seconds >= HANG_SECONDS
                     if hangs:
                         on_hang(one)
                     if hangs or (has_moved and cuts_off):
