@@ -3,7 +3,6 @@
 import asyncio
 import dataclasses
 import importlib
-import re
 import runpy
 import shutil
 import subprocess
@@ -12,7 +11,8 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from released_code import FIRST, REPOSITORY, ROOT, run, source_of
+from code_blocks import blocks_in, code_of
+from released_code import FIRST, REPOSITORY, run, source_of
 
 import pyraft
 from pyraft import Config, ConfigError, CoreState, MemoryStorage, NullLogger, Peer, RawNode
@@ -152,7 +152,7 @@ def test_an_input_runs_on_a_node(tmp_path):
 def blocks(page):
     source_of(FIRST)  # skips without history
     text = subprocess.check_output(["git", "show", f"{FIRST}:{page}"], cwd=REPOSITORY, text=True)
-    return re.findall(r"^```python\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
+    return [block.code for block in blocks_in(text, "python")]
 
 
 @quietly
@@ -227,7 +227,7 @@ async def _through_the_adapter(adapter, store, put):
 def test_its_state_machine_runs_behind_the_adapter_of_the_manual():
     kv = runpy.run_path(str(source_of(FIRST) / "examples/raftexample/kv.py"))
     names = {}
-    exec(re.search(r"```python\n(.*?)```", (ROOT / "docs/upgrading.md").read_text(), re.DOTALL)[1], names)
+    exec(code_of("docs/upgrading.md", "adapter.py"), names)
     store, copy = kv["KeyValueStore"](), kv["KeyValueStore"]()
     assert asyncio.run(_through_the_adapter(names["Adapter"], store, kv["put"])) == b"DONE"
     names["Adapter"](copy, None).install(names["Adapter"](store, None).capture()())

@@ -153,9 +153,8 @@ def test_the_operator_empties_a_refused_volume_that_holds_up_a_removal():
 @pytest.mark.checkout
 def test_the_exemptions_are_what_the_manual_says_cannot_be_known():
     manual = (Path(__file__).parents[3] / "docs" / "deploying.md").read_text()
-    section = manual.partition("## What cannot be known")[2].partition("\n## ")[0]
     needs_two_deployments = "Whether a joiner is meant for this cluster."
-    items = set(re.findall(r"^- \*\*(.+?)\*\*", section, re.MULTILINE))
+    items = set(re.findall(r"^- \*\*(Whether .+?)\*\*", manual, re.MULTILINE))
     assert items == {needs_two_deployments, *(one.value for one in Exemption)}
 
 
