@@ -38,6 +38,7 @@ _STOP_SECONDS: Final = 10.0
 _PORTS: Final = range(10_000, 32_000)
 _BLOCK_SIZE: Final = 50
 _KEPT_BLOCKS: Final = 40
+_recent_ports: Final[deque[int]] = deque(maxlen=2000)
 
 
 class NodeDiedError(Exception):
@@ -62,8 +63,8 @@ class Process(Protocol):
 def free_ports(count: int) -> list[int]:
     """Return `count` consecutive port numbers that are not in use, and that no recent call has returned in any process.
 
-    The ports are below the range that the operating system uses for outgoing connections. No other call returns them
-    until this process has exited, or has used up about 2,000 further ports. To tell other processes so, this process
+    The ports are below the range that the operating system uses for outgoing connections. No other process gets them
+    until this one has exited, or has taken at least 1,000 further ports. To tell other processes so, this process
     keeps one UDP port from 32000 to 32439 of the loopback address bound for every 50 ports.
 
     Raises:
@@ -72,7 +73,8 @@ def free_ports(count: int) -> list[int]:
     for _ in range(1000):
         with suppress(OSError):
             ports = _pool_of(os.getpid()).take(count)
-            if all(map(_is_free, ports)):
+            if set(ports).isdisjoint(_recent_ports) and all(map(_is_free, ports)):
+                _recent_ports.extend(ports)
                 return ports
     raise OSError(f"found no {count} free ports at {LOOPBACK}")
 

@@ -140,15 +140,15 @@ def replay(trace: Trace, environment: Environment | None = None) -> Iterator[Out
 
 
 def check_rewritable(trace: Trace) -> None:
-    """Raise MalformedTraceError if new outputs would replace a command or a comment.
+    """Raise MalformedTraceError if new outputs would replace a command.
 
-    Without a blank line before it, such a line is read as part of the previous output. No real output has one.
+    Without a blank line before it, a command is read as part of the previous output. No real output has one.
     """
     names = {name for commands, _ in _ENVIRONMENTS for name in commands}
     for directive in trace.directives:
         for line in directive.expected.split("\n"):
             word = next(iter(line.split()), "")
-            if word in names or word == SEPARATOR or word.startswith("#"):
+            if word in names or word == SEPARATOR:
                 detail = (
                     f"rewriting would delete {line.strip()!r}, which is read as output of this command; "
                     f"write one {SEPARATOR} after each command, and a blank line after each output"

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import argparse
+import os
 import sys
 
 from pyraft.user_input import argument, typed_path
-from rafttest.cli.replay import UsageError, trace_files
+from rafttest.cli.replay import files_below
 from rafttest.reference.compare import compare
 from rafttest.reference.compare_generated import compare_generated
 from rafttest.reference.compare_state_traces import compare_state_traces
@@ -52,9 +53,9 @@ def run(options: argparse.Namespace) -> int:
     if rewrite:
         try:
             for path in paths:
-                for file in trace_files(path):
+                for file in files_below(path) if os.path.isdir(path) else [path]:
                     check_rewritable(read_trace(file))
-        except (UsageError, MalformedTraceError, OSError) as error:
+        except (MalformedTraceError, OSError) as error:
             return _refuse(str(error))
     return compare_state_traces(paths) if state_traces else compare(paths, rewrite=rewrite)
 

@@ -178,20 +178,20 @@ def trace_files(path: str) -> list[str]:
         return [path]
     if not os.path.isdir(path):
         raise UsageError(f"{path}: there is no such file or folder")
-    files = list(_walk(path))
+    files = list(files_below(path))
     if not files:
         raise UsageError(f"{path}: there is no trace in this folder")
     return files
 
 
-def _walk(folder: str) -> Iterator[str]:
+def files_below(folder: str) -> Iterator[str]:
     """Files below a folder, but for those that editors leave behind and for Markdown, which explains traces."""
     for entry in sorted(os.scandir(folder), key=lambda entry: entry.name):
         name = entry.name
         if name.startswith((".", "#")) or name.endswith(("~", ".md")):
             continue
         if entry.is_dir(follow_symlinks=False):
-            yield from _walk(entry.path)
+            yield from files_below(entry.path)
         elif entry.is_file():
             yield entry.path
 

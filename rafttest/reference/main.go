@@ -152,6 +152,7 @@ func (s *session) file(path string) error {
 		s.commands++
 		actual := normalize(output)
 		if s.rewrite {
+			script.keepComments(i)
 			d.expected = actual
 		} else if expected := normalize(d.expected); actual != expected {
 			s.differing++

@@ -109,6 +109,21 @@ func (d *directive) readExpected(lines []string, i int) (int, error) {
 	return 0, fmt.Errorf("%d: the output that begins here with two separators does not end", begin)
 }
 
+// keepComments moves the comments that stand in the output of a directive, for lack of a blank line, behind that output.
+func (s *script) keepComments(at int) {
+	comments := ""
+	for _, line := range strings.Split(s.directives[at].expected, "\n") {
+		if strings.HasPrefix(strings.TrimSpace(line), "#") {
+			comments += line + "\n"
+		}
+	}
+	following := &s.tail
+	if at+1 < len(s.directives) {
+		following = &s.directives[at+1].text
+	}
+	*following = comments + *following
+}
+
 // truncate turns the directive of that position and everything after it into comments, so that nothing is lost.
 func (s *script) truncate(at int) {
 	rest := script{directives: s.directives[at:], tail: s.tail}

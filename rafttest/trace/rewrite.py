@@ -32,6 +32,9 @@ def rewritten(trace: Trace, outputs: Mapping[int, str]) -> str:
                 detail = f"the output has a line of {SEPARATOR}, which cannot be written"
                 raise MalformedTraceError(trace.path, directive.line, detail)
             lines += _block(new)
+            old = significant_lines(directive.expected)
+            if comments := [line for line in old if line.lstrip().startswith("#") and line not in new]:
+                lines += ["", *comments]  # They lacked this blank line, and so were read as output.
             done = directive.block.stop
     lines += trace.lines[done:]
     return "".join([line + "\n" for line in lines])

@@ -2,6 +2,7 @@
 
 import io
 import os
+import shutil
 import subprocess
 import sys
 import time
@@ -240,10 +241,9 @@ def test_nothing_outside_the_current_folder_is_rewritten(here: Path, shell: Shel
         pytest.param("ok\ncampain 1\n----\n", id="a misspelt command"),
         pytest.param("ok\n  campaign 1\n", id="a last command without a separator"),
         pytest.param("----\n\ncampaign 1\n----\n----\n", id="two separators after each command"),
-        pytest.param("# Now an election.\n\ncampaign 1\n----\n", id="a comment"),
     ],
 )
-def test_rewriting_deletes_no_command_and_no_comment(here, shell, tool, rest):
+def test_rewriting_deletes_no_command(here, shell, tool, rest):
     text = f"add-nodes 1 voters=(1) index=2\n----\n{rest}"
     path = write(here / "a.txt", text)
     finished = shell.run(tool, "--rewrite", "a.txt")
@@ -256,6 +256,15 @@ def test_no_output_replaces_the_input(here, shell, tool, flag):
     path = write(here / "a.txt", GOOD)
     assert shell.run(tool, "a.txt", flag, str(path)).code == 2
     assert path.read_text() == GOOD
+
+
+@pytest.mark.parametrize("tool", ["replay", pytest.param("compare", marks=pytest.mark.long)])
+def test_rewriting_keeps_a_comment_that_lacks_its_blank_line(here, shell, tool):
+    if tool == "compare" and shutil.which("go") is None:
+        pytest.skip("needs Go")
+    path = write(here / "a.txt", "add-nodes 1 voters=(1) index=2\n----\n# To do.\n")
+    assert shell.run(tool, "--rewrite", "a.txt").code == 0
+    assert path.read_text() == "add-nodes 1 voters=(1) index=2\n----\nok\n\n# To do.\n"
 
 
 def test_a_malformed_trace_is_not_rewritten(here: Path, shell: Shell) -> None:
