@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pyraft import DrivenNode, MisuseError, NodeProxy, RawNode
+from pyraft import DrivenNode, MisuseError, NodeProxy, RawNode, Status
 from pyraft.aio import Node
 from raftpb import ConfState
 
@@ -16,6 +16,11 @@ def raw_of(node: object) -> RawNode:
     if not isinstance(raw, RawNode):
         raise TypeError(f"node is {node!r:.60}; expected a RawNode, a DrivenNode or a pyraft.aio.Node")
     return raw
+
+
+def status_of(node: AnyNode) -> Status:
+    """Return the status of `node`. That may read its storage, which a recorder has to see."""
+    return (node.node if isinstance(node, DrivenNode) else node).status()
 
 
 def applied_of(node: AnyNode) -> tuple[int, ConfState]:
@@ -39,9 +44,9 @@ def applied_of(node: AnyNode) -> tuple[int, ConfState]:
     return r.log.applied, (r.tracker.config if r.applied_config is None else r.applied_config).conf_state()
 
 
-def storage_of(raw: RawNode) -> object:
-    """Return the Storage that `raw` reads, unless that is a MemoryStorage."""
-    return getattr(raw._raft.log.reader, "_storage", None)
+def storage_of(node: AnyNode) -> object:
+    """Return the Storage that `node` reads, unless that is a MemoryStorage."""
+    return getattr(raw_of(node)._raft.log.reader, "_storage", None)
 
 
 def uses_leases(raw: RawNode) -> bool:
