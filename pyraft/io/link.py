@@ -1,47 +1,34 @@
-"""Link: what waits to be sent to one peer, and the connections with that peer."""
+"""Link: the connections with one peer, and when its messages are written to which."""
 
 from __future__ import annotations
 
 import asyncio
-import logging
-from collections import deque
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
-from typing import Final, NamedTuple
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Final
 
 from pyraft.host.net.connection import Connection
-from pyraft.host.net.fit import split_append
 from pyraft.host.net.frames import FrameError, Kind, encode_frame
 from pyraft.host.net.limits import Limits
 from pyraft.host.net.problems import describe
 from pyraft.host.net.quiet_log import QuietLog
 from pyraft.io.hello import Hello
-from pyraft.io.pieces import PIECE_BYTES, encode_parts, pieces_of
-from raftpb import Message, MessageType
+from pyraft.io.pieces import PIECE_BYTES
+from pyraft.io.send_queue import SendQueue
+from raftpb import Message
 
-_IN_ORDER: Final = (MessageType.MsgApp, MessageType.MsgProp)
-"""These never overtake: an append that came before the entries or the snapshot that it follows would be rejected."""
 _BYTES_WITHOUT_PAUSE: Final = 2**20
 """After writing so much, the event loop's other work comes first."""
-
-
-class _Queued(NamedTuple):
-    message: Message
-    parts: list[bytes]
-    size: int
-
-
-def _encode(m: Message) -> _Queued:
-    parts = encode_parts(m)
-    return _Queued(m, parts, sum(map(len, parts)))
+_DOUBT_SECONDS: Final = 1.0
+"""The time that a connection has to answer a ping after the peer has opened another."""
 
 
 class Link:
-    """Sends over the oldest open connection, whichever side has opened it; without one it awaits `dial(link)`.
+    """Sends over the oldest open connection, whichever side has opened it. The messages of one turn of the event loop
+    share a write.
 
-    Each message is written at most once. Messages keep their order, but while much data waits, those without entries
-    or a snapshot overtake it, and a long message goes in pieces to let them pass. `report(m, is_sent)` is called once
-    for each message, when it is written or dropped.
+    Without a connection, it runs `dial(link)` in a task from `spawn`. If the peer connects meanwhile, the messages
+    leave at once, and the dial goes on: two nodes that each gave up their dial for the other's would have none left.
+    `on_idle(link)` is called when it has no connection, dial or message any more.
     """
 
     def __init__(
@@ -49,184 +36,132 @@ class Link:
         id: int,
         limits: Limits,
         log: QuietLog,
+        *,
         dial: Callable[[Link], Awaitable[None]],
+        spawn: Callable[[Coroutine[None, None, None]], asyncio.Task[None]],
         report: Callable[[Message, bool], None],
+        on_idle: Callable[[Link], None],
     ) -> None:
         self.id = id
         self.connections: dict[Connection, Hello] = {}
         self._limits = limits
         self._log = log
         self._dial = dial
-        self._report = report
-        self._queue: deque[_Queued] = deque()
-        self._urgent: deque[_Queued] = deque()
-        self._queued_bytes = 0
-        """Those of `_queue` without a snapshot's, whose data is not copied."""
-        self._has_snapshot = False
-        self._bytes_without_pause = 0
-        self._connected = asyncio.Event()
+        self._spawn = spawn
+        self._on_idle = on_idle
+        self._loop = asyncio.get_running_loop()
+        self._queue = SendQueue(id, limits, log, report)
+        self._flushing: asyncio.Handle | None = None
+        self._behind: Connection | None = None
+        """The connection that has taken only a part of what waits. The rest is of no use on another."""
+        self._dialing: asyncio.Task[None] | None = None
         self._retry_seconds = limits.first_retry_seconds
-        self.is_sending = False
-        """`send_all` is running, or about to."""
+
+    # -- connections
 
     def attach(self, connection: Connection, hello: Hello) -> None:
         """Use a connection whose handshake is done."""
+        connection.limit_unsent(PIECE_BYTES)
+        connection.when_writable(self._flush_soon)
         self.connections[connection] = hello
-        self._connected.set()
+        self._retry_seconds = self._limits.first_retry_seconds
+        self._flush_soon()
 
-    def detach(self, connection: Connection) -> None:
+    def detach(self, connection: Connection, reason: Exception) -> None:
         """Send nothing more over a connection."""
         self.connections.pop(connection, None)
+        if connection is self._behind:
+            self._fail(reason)
+        self._flush_soon()
 
     def hang_up(self, connection: Connection) -> None:
         """Detach a connection, and close it after what was written."""
-        self.detach(connection)
+        self.detach(connection, ConnectionResetError("its address was changed or removed"))
         connection.finish()
 
-    def put(self, m: Message) -> None:
-        """Queue `m`, or report it as lost. Raises EncodeError."""
-        if m.snapshot is not None:
-            self._put_snapshot(m)
-        elif m.type not in _IN_ORDER and self._is_congested():
-            self._put_urgent(m)
-        elif len(self._queue) >= self._limits.queued_messages or self._queued_bytes >= self._limits.queued_bytes:
-            self._log.warn(self.id, f"too much waits for node {self.id}, so messages are dropped; see Limits.queued_*")
-            self._report(m, False)
-        elif self._repeats_long_append(m):
-            self._report(m, True)
-        else:
-            self._queue.append(queued := _encode(m))
-            self._queued_bytes += queued.size
+    def check_connections(self) -> None:
+        """End those that do not answer soon. A peer that dials has lost them, unless both sides dialed at once."""
+        for connection in self.connections:
+            connection.write(encode_frame(Kind.PING))
+            self._spawn(_end_if_silent(connection, connection.heard))
 
-    def _put_snapshot(self, m: Message) -> None:
-        if self._has_snapshot:
-            self._report(m, False)
-        else:
-            self._queue.append(_encode(m))
-            self._has_snapshot = True
-
-    def _put_urgent(self, m: Message) -> None:
-        queued = _encode(m)
-        if len(self._urgent) >= self._limits.queued_messages or queued.size > PIECE_BYTES:  # a node makes none so long
-            self._report(m, False)
-        else:
-            self._urgent.append(queued)
-
-    def _is_congested(self) -> bool:
-        return self._has_snapshot or self._queued_bytes > PIECE_BYTES or bool(self._urgent)
-
-    def _repeats_long_append(self, m: Message) -> bool:
-        """A leader repeats a probe at each heartbeat response, and those arrive while a long probe is still leaving."""
-        if m.type is not MessageType.MsgApp or not self._queue or self._queue[-1].size <= PIECE_BYTES:
-            return False
-        last = self._queue[-1].message
-        return (last.type, last.term, last.index) == (m.type, m.term, m.index)
-
-    async def send_all(self) -> None:
-        """Send until nothing waits any more."""
-        try:
-            while self._queue or self._urgent:
-                try:
-                    await self._send_some()
-                    self._retry_seconds = self._limits.first_retry_seconds
-                except (OSError, FrameError) as error:
-                    self._log.warn(self.id, f"cannot send to node {self.id}: {describe(error)}")
-                    self.drop_all()
-                    await self._wait_to_retry()
-        finally:
-            self.is_sending = False
-
-    async def _send_some(self) -> None:
-        if self._open() is None:
-            await self._dial(self)
-        connection = self._open()
-        if connection is None:
-            raise ConnectionResetError("it has hung up")
-        peer = self.connections[connection]
-        await self._send_urgent(connection)
-        for _ in range(len(self._queue)):
-            await self._send_first(connection, peer)
-            await self._send_urgent(connection)
+    def restart_dial(self) -> None:
+        """Give up a dial, or the pause after one, because the peer has a new address."""
+        self._retry_seconds = self._limits.first_retry_seconds
+        if self._dialing is not None:
+            self._dialing.cancel()
 
     def _open(self) -> Connection | None:
-        return next((connection for connection in self.connections if not connection.has_ended), None)
+        for connection in self.connections:
+            if not connection.has_ended:
+                return connection
+        return None
 
-    async def _send_urgent(self, connection: Connection) -> None:
-        """Wait until the connection takes more, and write the urgent messages. They are short, so none waits again."""
-        if self._bytes_without_pause >= _BYTES_WITHOUT_PAUSE:
-            self._bytes_without_pause = 0
-            await asyncio.sleep(0)
-        await connection.drain()
-        while self._urgent:
-            queued = self._urgent.popleft()
-            self._write(connection, Kind.MESSAGES, b"".join(queued.parts))
-            self._report(queued.message, True)
-
-    async def _send_first(self, connection: Connection, peer: Hello) -> None:
-        """Send the first message of the queue. It stays there meanwhile, so that `drop_all` reports it."""
-        m, _, size = self._queue[0]
-        if m.snapshot is not None and (len(m.snapshot.data) > peer.snapshot_bytes or size > peer.pieces_bytes):
-            self._say_too_large("snapshot", peer.snapshot_bytes)
-            is_sent = False
+    async def _connect(self) -> None:
+        """Dial once. After a failure, pause for longer each time."""
+        try:
+            await self._dial(self)
+            if self._open() is None:
+                raise ConnectionResetError("it has hung up")
+        except (OSError, FrameError) as error:
+            if self._open() is None:
+                self._fail(error)
+                await asyncio.sleep(self._retry_seconds)
+                self._retry_seconds = min(2 * self._retry_seconds, self._limits.last_retry_seconds)
         else:
-            is_sent = await self._send_message(connection, peer, self._queue[0])
-        self._queue.popleft()
-        if m.snapshot is None:
-            self._queued_bytes -= size
-        else:
-            self._has_snapshot = False
-        self._report(m, is_sent)
+            self.flush()
 
-    async def _send_message(self, connection: Connection, peer: Hello, queued: _Queued) -> bool:
-        """Write a message in a form that the peer takes; return False if there is none."""
-        if PIECE_BYTES < queued.size <= peer.pieces_bytes:
-            await self._send_pieces(connection, queued)
-        elif queued.size <= peer.frame_bytes:
-            self._write(connection, Kind.MESSAGES, b"".join(queued.parts))
-        elif halves := split_append(queued.message):
-            for half in halves:
-                await self._send_urgent(connection)
-                if not await self._send_message(connection, peer, _encode(half)):
-                    return False
-        else:
-            self._say_too_large("message", max(peer.frame_bytes, peer.pieces_bytes))
-            return False
-        return True
+    def _end_dial(self, _: object) -> None:
+        self._dialing = None
+        self._flush_soon()
 
-    async def _send_pieces(self, connection: Connection, queued: _Queued) -> None:
-        left = queued.size
-        for piece in pieces_of(queued.parts):
-            await self._send_urgent(connection)
-            if connection.has_ended or connection not in self.connections:
-                raise ConnectionResetError("the connection has ended within a long message")
-            left -= len(piece)
-            self._write(connection, Kind.PIECE if left else Kind.ARRIVED, piece)
+    # -- messages
 
-    def _write(self, connection: Connection, kind: Kind, body: bytes) -> None:
-        connection.write(encode_frame(kind, body))
-        self._bytes_without_pause += len(body)
+    def put(self, m: Message) -> None:
+        """Queue `m`, or drop it. Raises EncodeError."""
+        self._flush_soon()
+        self._queue.put(m)
 
-    def _say_too_large(self, what: str, most: int) -> None:
-        text = f"node {self.id} cannot catch up: a {what} is larger than the {most} bytes that it takes"
-        self._log.log(logging.ERROR, self.id, f"{text}; start it with a higher Limits.{what}_bytes")
+    def flush(self) -> None:
+        """Write what waits as far as a connection takes it, or dial."""
+        if self._flushing is not None:
+            self._flushing.cancel()
+            self._flushing = None
+        connection = self._behind or self._open()
+        if connection is not None:
+            self._write(connection)
+        elif self._dialing is None and self._queue:
+            self._dialing = self._spawn(self._connect())
+            self._dialing.add_done_callback(self._end_dial)
+        elif self._dialing is None and not self.connections:
+            self._on_idle(self)
 
     def drop_all(self) -> None:
         """Report all that waits as lost."""
-        lost = [*self._urgent, *self._queue]
-        self._urgent.clear()
-        self._queue.clear()
-        self._queued_bytes = 0
-        self._has_snapshot = False
-        for queued in lost:
-            self._report(queued.message, False)
+        self._behind = None
+        self._queue.drop_all()
 
-    async def _wait_to_retry(self) -> None:
-        """Wait longer after each failure, but not if the peer connects."""
-        self._connected.clear()
-        if self._open() is None:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self._retry_seconds):
-                    await self._connected.wait()
-        else:
-            await asyncio.sleep(0)
-        self._retry_seconds = min(2 * self._retry_seconds, self._limits.last_retry_seconds)
+    def _flush_soon(self) -> None:
+        if self._flushing is None:
+            self._flushing = self._loop.call_soon(self.flush)
+
+    def _write(self, connection: Connection) -> None:
+        written = 0
+        while self._queue and connection.is_writable and not connection.has_ended:
+            if written >= _BYTES_WITHOUT_PAUSE:
+                self._flush_soon()
+                break
+            if data := self._queue.take(self.connections[connection]):
+                connection.write(data)
+                written += len(data)
+        self._behind = connection if self._queue else None
+
+    def _fail(self, error: Exception) -> None:
+        self._log.warn(self.id, f"cannot send to node {self.id}: {describe(error)}")
+        self.drop_all()
+
+
+async def _end_if_silent(connection: Connection, heard: float) -> None:
+    await asyncio.sleep(_DOUBT_SECONDS)
+    if connection.heard == heard:
+        connection.end(ConnectionResetError("a newer connection has taken its place"))

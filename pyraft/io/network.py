@@ -17,8 +17,9 @@ from pyraft.host.net.quiet_log import QuietLog
 from pyraft.host.net.tcp import TcpStreams
 from pyraft.host.net.tls import TlsFiles, explain
 from pyraft.io.hello import Hello, read_hello
+from pyraft.io.initial_members import InitialMembers
 from pyraft.io.link import Link
-from pyraft.io.pieces import PIECE_BYTES, Assembly
+from pyraft.io.pieces import Assembly
 from raftpb import DecodeError, Message, MessageType, decode_message
 
 logger = logging.getLogger("pyraft.io")
@@ -29,8 +30,8 @@ _MOST: Final = 2**62
 
 
 class Network:
-    """`deliver` gets each message that arrives; `report` is as in Link. `addresses` belongs to the caller. `meet`
-    gets the hello of each peer that connects, before its messages.
+    """`deliver` gets each message that arrives; `report` is as in SendQueue. `addresses` belongs to the caller.
+    `meet` gets the hello of each peer that connects, before its messages. `initial_members` returns this node's.
 
     Without `checks_ids`, `id` need not be that of a node, and any peer may send in any name.
     """
@@ -46,6 +47,7 @@ class Network:
         deliver: Callable[[Message], Awaitable[None]],
         report: Callable[[Message, bool], None],
         meet: Callable[[Hello], None] = lambda _: None,
+        initial_members: Callable[[], InitialMembers] = InitialMembers,
         checks_ids: bool = True,
     ) -> None:
         self.log = QuietLog(logger)
@@ -57,6 +59,7 @@ class Network:
         self._deliver = deliver
         self._report = report
         self._meet = meet
+        self._initial_members = initial_members
         self._streams = TcpStreams(tls, limits, log=self.log)
         self._connections: dict[Connection, None] = {}
         self._accepted: dict[int, Connection] = {}
@@ -78,24 +81,26 @@ class Network:
 
     async def close(self) -> None:
         """Stop listening, and hang up on everybody. What still waits is reported as lost."""
+        for link in list(self._links.values()):
+            link.flush()
+            link.drop_all()
         await self._acceptor.close()
         while self._tasks:
             for task in self._tasks:
                 task.cancel()
             await asyncio.wait(self._tasks)
-        for link in list(self._links.values()):
-            link.drop_all()
         for connection in list(self._connections):
             connection.end(ConnectionResetError("hung up"))
             await connection.wait_ended()
 
     def send(self, m: Message) -> None:
         """Queue `m` for its receiver."""
-        link = self._link(m.to)
-        link.put(m)
-        if not link.is_sending:
-            link.is_sending = True
-            self._spawn(self._send_all(link))
+        self._link(m.to).put(m)
+
+    def restart_dial(self, id: int) -> None:
+        """Do not wait for a dial to the earlier address of node `id`."""
+        if link := self._links.get(id):
+            link.restart_dial()
 
     def hang_up(self, id: int) -> None:
         """Close the connections with node `id`, once what is queued now is written."""
@@ -105,22 +110,27 @@ class Network:
 
     def _link(self, id: int) -> Link:
         if id not in self._links:
-            self._links[id] = Link(id, self._limits, self.log, self._dial, self._report)
+            self._links[id] = Link(
+                id,
+                self._limits,
+                self.log,
+                dial=self._dial,
+                spawn=self._spawn,
+                report=self._report,
+                on_idle=self._forget,
+            )
         return self._links[id]
 
-    def _forget_if_idle(self, link: Link) -> None:
-        if not link.connections and not link.is_sending and self._links.get(link.id) is link:
+    def _forget(self, link: Link) -> None:
+        if self._links.get(link.id) is link:
             del self._links[link.id]
 
-    def _spawn(self, work: Coroutine[None, None, None]) -> None:
+    def _spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
         task = asyncio.ensure_future(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         task.add_done_callback(report_crash)
-
-    async def _send_all(self, link: Link) -> None:
-        await link.send_all()
-        self._forget_if_idle(link)
+        return task
 
     # -- one connection
 
@@ -165,6 +175,7 @@ class Network:
         self._accepted[peer.id] = connection
         connection.write(self.me.frame(Kind.WELCOME, peer.id))
         link = self._link(peer.id)
+        link.check_connections()
         self._attach(link, connection, peer)
         try:
             await self._receive(connection, link)
@@ -173,9 +184,21 @@ class Network:
                 del self._accepted[peer.id]
 
     def _attach(self, link: Link, connection: Connection, peer: Hello) -> None:
-        connection.limit_unsent(PIECE_BYTES)
         link.attach(connection, peer)
         self._meet(peer)
+        members = self._initial_members()
+        if members.ids:
+            connection.write(encode_frame(Kind.PING, members.encode()))
+
+    def _compare_initial_members(self, id: int, theirs: InitialMembers) -> None:
+        ours = self._initial_members()
+        if ours.contradicts(theirs):
+            text = (
+                f"node {id} has the initial members {sorted(theirs.ids)}, but this node has {sorted(ours.ids)}, so "
+                "they may count different voters. All initial members must give bootstrap() the same list; replace "
+                "the wrong one by a node with a new id"
+            )
+            self.log.log(logging.ERROR, id, text)
 
     async def _receive(self, connection: Connection, link: Link) -> None:
         """Deliver the messages of a connection until it ends."""
@@ -185,10 +208,13 @@ class Network:
         try:
             while True:
                 kind, body = await connection.read()
-                if kind == Kind.PING and connection.is_writable:
-                    connection.write(encode_frame(Kind.PONG))
-                elif kind == Kind.MESSAGES:
+                if kind == Kind.MESSAGES:
                     await self._take(decode_message(body), link.id)
+                elif kind == Kind.PING:
+                    if connection.is_writable:
+                        connection.write(encode_frame(Kind.PONG))
+                    if body:
+                        self._compare_initial_members(link.id, InitialMembers.decode(body))
                 elif kind in (Kind.PIECE, Kind.ARRIVED):
                     assembly.add(body)
                     if assembly.size > self.me.pieces_bytes:
@@ -198,12 +224,11 @@ class Network:
                         assembly = Assembly()
         except (FrameError, DecodeError) as error:
             self.log.warn(link.id, f"hung up on node {link.id}: {error}")
-        except OSError:
-            pass  # the next message dials again, and is reported if that fails
+        except OSError as error:
+            link.detach(connection, error)  # the next message dials again, and is reported if that fails
         finally:
             connection.end(ConnectionResetError("hung up"))
-            link.detach(connection)
-            self._forget_if_idle(link)
+            link.detach(connection, ConnectionResetError("hung up"))
 
     async def _take(self, m: Message, sender: int) -> None:
         if self._checks_ids and m.from_ != sender and m.type not in _FORWARDED:
