@@ -12,8 +12,8 @@
 docs/guide/own-loop.md is the tutorial. `import pyraft` does not load this package.
 """
 
-from pyraft.io.errors import StorageDamagedError, StorageLockedError
+from pyraft.io.errors import StorageDamagedError, StorageLockedError, StorageMismatchError
 from pyraft.io.storage import SqliteStorage
 from pyraft.io.transport import Transport
 
-__all__ = ["SqliteStorage", "StorageDamagedError", "StorageLockedError", "Transport"]
+__all__ = ["SqliteStorage", "StorageDamagedError", "StorageLockedError", "StorageMismatchError", "Transport"]

@@ -1,4 +1,4 @@
-"""Why a `SqliteStorage` does not open."""
+"""Why a `SqliteStorage` refuses its file."""
 
 from pyraft import StorageError
 
@@ -9,3 +9,7 @@ class StorageLockedError(StorageError):
 
 class StorageDamagedError(StorageError):
     """Data in the file was lost or changed. Replace the member with one that has a new id."""
+
+
+class StorageMismatchError(StorageError):
+    """The file belongs to another node or group. Start the node with its own file."""

@@ -37,7 +37,7 @@ logger = logging.getLogger("pyraft.io")
 FORMAT: Final = 2
 GROUP: Final = 1
 IDENTITY: Final = Identity(cluster="pyraft.io", cluster_id="", node=1, directory=1, incarnation=0)
-"""The same in every file: a SqliteStorage does not know its node."""
+"""The same in every file: a SqliteStorage learns its node only after it has opened (`pyraft.io.owner`)."""
 
 
 class Header(NamedTuple):

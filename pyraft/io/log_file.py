@@ -3,6 +3,7 @@
 pyraft.io.lone_file         the names of the files, the lock and the mark
 pyraft.io.file_format       what the database holds, and how an older one is converted
 pyraft.io.snapshot_files    the data of the snapshot
+pyraft.io.owner             the node that the files belong to
 """
 
 from __future__ import annotations
@@ -15,11 +16,12 @@ from pathlib import Path
 from pyraft import NO_LIMIT, StorageError
 from pyraft.host.log.directory import MEMBER_IS_LOST, DataDirectoryError, DirectoryLockedError, holds_data
 from pyraft.host.log.interface import Record, Write
-from pyraft.host.log.sqlite import open_in
+from pyraft.host.log.sqlite import explained, open_in
 from pyraft.io.errors import StorageDamagedError, StorageLockedError
 from pyraft.io.file_format import GROUP, IDENTITY, FileReader, Header, prepare
 from pyraft.io.lone_file import LoneFile
 from pyraft.io.old_formats import StoredLog, empty_log
+from pyraft.io.owner import Owner, read_owner, write_owner
 from pyraft.io.snapshot_files import SnapshotFiles, remove
 from raftpb import Entry, HardState, Snapshot
 
@@ -34,6 +36,7 @@ class LogFile:
 
     def __init__(self, path: Path) -> None:
         self._path = path.resolve()  # as SQLite does; all names of the file lead to one lock
+        self.owner: Owner | None = None
         self._is_usable = False
         self._resources = ExitStack()
         self._snapshot_path: Path | None = None
@@ -74,6 +77,8 @@ class LogFile:
         self._unused.extend(path for path in self._snapshots.paths() if path != self._snapshot_path)
         self.remove_unused()
 
+        with explained(self._path):
+            self.owner = read_owner(self._log.connection)
         header = Header.decode(self._log.nodes, self._path)
         self._hard_state = header.hard_state
         if header.is_closed:
@@ -110,6 +115,14 @@ class LogFile:
                     self._commit([Header(self._hard_state, is_closed=True).record()], sync=True)
         except (OSError, DataDirectoryError) as error:
             logger.warning("%s was not closed in order; keep its side files: %s", self._path, error)
+
+    def set_owner(self, owner: Owner) -> None:
+        """Note whose the files are, durably."""
+        self._is_usable = False
+        with self._log.transaction(sync=True):
+            write_owner(self._log.connection, owner)
+        self.owner = owner
+        self._is_usable = True
 
     def append(self, hard_state: HardState, entries: list[Entry], *, sync: bool) -> None:
         """Write `entries`, which replace all from their first index on, and the hard state."""
@@ -174,6 +187,12 @@ class LogFile:
 
 class NoFile:
     """Stands for a LogFile where the path is `":memory:"`: it keeps nothing."""
+
+    owner: Owner | None = None
+
+    def set_owner(self, owner: Owner) -> None:
+        """Note whose the storage is."""
+        self.owner = owner
 
     def open(self, create: bool) -> StoredLog:
         """Return an empty log."""

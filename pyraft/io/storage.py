@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import weakref
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import pairwise
 from threading import Lock
-from typing import Final, Self
+from typing import Final, Protocol, Self
 
 from pyraft import (
     NO_LIMIT,
@@ -24,17 +25,25 @@ from pyraft.host.base import forks
 from pyraft.host.base.arguments import check_type
 from pyraft.host.log.directory import DataDirectoryError
 from pyraft.host.snapshots.policy import SLOW_FOLLOWER_BYTES, SNAPSHOT_ENTRIES, SnapshotPolicy, Unset
+from pyraft.io.errors import StorageMismatchError
 from pyraft.io.followers import Followers
 from pyraft.io.log_file import LogFile, NoFile
-from pyraft.io.nodes import AnyNode, applied_of, raw_of
+from pyraft.io.nodes import AnyNode, applied_of, status_of
+from pyraft.io.owner import Owner
 from pyraft.user_input import StrPath, as_path
 from raftpb import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
+
+logger = logging.getLogger("pyraft.io")
 
 _DEFAULT_POLICY: Final = SnapshotPolicy()
 
 _STEP_ENTRIES: Final = 4096
 _STEP_BYTES: Final = 4 << 20
 """One transaction deletes at most so much of the log, because `save` waits for it."""
+
+
+class _StoreSnapshot(Protocol):
+    def __call__(self, data: bytes, keep: int = 0) -> None: ...
 
 
 class SqliteStorage:
@@ -48,6 +57,8 @@ class SqliteStorage:
             name and a dash. Keep all of them together.
         create: Whether to create the file if it is missing. Pass True only at the node's first start, because a node
             that has lost its file must not run under the same id again.
+        strict: Whether `claim`, and so a `Transport`, refuses the file of another node or group. By default, such a
+            file is used, and an error is logged.
 
     Raises:
         StorageLockedError: The files are already in use.
@@ -61,14 +72,16 @@ class SqliteStorage:
         ```
     """
 
-    def __init__(self, path: StrPath, *, create: bool = True) -> None:
+    def __init__(self, path: StrPath, *, create: bool = True, strict: bool = False) -> None:
+        self._is_strict = strict
         self._path = as_path(path, "path")
         self._file = NoFile() if str(self._path) == ":memory:" else LogFile(self._path)
         self._snapshotting = Lock()
         """Held for all of a `keep_snapshot`; `save` never takes it."""
-        self._next_writer = Lock()
+        self._saving = Lock()
+        """Held by a `save` that has `_writing` or waits for it; see `_let_save_pass`."""
         self._writing = Lock()
-        """Held for one transaction; see `_write_lock`."""
+        """Held for one transaction. Take each lock by a plain `with`, so that no interrupt can leave it held."""
         self._reading = Lock()
         """Guards what is in memory; never held while the disk works."""
         self._problem = ""
@@ -88,7 +101,7 @@ class SqliteStorage:
         """Close the storage, after waiting for any snapshot that another thread is writing. Closing twice is safe."""
         if forks.is_inherited(self):
             return
-        with self._snapshotting, self._write_lock():
+        with self._snapshotting, self._writing:
             self._problem = "it is closed"
             self._file.close()
 
@@ -99,6 +112,52 @@ class SqliteStorage:
         self.close()
 
     # -- written by the application
+
+    def claim(self, id: int, group: str, *, replace: bool = False) -> None:
+        """Check that this storage belongs to the given node. The first call records the node in the file.
+
+        `Transport` calls this method for you. With your own transport, call it before the node runs. If the file
+        belongs to another node or group, the record is kept and an error is logged, or raised if `strict` is set.
+
+        Args:
+            id: The id of the node.
+            group: The name of its group.
+            replace: Whether to replace the record. Pass True once, after you have renamed the whole group or have
+                copied the file for a new member.
+
+        Raises:
+            StorageMismatchError: The storage is strict, and belongs to another node or group. Nothing is written.
+            StorageError: The write has failed.
+
+        Example:
+            ```python
+            storage.claim(3, "orders")
+            ```
+        """
+        _check_count("id", id)
+        check_type("group", group, str)
+        check_type("replace", replace, bool)
+        if id == 0 or not group.encode():
+            raise ValueError(f"id is {id} and group is {group!r:.60}; expected an id above 0 and a name")
+        claimant = Owner(id, group)
+        self._check()
+        with self._writing:
+            self._check()
+            owner = self._file.owner
+            if owner == claimant:
+                return
+            if owner is None or replace:
+                with self._stopping_on_error():
+                    self._file.set_owner(claimant)
+                return
+        problem = (
+            f"{self._path} belongs to {owner}, but is used by {claimant}. Start the node with its own file. If you "
+            f"have renamed the group or copied the file on purpose, call storage.claim({id}, {group!r}, replace=True) "
+            "once, before you create the Transport"
+        )
+        if self._is_strict:
+            raise StorageMismatchError(problem)
+        logger.error("%s", problem)
 
     def save(self, ready: Ready | LogWrite) -> None:
         """Write a Ready's snapshot, entries and hard state in one transaction, and sync it if `must_sync` is true.
@@ -125,7 +184,7 @@ class SqliteStorage:
         self._check()
         if snapshot is None and not entries and ready.hard_state is None:
             return
-        with self._write_lock():
+        with self._saving, self._writing:
             self._check_fit(snapshot, entries)
             hard_state = self._hard_state if ready.hard_state is None else ready.hard_state
             _check_promises_kept(self._hard_state, hard_state)
@@ -135,12 +194,12 @@ class SqliteStorage:
                     self._file.append(hard_state, entries, sync=getattr(ready, "must_sync", True))
                 else:
                     self._file.replace(hard_state, snapshot, entries)
-            with self._reading:
-                if snapshot is not None:
-                    self._log = _log_after(snapshot.metadata.index, snapshot.metadata.term)
-                    self._set_snapshot(snapshot)
-                self._log.append(entries)
-                self._hard_state = hard_state
+                with self._reading:
+                    if snapshot is not None:
+                        self._log = _log_after(snapshot.metadata.index, snapshot.metadata.term)
+                        self._set_snapshot(snapshot)
+                    self._log.append(entries)
+                    self._hard_state = hard_state
         self._file.remove_unused()
 
     def needs_snapshot(self, node: AnyNode, every: int = SNAPSHOT_ENTRIES) -> bool:
@@ -188,7 +247,7 @@ class SqliteStorage:
 
         Call it after `advance()` or `ReadyLoop.run()`. It does nothing if no entry was applied since the last snapshot.
         It blocks until the data is on disk, and your loop sends no heartbeats in that time. For a large state, call
-        `keep_snapshot` in a thread instead.
+        `begin_snapshot` instead, and store the data in a thread.
 
         Args:
             node: The node, which supplies the applied index and the members. With a `ReadyLoop`, pass the `DrivenNode`.
@@ -198,7 +257,6 @@ class SqliteStorage:
 
         Raises:
             MisuseError: A Ready is still being handled, or an applied entry was never saved.
-            SnapshotOutOfDateError: Another thread has stored a newer snapshot in the meantime.
             StorageError: The write has failed. If only the separate file of a large snapshot could not be written, the
                 storage remains usable.
 
@@ -209,17 +267,50 @@ class SqliteStorage:
                 storage.make_snapshot(node, json.dumps(state).encode(), keep=100)
             ```
         """
+        store = self.begin_snapshot(node)
+        store(data, keep)
+
+    def begin_snapshot(self, node: AnyNode) -> _StoreSnapshot:
+        """Take the node's applied index and members now, and return a function that stores the snapshot later.
+
+        Call it after `advance()` or `ReadyLoop.run()`, and copy your state before you apply anything else.
+
+        Args:
+            node: The node that uses this storage. With a `ReadyLoop`, pass the `DrivenNode`.
+
+        Returns:
+            A function `store(data, keep=0)`, which any thread may call while your loop continues. Its arguments and its
+            `StorageError` are those of `make_snapshot`. It does nothing if the storage has a snapshot that is at least
+            as new by then, such as one from the leader.
+
+        Raises:
+            MisuseError: A Ready is still being handled, or an applied entry was never saved.
+
+        Example:
+            ```python
+            store = storage.begin_snapshot(node)
+            frozen = state.copy()
+            storing = pool.submit(lambda: store(json.dumps(frozen).encode()))
+            ```
+        """
         index, conf_state = applied_of(node)
         if index > self.last_index():
             raise MisuseError(f"entry {index} is applied, but not in {self._path}; call save(ready) for every Ready")
         if index > self.snapshot().metadata.index:
             self._note_followers(node)
-            self.keep_snapshot(index, conf_state, data, keep)
+
+        def store(data: bytes, keep: int = 0) -> None:
+            if index > self.snapshot().metadata.index:
+                with suppress(SnapshotOutOfDateError):  # a newer one can still arrive
+                    self.keep_snapshot(index, conf_state, data, keep)
+
+        return store
 
     def keep_snapshot(self, index: int, conf_state: ConfState, data: bytes, keep: int = 0) -> None:
         """Store a snapshot of a state that you captured earlier, and delete the log entries that it covers.
 
-        You can call this method in another thread. Reads and `save` continue to work while it writes.
+        You can call this method in another thread. Reads and `save` continue to work while it writes. Prefer
+        `begin_snapshot`, which needs no index: an index that is not that of the state loses or repeats commands.
 
         This method has no access to the node, so call `needs_snapshot(node)` when you capture the state. If that call
         returns True, the storage remembers the members and the entries that slow followers still need. This method then
@@ -253,7 +344,7 @@ class SqliteStorage:
         self._check()
         self._check_members(index, conf_state)
         with self._snapshotting:
-            with self._write_lock():
+            with self._writing:
                 self._check_not_older(index)
                 metadata = SnapshotMetadata(conf_state, index, self.term(index))
             snapshot = Snapshot(bytes(data), metadata)
@@ -262,12 +353,13 @@ class SqliteStorage:
             self._name_snapshot(snapshot, reference, compact_to)
             self._file.remove_unused()
             while self.first_index() <= compact_to:
+                self._let_save_pass()
                 self._compact_step(compact_to)
 
     # -- the steps of a snapshot; between any two, `save` may write entries or a newer snapshot
 
     def _note_followers(self, node: AnyNode) -> None:
-        status = raw_of(node).status()
+        status = status_of(node)
         self._followers.note(status.progress, status.id, self.snapshot().metadata.index, self.first_index())
 
     def _store_data(self, data: bytes) -> bytes:
@@ -290,7 +382,7 @@ class SqliteStorage:
 
     def _name_snapshot(self, snapshot: Snapshot, reference: bytes, compact_to: int) -> None:
         """Make `snapshot` that of the log, and begin to compact."""
-        with self._write_lock():
+        with self._writing:
             self._check()
             if snapshot.metadata.index < self._snapshot.metadata.index:
                 self._file.discard(reference)
@@ -299,18 +391,18 @@ class SqliteStorage:
             step = self._end_of_step(compact_to)
             with self._stopping_on_error():
                 self._file.name_snapshot(hard_state, Snapshot(reference, snapshot.metadata), step)
-            with self._reading:
-                self._hard_state = hard_state
-                self._set_snapshot(snapshot)
-                self._forget(step)
+                with self._reading:
+                    self._hard_state = hard_state
+                    self._set_snapshot(snapshot)
+                    self._forget(step)
 
     def _compact_step(self, compact_to: int) -> None:
-        with self._write_lock():
+        with self._writing:
             step = self._end_of_step(compact_to)
             with self._stopping_on_error():
                 self._file.compact(step)
-            with self._reading:
-                self._forget(step)
+                with self._reading:
+                    self._forget(step)
 
     def _end_of_step(self, compact_to: int) -> int:
         """Return the last entry that the next transaction deletes on the way to `compact_to`; 0 if none is left."""
@@ -341,15 +433,10 @@ class SqliteStorage:
 
     # -- locks and checks
 
-    @contextmanager
-    def _write_lock(self) -> Iterator[None]:
-        """Hold `_writing`. A thread that waits for it gets it before its last holder can take it again."""
-        with self._next_writer:
-            self._writing.acquire()
-        try:
-            yield
-        finally:
-            self._writing.release()
+    def _let_save_pass(self) -> None:
+        """Wait for a `save` that is under way. Locks are not fair, so it might otherwise wait for all steps."""
+        with self._saving:
+            pass
 
     @contextmanager
     def _stopping_on_error(self) -> Iterator[None]:

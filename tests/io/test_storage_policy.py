@@ -139,3 +139,27 @@ def test_what_stays_for_a_follower_is_bounded(state_bytes, kept, monkeypatch):
     leader.write(10, 1000)
     leader.log.make_snapshot(leader.node, bytes(state_bytes))
     assert leader.log.last_index() + 1 - leader.log.first_index() == kept
+
+
+def test_a_snapshot_has_the_index_and_the_members_of_its_beginning():
+    leader = Leader()
+    leader.write(5, 1)
+    index, members = leader.log.last_index(), leader.members
+    store = leader.log.begin_snapshot(leader.node)
+    leader.node.propose_conf_change(ConfChange(ConfChangeType.ConfChangeAddLearnerNode, 2))
+    leader.write(5, 1)
+    store(b"five", keep=2)
+    stored = leader.log.snapshot()
+    assert (stored.data, stored.metadata.index, stored.metadata.conf_state) == (b"five", index, members)
+    assert leader.log.first_index() == index - 1
+
+
+@pytest.mark.parametrize("later", [0, 1])
+def test_a_snapshot_that_was_overtaken_since_its_beginning_is_dropped(later):
+    leader = Leader()
+    leader.write(5, 1)
+    store = leader.log.begin_snapshot(leader.node)
+    leader.write(later, 1)
+    leader.log.make_snapshot(leader.node, b"newer")
+    store(b"older")
+    assert leader.log.snapshot().data == b"newer"

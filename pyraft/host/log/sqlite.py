@@ -132,6 +132,11 @@ class SqliteLog(SqliteRows, CheckedStore, HasFiles):
         """As in LogStore."""
         return str(self.path)
 
+    @property
+    def connection(self) -> sqlite3.Connection:
+        """The connection, for other tables than those of the log. Write to them only within `transaction`."""
+        return self._connection
+
     def maintain(self) -> None:
         """Empty the write-ahead log if it has grown to its limit."""
         self._check_usable()

@@ -1,0 +1,46 @@
+"""A SqliteStorage knows the node and the group that it belongs to."""
+
+import pytest
+
+from pyraft.io import SqliteStorage, StorageMismatchError
+
+OTHERS = pytest.mark.parametrize("other", [(3, "orders"), (2**64 - 1, "users")])
+
+
+@pytest.fixture
+def path(tmp_path):
+    with SqliteStorage(tmp_path / "log", strict=True) as log:
+        log.claim(3, "users")
+    return tmp_path / "log"
+
+
+@OTHERS
+def test_another_node_is_logged_at_every_start(path, other, caplog):
+    for claimant in (other, other, (3, "users")):
+        with SqliteStorage(path) as log:
+            log.claim(*claimant)
+    assert [record.levelname for record in caplog.records] == ["ERROR", "ERROR"]
+    assert f"node 3 of group 'users', but is used by node {other[0]} of group '{other[1]}'" in caplog.messages[1]
+
+
+@OTHERS
+def test_a_strict_storage_refuses_another_node_until_it_is_handed_over(path, other):
+    with SqliteStorage(path, strict=True) as log:
+        before = {file: file.read_bytes() for file in path.parent.iterdir()}
+        with pytest.raises(StorageMismatchError, match="replace=True"):
+            log.claim(*other)
+        assert {file: file.read_bytes() for file in path.parent.iterdir()} == before
+        log.claim(*other, replace=True)
+        log.claim(*other)
+    with SqliteStorage(path, strict=True) as log:
+        log.claim(*other)
+        with pytest.raises(StorageMismatchError):
+            log.claim(3, "users")
+
+
+@pytest.mark.parametrize("claimant", [(0, "users"), (-1, "users"), ("3", "users"), (3, ""), (3, b"x"), (3, "\ud800")])
+def test_a_bad_claim_changes_nothing(path, claimant):
+    with SqliteStorage(path, strict=True) as log:
+        with pytest.raises((TypeError, ValueError)):
+            log.claim(*claimant, replace=True)
+        log.claim(3, "users")
