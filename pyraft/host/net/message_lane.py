@@ -15,6 +15,9 @@ from pyraft.host.net.limits import Limits
 class MessageLane:
     """Messages to one peer. What is offered in one turn of the loop leaves in one write. They keep their order, except
     that urgent ones overtake the others while the connection is full.
+
+    A leader that hears of a loss repeats all that is unanswered. So a group hears of an overflow only when the messages
+    that waited then have left. Until then only its urgent messages are taken: a follower rejects appends after a gap.
     """
 
     def __init__(self, peer: int, limits: Limits, reports: Reporter, figures: Figures) -> None:
@@ -30,6 +33,9 @@ class MessageLane:
         self._queue: deque[tuple[int, bytes]] = deque()
         self._urgent = 0
         """So many at the head of the queue have overtaken the others."""
+        self._overflowed: dict[int, int] = {}
+        """Groups that have yet to hear of an overflow, and how many messages leave first, besides those that overtake.
+        """
         self._groups: set[int] = set()  # those whose messages this connection has carried
         self._connection: Connection | None = None
         self._is_scheduled = False
@@ -54,12 +60,17 @@ class MessageLane:
         if is_urgent and self._connection is not None and not self._connection.is_writable:
             self._overtake(group, packed)
             return
-        if (
-            not self.is_open
-            or len(self._queue) >= limits.queued_messages
-            or (self._queue and self.queued_bytes + len(packed) > limits.queued_bytes)
-        ):
+        if not self.is_open or (self._overflowed and not is_urgent and group in self._overflowed):
             self.drop(group)
+            return
+        if self._queue and (
+            len(self._queue) >= limits.queued_messages or self.queued_bytes + len(packed) > limits.queued_bytes
+        ):
+            if self._connection is not None and self._connection.is_writable:
+                self._flush()
+                self.offer(group, packed, patience, is_urgent)
+            else:
+                self._overflow(group)
             return
         self._queue.append((group, packed))
         self.queued_bytes += len(packed)
@@ -74,16 +85,31 @@ class MessageLane:
     def _overtake(self, group: int, packed: bytes) -> None:
         """Queue a message ahead of all that are not urgent. Those do not take its room."""
         if self._urgent >= self._limits.queued_messages:
-            self.drop(group)
+            self._overflow(group)
             return
         self._queue.insert(self._urgent, (group, packed))
         self._urgent += 1
         self.queued_bytes += len(packed)
 
-    def drop(self, group: int) -> None:
-        """Report a message that is not sent."""
+    def _overflow(self, group: int) -> None:
+        """Drop a message for which there is no room."""
         self.dropped += 1
-        self._reports.unreachable(group, self._peer)
+        self._overflowed.setdefault(group, len(self._queue) - self._urgent)
+
+    def _report_overflows(self, taken: int) -> None:
+        """Count `taken` messages as gone, and report to the groups that waited for no others."""
+        for group, ahead in list(self._overflowed.items()):
+            if ahead > taken:
+                self._overflowed[group] = ahead - taken
+            else:
+                del self._overflowed[group]
+                self._reports.unreachable(group, self._peer)
+
+    def drop(self, group: int) -> None:
+        """Report a message that is not sent, unless a report to its group is still to come."""
+        self.dropped += 1
+        if group not in self._overflowed:
+            self._reports.unreachable(group, self._peer)
 
     def connect(self, connection: Connection) -> None:
         """Send over `connection` from now on."""
@@ -99,6 +125,8 @@ class MessageLane:
         self._stop_timer()
         self.dropped += len(self._queue)
         self._groups.update(group for group, _ in self._queue)
+        self._groups.update(self._overflowed)
+        self._overflowed.clear()
         self._queue.clear()
         self.queued_bytes = self._urgent = 0
         for group in self._groups:
@@ -139,6 +167,8 @@ class MessageLane:
             batch.append(packed)
             size += len(packed)
         self.queued_bytes -= size
+        if self._overflowed:
+            self._report_overflows(max(0, len(batch) - self._urgent))
         if self._urgent:
             self._urgent = max(0, self._urgent - len(batch))
         return batch

@@ -306,7 +306,7 @@ class TestLoss:
                     one.send(0, append(1, 3, 60_000))
                     await asyncio.sleep(0)
                 for _ in range(200):
-                    one.send(0, append(1, 3, size))
+                    one.send(1, append(1, 3, size))  # Group 0 has overflowed, so it can add nothing.
                     one.send(0, append(1, 2, 10))
                     await asyncio.sleep(0)
                 await until(lambda: len(two.received) == 200)
