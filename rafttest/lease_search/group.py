@@ -133,6 +133,7 @@ class Setting:
             id=id,
             storage=self.disks[id],
             election_tick=self.election_tick,
+            back_off_retries=False,  # the key of a state leaves out the counts of answers
             random=_RANDOM,
             logger=_LOGGER,
             **self.knobs[id],  # type: ignore[arg-type]
