@@ -10,6 +10,7 @@ Source: etcd node.go.
 from __future__ import annotations
 
 import asyncio
+from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from typing import Final, ParamSpec, TypeVar, final
 
@@ -151,7 +152,8 @@ class _Queue:
     """Calls that wait until the node can take them, first come, first served."""
 
     def __init__(self) -> None:
-        self._calls: dict[asyncio.Future[Exception | None], Callable[[], None]] = {}
+        # To find its first item, a plain dict walks over all that were deleted before it.
+        self._calls: OrderedDict[asyncio.Future[Exception | None], Callable[[], None]] = OrderedDict()
 
     def add(self, call: Callable[[], None]) -> asyncio.Future[Exception | None]:
         """Put `call` at the end. The future is done when the call was made, with the error that it raised."""
@@ -236,6 +238,11 @@ class Node:
         """Ticks for which a task has waited in `ready` for `advance`."""
         self._was_removed = False
         self._is_stopped = False
+
+    @property
+    def node(self) -> NodeLike:
+        """The wrapped node. Only read from it, because a call that changes it wakes no waiting task."""
+        return self._node
 
     # -- requests
 
@@ -336,6 +343,10 @@ class Node:
                 node is unchanged, so you can count the error and continue.
         """
         await self._let_others_run()
+        self.step_nowait(message)
+
+    def step_nowait(self, message: Message) -> None:
+        """Like `step`, but let no other task run. Messages that arrive together then share one Ready and one sync."""
         self._call(self._node.step, message)
 
     # -- the Ready loop

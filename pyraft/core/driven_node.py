@@ -15,7 +15,7 @@ from typing import Final, final
 
 from pyraft.core.async_writes import pop_request
 from pyraft.core.duties import Duties, check_not_async
-from pyraft.core.errors import ConfChangeError, MisuseError, StepError
+from pyraft.core.errors import ConfChangeError, MisuseError, SnapshotUnavailableError, StepError
 from pyraft.core.guard import Waker
 from pyraft.core.log_write import LogWrite
 from pyraft.core.memory_storage import MemoryStorage
@@ -66,8 +66,10 @@ class DrivenNode(Waker):
         """The configuration after the last membership change that was applied."""
         self.sent: u64 = 0
         """Messages that were given to the duties that send."""
-        self.wants_snapshot = False
-        """A follower needs a snapshot that lists it, and there is none: call `make_snapshot`."""
+        self._unlisted: list[int] = []
+        """Followers that got no snapshot, because it did not list them."""
+        self._is_snapshot_requested = False
+        """The application has set `wants_snapshot`."""
         self.is_active = False
         """The loop will look at it, or does."""
         self.is_removed = False
@@ -385,7 +387,8 @@ class DrivenNode(Waker):
                 continue
             is_sent: bool | None = False
             if not _lists(m.snapshot.metadata.conf_state, m.to):
-                self.wants_snapshot = True  # the follower joined after this one was made, and would not take it
+                if m.to not in self._unlisted:
+                    self._unlisted.append(m.to)  # it joined after this one was made, and would not take it
             elif self._sends_snapshots:
                 is_sent = self._duties.send_snapshot(m)
             else:
@@ -526,6 +529,35 @@ class DrivenNode(Waker):
             raise ValueError(f"index is {index}; expected that of the last entry that is applied")
         self._stopped_at = index
 
+    @property
+    def wants_snapshot(self) -> bool:
+        """Whether a member waits for a snapshot that lists it, and the storage has none. If so, make a snapshot.
+
+        If making one takes a while, assign False. The value then stays false until the member needs one again.
+        """
+        if self._unlisted:
+            try:
+                stored = self._raw.storage.snapshot().metadata.conf_state
+            except SnapshotUnavailableError:  # one is being made
+                return self._is_snapshot_requested
+            self._unlisted = [id for id in self._unlisted if _lists(self.conf_state, id) and not _lists(stored, id)]
+        return self._is_snapshot_requested or len(self._unlisted) != 0
+
+    @wants_snapshot.setter
+    def wants_snapshot(self, is_wanted: bool) -> None:
+        self._is_snapshot_requested = is_wanted
+        self._unlisted = []
+
+    def applied_state(self) -> tuple[int, ConfState]:
+        """Return `applied` and `conf_state`, which a snapshot of your state needs.
+
+        Raises:
+            MisuseError: The method was called from a callback, where your state may be ahead of them.
+        """
+        if self._is_serving:
+            raise MisuseError("within a duty the state is not that of one index; make the snapshot after run()")
+        return self.applied, self.conf_state
+
     def make_snapshot(self, data: bytes, keep: int = 0) -> Snapshot:
         """Make a snapshot of your current state, and compact the log in memory.
 
@@ -550,7 +582,7 @@ class DrivenNode(Waker):
         if self._is_serving:
             raise MisuseError("make_snapshot() within a duty: the state is not that of one index; call it after run()")
         snapshot = log.create_snapshot(self.applied, self.conf_state, data)
-        self.wants_snapshot = False
+        self._is_snapshot_requested = False
         upto: u64 = self.applied - keep
         if upto >= log.first_index():
             log.compact(upto)

@@ -37,6 +37,8 @@ from pyraft.core.rules import acks, durability, election, membership, roles, ste
 from pyraft.core.rules.raft import Raft
 from pyraft.core.rules.start import new_raft
 from pyraft.core.status import BasicStatus, Status, basic_status_of, status_of
+from pyraft.core.storage import Storage
+from pyraft.core.tracker.configuration import Configuration
 from pyraft.core.types import (
     LEADER,
     MAX_CONTEXT_BYTES,
@@ -96,6 +98,10 @@ class RawNode:
         self._raft: Raft = new_raft(config) if state is None else Raft(config)
         self._builder: ReadyBuilder = ReadyBuilder() if state is None else state.builder.clone()
         self._max_entry_size: u64 = config.max_entry_size if config.max_entry_size != 0 else NO_LIMIT
+        self._config = config
+        self._members: Configuration | None = None
+        self._conf_state: ConfState | None = None
+        """`_members` as `applied_state` has last returned them."""
         self._guard: Guard = Guard(self._raft)
         if state is None:
             note_stored(self._raft.stored, self._builder)
@@ -637,6 +643,56 @@ class RawNode:
             ```
         """
         return basic_status_of(self._raft)
+
+    def applied_state(self) -> tuple[int, ConfState]:
+        """Return the last applied index and the members at that index, which a snapshot of your state needs.
+
+        Raises:
+            MisuseError: A Ready is still being handled, so your state may be ahead of what the node knows.
+        """
+        if self._guard.is_closed:
+            self._guard.open()
+        r = self._raft
+        if self._builder.awaits_advance or r.log.applying > r.log.applied:
+            raise MisuseError(
+                "the node does not know yet what was applied; make the snapshot after advance(), or with asynchronous "
+                "writes after the responses of all MsgStorageApply"
+            )
+        # The node uses the configuration of a received snapshot before the application has restored it.
+        members = r.tracker.config if r.applied_config is None else r.applied_config
+        conf_state = self._conf_state
+        if conf_state is None or members is not self._members:
+            conf_state = members.conf_state()
+            self._members = members
+            self._conf_state = conf_state
+        return r.log.applied, conf_state
+
+    @property
+    def config(self) -> Config:
+        """The settings with which the node was created."""
+        return self._config
+
+    @property
+    def storage(self) -> Storage:
+        """Your storage. Reading it is never recorded, even if this is the `raw` node of a `RecordingNode`."""
+        storage: Storage = getattr(self._config.storage, "recorded_storage", self._config.storage)
+        return storage
+
+    @property
+    def max_entry_size(self) -> int:
+        """The most bytes that a proposal may have, or `NO_LIMIT`. It starts as `Config.max_entry_size`.
+
+        A transport assigns it, so that the node refuses what could not reach a peer. `export_state` leaves it out.
+        """
+        return self._max_entry_size
+
+    @max_entry_size.setter
+    def max_entry_size(self, size: int) -> None:
+        if not isinstance(size, int):
+            raise TypeError(f"max_entry_size is {size!r}; expected a number of bytes")
+        if size < 1 or size.bit_length() > 63:
+            raise ValueError(f"max_entry_size is {size}; expected a number from 1 to 2^63 - 1")
+        self._max_entry_size = size
 
     def export_state(self) -> CoreState:
         """Return a copy of the node's complete state, for `from_state`."""

@@ -15,6 +15,7 @@ from pyraft import (
     MisuseError,
     NodeFailedError,
     PeerNotFoundError,
+    ReadOnlyOption,
     Ready,
     SnapshotStatus,
     StepError,
@@ -30,7 +31,7 @@ from pyraft.host.net.secret import tls_of_node
 from pyraft.host.net.tls import TlsFiles, check_tls
 from pyraft.io.hello import Hello
 from pyraft.io.network import Network
-from pyraft.io.nodes import AnyNode, has_failed, raw_of, storage_of, uses_leases
+from pyraft.io.nodes import AnyNode, has_failed, raw_of, storage_of
 from pyraft.io.storage import SqliteStorage
 from raftpb import Message, MessageType
 
@@ -89,7 +90,8 @@ class Transport:
         limits: Limits = _LIMITS,
     ) -> None:
         self._raw = raw_of(node)
-        self._id: int = self._raw.basic_status().id
+        self._id: int = self._raw.config.id
+        self._storage = storage_of(node)
         self._node = node.node if isinstance(node, DrivenNode) else node
         self._is_driven = isinstance(node, DrivenNode)
         check_type("group", group, str)
@@ -110,7 +112,8 @@ class Transport:
             report=self._report,
             meet=self._meet,
         )
-        self._max_entry_size = self._raw._max_entry_size
+        self._max_entry_size = NO_LIMIT
+        """The limit that the node had at the start, and gets back at the close."""
         self._hellos: dict[int, Hello] = {}
         """The last of each peer. It is kept while the peer is away, which will return with the same limits."""
         for id, address in peers.items():
@@ -119,14 +122,22 @@ class Transport:
         if listen is None:
             raise ValueError(f"node {self._id} has no address; give listen=, or an entry for it in peers")
         split_address(listen)
+        if isinstance(self._storage, SqliteStorage):
+            self._storage.claim(self._id, group)
         self.address = listen
         """Where it listens; after the start, with the port that the system has chosen for port 0."""
         self._woken = asyncio.Event()
         self._is_started = self._is_closed = False
+        self._has_told_of_close = False
+        """`wait` has returned False."""
+        self._ready_timeouts: set[asyncio.Timeout] = set()
+        """Of the loops that wait for a Ready of a `Node`."""
         forks.own(self)
 
     async def start(self) -> None:
         """Start listening for connections from other nodes.
+
+        If another task closes the transport meanwhile, this call returns and the transport stays closed.
 
         Raises:
             OSError: The listening address cannot be used.
@@ -135,20 +146,34 @@ class Transport:
         if self._is_started or self._is_closed:
             raise MisuseError("this Transport was started or closed before; make a new one")
         _check_asyncio()
-        self.address = await self._network.start(self.address)
+        self._max_entry_size = self._raw.max_entry_size
+        try:
+            self.address = await self._network.start(self.address)
+        except RuntimeError:
+            if self._is_closed:
+                return
+            raise
         self._limit_entries()
         self._is_started = True
 
     async def close(self) -> None:
         """Close the listening port and all connections, and discard unsent messages.
 
-        Any loop over `readies()` ends. Closing twice is safe.
+        Any task may call it at any time. A loop over `readies()` ends once it has handled its current Ready, and `wait`
+        returns False. Closing twice is safe.
         """
-        if not forks.is_inherited(self):
-            self._is_closed = True
-            self.wake()
-            await self._network.close()
-            self._raw._max_entry_size = self._max_entry_size
+        if forks.is_inherited(self):
+            return
+        if self._is_started and not self._is_closed:
+            self._raw.max_entry_size = self._max_entry_size
+        self._is_closed = True
+        self.wake()
+        for timeout in self._ready_timeouts:
+            if not timeout.expired():
+                timeout.reschedule(asyncio.get_running_loop().time())
+        await self._network.close()
+        if self._ready_timeouts:
+            await asyncio.sleep(0)  # a loop that is about to take a Ready gets it before this call returns
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -181,19 +206,21 @@ class Transport:
         """Forget the address of node `id`, if it is known, and disconnect. This does not revoke its certificate."""
         _check_peer(id)
         self._addresses.pop(id, None)
-        if self._hellos.pop(id, None) is not None and not self._is_closed:
+        if self._hellos.pop(id, None) is not None:
             self._limit_entries()
         self._network.hang_up(id)
 
     def send(self, messages: Iterable[Message]) -> None:
         """Queue messages for sending, and return at once. Undeliverable messages are dropped and reported to the node.
 
+        After `close`, every message is undeliverable.
+
         Args:
             messages: The messages, usually `ready.messages`. Save the Ready first.
 
         Raises:
-            MisuseError: The transport is not running, a message is addressed to this node or its storage threads, or a
-                message confirms a vote or entries that the node's `SqliteStorage` has not saved. No message is sent.
+            MisuseError: The transport was not started, a message is addressed to this node or its storage threads, or
+                a message confirms a vote or entries that the node's `SqliteStorage` has not saved. No message is sent.
 
         Example:
             ```python
@@ -201,7 +228,7 @@ class Transport:
             transport.send(ready.messages)
             ```
         """
-        self._check_running()
+        self._check_usable()
         if not isinstance(messages, Iterable):
             raise TypeError(f"messages is {messages!r:.60}; expected a list, such as ready.messages")
         messages = list(messages)
@@ -212,7 +239,9 @@ class Transport:
             if self._is_unsaved(m):
                 raise MisuseError(f"{m.type.name} confirms what is not on the disk; call save(ready) before send()")
         for m in messages:
-            if _would_be_ignored(m):
+            if self._is_closed:
+                self._report(m, False)
+            elif _would_be_ignored(m):
                 text = f"node {m.to} waits for a snapshot that lists it; make one after each membership change"
                 self._network.log.warn(m.to, text)
                 self._report(m, False)
@@ -223,7 +252,7 @@ class Transport:
         is_vote = m.type is MessageType.MsgVoteResp
         if m.reject or not (is_vote or (m.type is MessageType.MsgAppResp and m.index)):
             return False
-        storage = storage_of(self._raw)
+        storage = self._storage
         if not isinstance(storage, SqliteStorage):
             return False
         saved, _ = storage.initial_state()
@@ -244,18 +273,38 @@ class Transport:
         """
         self._woken.set()
 
-    async def wait(self, timeout: float | None = None) -> None:
+    async def wait(self, timeout: float | None = None) -> bool:
         """Wait until the node may have new work: a message arrives, a delivery is reported, or `wake` is called.
 
         Args:
             timeout: The longest time to wait, in seconds, or None for no limit. A timeout raises no exception.
+
+        Returns:
+            False if the transport is closed, and otherwise True.
+
+        Raises:
+            MisuseError: The transport was not started, or an earlier call has returned False.
+
+        Example:
+            ```python
+            while await transport.wait(0.01):
+                loop.run()
+            ```
         """
-        self._check_running()
+        self._check_usable()
+        if self._has_told_of_close:  # a loop that ignores the result would spin for ever
+            raise MisuseError("this Transport is not running any more; end the loop when wait() returns False")
+        await self._wait(timeout)
+        self._has_told_of_close = self._is_closed
+        return not self._is_closed
+
+    async def _wait(self, timeout: float | None) -> None:
         await asyncio.sleep(0)
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout):
                 await self._woken.wait()
-        self._woken.clear()
+        if not self._is_closed:
+            self._woken.clear()
 
     async def readies(self, tick_seconds: float = 0.1) -> AsyncIterator[Ready]:
         """Tick the node on a timer, and yield each of its Readys until the transport is closed.
@@ -267,6 +316,7 @@ class Transport:
         Raises:
             MisuseError: The node belongs to a `ReadyLoop`, or it uses lease-based reads, which need an exact clock.
                 Tick such a node yourself, and use `wait`.
+            NodeStoppedError: The node is a `pyraft.aio.Node`, and was stopped before the transport was closed.
 
         Example:
             ```python
@@ -280,9 +330,9 @@ class Transport:
         check_is_number("tick_seconds", tick_seconds)
         if not 0 < tick_seconds < math.inf:
             raise ValueError(f"tick_seconds is {tick_seconds}; expected more than 0")
-        if self._is_driven or uses_leases(self._raw):
+        if self._is_driven or self._raw.config.read_only_option is ReadOnlyOption.ReadOnlyLeaseBased:
             raise MisuseError("readies() is not for a ReadyLoop or lease-based reads; tick the node, and use wait()")
-        self._check_running()
+        self._check_usable()
         node, now = self._node, asyncio.get_running_loop().time
         due = now() + tick_seconds
         while not self._is_closed:
@@ -290,22 +340,35 @@ class Transport:
                 due = now() + tick_seconds
                 node.tick()
             if isinstance(node, Node):
-                try:
-                    async with asyncio.timeout_at(due):
-                        ready = await node.ready()
-                except TimeoutError:
-                    continue
-                yield ready
+                ready = await self._take_ready(node, due)
+                if ready is not None:
+                    yield ready  # even during a close: the node hands it out only once
             elif node.has_ready():
                 yield node.ready()
                 await asyncio.sleep(0)
             else:
-                await self.wait(due - now())
+                await self._wait(due - now())
 
-    def _check_running(self) -> None:
+    async def _take_ready(self, node: Node, due: float) -> Ready | None:
+        """Wait for a Ready. Return None at the time `due`, or when the transport is closed."""
+        timeout = asyncio.timeout_at(due)
+        self._ready_timeouts.add(timeout)
+        try:
+            async with timeout:
+                return await node.ready()
+        except TimeoutError:
+            return None
+        except NodeStoppedError:
+            if self._is_closed:
+                return None
+            raise
+        finally:
+            self._ready_timeouts.remove(timeout)
+
+    def _check_usable(self) -> None:
         if forks.is_inherited(self):
             raise MisuseError(f"this Transport cannot be used: {forks.INHERITED}")
-        if self._is_closed or not self._is_started:
+        if not self._is_started and not self._is_closed:
             raise MisuseError("this Transport is not running; use it inside `async with`, or after start()")
 
     # -- what the network calls
@@ -320,11 +383,14 @@ class Transport:
 
     def _limit_entries(self) -> None:
         """Make the node refuse a proposal that could not reach a peer."""
+        if self._is_closed:
+            return
         peer = self._narrowest()
         most = min(self._max_entry_size, peer.entry_bytes)
-        if most == self._raw._max_entry_size:
+        most = max(most, 1)
+        if most == self._raw.max_entry_size:
             return
-        self._raw._max_entry_size = most
+        self._raw.max_entry_size = most
         if self._max_entry_size == NO_LIMIT:
             return  # nobody has asked for a certain size
         if problem := misfit("Config.max_entry_size", self._max_entry_size, most, f"Limits on node {peer.id}"):
@@ -344,7 +410,7 @@ class Transport:
             return
         try:
             if isinstance(self._node, Node):
-                await self._node.step(m)
+                self._node.step_nowait(m)
             else:
                 self._node.step(m)
         except (ForwardedProposalDroppedError, PeerNotFoundError, NodeStoppedError):

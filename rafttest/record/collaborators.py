@@ -81,32 +81,33 @@ class RecordingStorage:
     """A Storage in front of another, which it asks everything."""
 
     def __init__(self, storage: Storage, answers: Answers) -> None:
-        self._storage = storage
+        self.recorded_storage = storage
+        """`RawNode.storage` looks for this name."""
         self._ask = answers.ask
 
     def initial_state(self) -> tuple[HardState, ConfState]:
         """Asked by the constructor only, which comes before the recording."""
-        return self._storage.initial_state()
+        return self.recorded_storage.initial_state()
 
     def entries(self, lo: int, hi: int, max_size: int, /) -> list[Entry]:
         """As `Storage.entries`."""
-        return self._ask(calls.ENTRIES, self._storage.entries, lo, hi, max_size)
+        return self._ask(calls.ENTRIES, self.recorded_storage.entries, lo, hi, max_size)
 
     def term(self, index: int, /) -> int:
         """As `Storage.term`."""
-        return self._ask(calls.TERM, self._storage.term, index)
+        return self._ask(calls.TERM, self.recorded_storage.term, index)
 
     def first_index(self) -> int:
         """As `Storage.first_index`."""
-        return self._ask(calls.FIRST_INDEX, self._storage.first_index)
+        return self._ask(calls.FIRST_INDEX, self.recorded_storage.first_index)
 
     def last_index(self) -> int:
         """As `Storage.last_index`."""
-        return self._ask(calls.LAST_INDEX, self._storage.last_index)
+        return self._ask(calls.LAST_INDEX, self.recorded_storage.last_index)
 
     def snapshot(self) -> Snapshot:
         """As `Storage.snapshot`."""
-        return self._ask(calls.SNAPSHOT, self._storage.snapshot)
+        return self._ask(calls.SNAPSHOT, self.recorded_storage.snapshot)
 
 
 class RecordingRandom:

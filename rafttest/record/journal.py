@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import Final, TypeVar
 
 from pyraft import COMPILED, Config, NodeFailedError, RawNode, Ready, __version__
@@ -39,6 +40,8 @@ class Journal:
         """The reason why nothing is recorded any more; empty while it is."""
         self._config = config
         self._raw = raw
+        self._max_entry_size = raw.max_entry_size
+        """The limit with which this segment will be replayed."""
         self._answers = answers
         self._ring = ring
         self._ticks = 0
@@ -77,6 +80,8 @@ class Journal:
 
     def begin(self, call: Call, arguments: Sequence[object]) -> bytes | None:
         """Return what the record of a call begins with; None if its arguments cannot be written, or need not be."""
+        if call is calls.PROPOSE or call is calls.PROPOSE_CONF_CHANGE:
+            self._follow_entry_limit()
         if not self._answers.is_on:
             return None
         if call is calls.STEP_STORAGE:
@@ -87,6 +92,20 @@ class Journal:
             return call.encode(arguments)
         except Exception:
             return None
+
+    def _follow_entry_limit(self) -> None:
+        """Begin a new segment if the node's limit has changed, since the header's Config is what a replay uses.
+
+        The limit is read from the node, because a user's proxy around the recorder need not pass an assignment on.
+        """
+        if not self._answers.is_on or self._raw.max_entry_size == self._max_entry_size:
+            return
+        self._max_entry_size = self._raw.max_entry_size
+        try:
+            self._config = replace(self._config, max_entry_size=self._max_entry_size)
+            self._go_on_in_next()
+        except Exception as error:
+            self._stop(error)
 
     def _take_number(self, m: object) -> int | None:
         """Return the number of an answer that a Ready has brought, which is given once; None for anything else."""

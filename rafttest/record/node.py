@@ -23,6 +23,7 @@ from pyraft import (
     Ready,
     SnapshotStatus,
     Status,
+    Storage,
     TransferRefusal,
 )
 from pyraft.user_input import StrPath, as_path
@@ -83,6 +84,7 @@ class RecordingNode:
         """
         if segment_bytes < _MIN_SEGMENT_BYTES:
             raise ValueError(f"a segment of {segment_bytes} bytes; expected at least {_MIN_SEGMENT_BYTES}")
+        self._config = config
         answers = Answers()
         own_logger = RecordingLogger(config.logger, config.trace_logger, answers)
         recorded = replace(
@@ -235,6 +237,29 @@ class RecordingNode:
         status = self._raw.basic_status()
         self._journal.looked()
         return status
+
+    def applied_state(self) -> tuple[int, ConfState]:
+        """Return the last applied index and the members at it. This call changes nothing and is not recorded."""
+        return self._raw.applied_state()
+
+    @property
+    def config(self) -> Config:
+        """The settings with which the node was created."""
+        return self._config
+
+    @property
+    def storage(self) -> Storage:
+        """Your storage. Reading it is not recorded."""
+        return self._raw.storage
+
+    @property
+    def max_entry_size(self) -> int:
+        """The most bytes that a proposal may have. After a change, the next proposal begins a new segment."""
+        return self._raw.max_entry_size
+
+    @max_entry_size.setter
+    def max_entry_size(self, size: int) -> None:
+        self._raw.max_entry_size = size
 
     def export_state(self) -> CoreState:
         """Return the complete state of the core. This call changes nothing and is not recorded."""
