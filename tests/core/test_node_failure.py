@@ -62,13 +62,14 @@ CALLS: dict[str, Callable[[RawNode], object]] = {
     "report_unreachable": lambda node: node.report_unreachable(9),
     "report_snapshot": lambda node: node.report_snapshot(9, SnapshotStatus.SnapshotFinish),
     "bootstrap": lambda node: node.bootstrap([Peer(1)]),
+    "applied_state": lambda node: node.applied_state(),
     "export_state": lambda node: node.export_state(),
 }
 """Everything that can be asked of a node but its status."""
 
 
 def test_the_table_holds_every_method() -> None:
-    methods = {name for name in dir(RawNode) if not name.startswith("_")}
+    methods = {name for name in dir(RawNode) if not name.startswith("_") and callable(getattr(RawNode, name))}
     assert set(CALLS) == methods - {"status", "basic_status", "from_state"}
 
 
