@@ -46,6 +46,7 @@ async def call_a_node(trial):
     applied = await settle(node, storage)
     trial.call(node.apply_conf_change, ConfChange(ADD_LEARNER, 3))
     await trial.call(node.step, Message(MessageType.MsgHeartbeatResp, 1, 2, node.status().term))
+    trial.call(node.step_nowait, Message(MessageType.MsgHeartbeatResp, 1, 2, node.status().term))
     trial.call(node.report_unreachable, 2)
     trial.call(node.report_snapshot, 2, SnapshotStatus.SnapshotFailure)
     trial.call(node.transfer_leader, 2)
