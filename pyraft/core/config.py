@@ -55,6 +55,7 @@ _SWITCHES: Final = (
     "bounded_lease",
     "recheck_reads",
     "retry_auto_leave",
+    "back_off_retries",
 )
 
 
@@ -239,6 +240,11 @@ class Config:
     """A leader tries at each tick to leave a joint configuration that is to be left by itself. (etcd: only when it
     applies something, so that an idle group stays in it if the first attempt was dropped during a transfer.)"""
 
+    back_off_retries: bool = True
+    """Between two ticks, a leader sends again to a follower that makes no progress only at its 1st, 2nd, 4th, 8th...
+    answer. It also warns once if its snapshot does not list the follower. (etcd: sends again at every answer, so each
+    read can repeat an append or a snapshot.)"""
+
     random: RandomSource = field(default_factory=Random)
     """The only source of random numbers of the core. Default: seeded by the operating system."""
 
@@ -392,6 +398,7 @@ class Config:
             bounded_lease=False,
             recheck_reads=False,
             retry_auto_leave=False,
+            back_off_retries=False,
             random=random if random is not None else Random(),
             logger=logger if logger is not None else logging.getLogger("pyraft"),
             trace_logger=trace_logger,

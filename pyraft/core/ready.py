@@ -20,6 +20,7 @@ from mypy_extensions import mypyc_attr
 
 from pyraft.core.errors import ReadDropReason
 from pyraft.core.types import Role, u64
+from raftpb.confchange import AnyConfChange, ConfChange, ConfChangeV2
 from raftpb.message import NO_ENTRIES, NO_MESSAGES, Entry, HardState, Message, Snapshot
 
 
@@ -98,12 +99,20 @@ class AbortedRead:
 @final
 @mypyc_attr(acyclic=True)
 class RefusedConfChange:
-    """A membership change that this leader refused. The log has an empty entry at `index` instead."""
+    """A membership change that this leader refused. The log has an empty entry at `index` instead.
 
-    __slots__ = ("index", "reason")
+    `change` is the change as it was proposed, so `change.context` can identify the request. It is None only in a value
+    that was created without it, and is neither compared nor printed.
+    """
+
+    __slots__ = ("change", "index", "reason")
     __hash__ = None  # type: ignore[assignment]
 
-    def __init__(self, index: u64, reason: str) -> None:
+    def __init__(self, index: u64, reason: str, change: AnyConfChange | None = None) -> None:
+        given: object = change
+        if given is not None and not isinstance(given, (ConfChange, ConfChangeV2)):
+            raise TypeError(f"change is {given!r}; expected a ConfChange or a ConfChangeV2")
+        self.change = change
         self.index = index
         self.reason = reason
 
@@ -115,8 +124,8 @@ class RefusedConfChange:
     def __repr__(self) -> str:
         return f"RefusedConfChange(index={self.index}, reason={self.reason!r})"
 
-    def __reduce__(self) -> tuple[type[RefusedConfChange], tuple[int, str]]:
-        return (RefusedConfChange, (self.index, self.reason))
+    def __reduce__(self) -> tuple[type[RefusedConfChange], tuple[int, str, AnyConfChange | None]]:
+        return (RefusedConfChange, (self.index, self.reason, self.change))
 
 
 @final

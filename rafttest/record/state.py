@@ -8,6 +8,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Iterator
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Any, Final
 
 from pyraft import (
@@ -43,7 +44,7 @@ MAX_ELECTION_TICK: Final = 1 << 20
 COLLABORATORS: Final = ("storage", "random", "logger", "trace_logger")
 """The fields of a Config that are no data."""
 
-ADDED_SWITCHES: Final = ("commit_in_votes",)
+ADDED_SWITCHES: Final = ("commit_in_votes", "back_off_retries")
 """Switches of Config that came after release 1069777. They are off where a recording does not name them."""
 
 
@@ -219,6 +220,15 @@ _CODECS: Final[dict[str, Codec[Any]]] = {
 }
 """Codecs of the fields whose type does not follow from a value."""
 
+_ADDED_ATTRIBUTES: Final[dict[str, dict[str, Codec[Any]]]] = {
+    "tracker.progress": dict.fromkeys(
+        ("stalled_answers", "stalled_tick", "foreign_snapshot", "warned_snapshot"), codecs.NUMBER
+    ),
+    "refused_conf_changes": {"change": codecs.CONF_CHANGE},
+}
+"""Attributes that the items of a field got after release f6ac69f. Each is written under a name of its own, with one
+value for each item. They keep their defaults where a recording does not name them."""
+
 
 def _codec_of(name: str, value: object) -> Codec[Any] | None:
     """The codec of a field; None if `value` has fields of its own."""
@@ -245,9 +255,19 @@ def _leaves(owner: Any, prefix: str = "") -> Iterator[tuple[str, Any, str, Codec
             yield name, owner, field.name, codec
 
 
+def _added_attributes(state: CoreState) -> Iterator[tuple[str, tuple[object, ...], str, Codec[Any]]]:
+    """Every added attribute: its whole name, the items that have it, its name there, its codec."""
+    for field, attributes in _ADDED_ATTRIBUTES.items():
+        for short, codec in attributes.items():
+            yield f"{field}.{short}", attrgetter(field)(state), short, codec
+
+
 def encode_state(state: CoreState) -> dict[str, bytes]:
     """Encode all of it, but for the data of large snapshots."""
-    return {name: codec.encode(getattr(owner, short)) for name, owner, short, codec in _leaves(state)}
+    values = {name: codec.encode(getattr(owner, short)) for name, owner, short, codec in _leaves(state)}
+    for name, items, short, codec in _added_attributes(state):
+        values[name] = b"".join([codec.encode(getattr(item, short)) for item in items])
+    return values
 
 
 def decode_state(fields: Fields) -> CoreState:
@@ -257,6 +277,12 @@ def decode_state(fields: Fields) -> CoreState:
         cursor = fields.take(name)
         setattr(owner, short, codec.decode(cursor))
         cursor.finish()
+    for name, items, short, codec in _added_attributes(state):
+        if name in fields:
+            cursor = fields.take(name)
+            for item in items:
+                setattr(item, short, codec.decode(cursor))
+            cursor.finish()
     tail = state.log.unstable
     if tail.last != tail.base + len(tail.entries) - 1:
         raise BadValueError(f"log.unstable.last is {tail.last}; expected {tail.base + len(tail.entries) - 1}")

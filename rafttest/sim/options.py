@@ -159,9 +159,9 @@ class Options:
     """Knob of safety that is off, see `KNOBS_OFF`; empty: none."""
     skip_bcast_commit: bool
     older_nodes: tuple[int, ...] = ()
-    """Nodes without `commit_in_votes` until faults end, like those of the reference or of an earlier release."""
+    """Nodes without `commit_in_votes` and `back_off_retries` until faults end, like those of the reference."""
     commit_in_votes: bool = True
-    """False: no node has it, also after the faults. No seed draws that, since the cluster may then stall."""
+    """False: no node has either, also after the faults. No seed draws that, since the cluster may then stall."""
     applies_in_parts: bool = False
     """The apply thread stops within its work, and goes on later, as `DrivenNode.stop_applying_at` has it."""
     stalls: bool = False
@@ -230,6 +230,7 @@ def config_of(
     o: Options, id: int, storage: Storage, random: Random, knobs: tuple[bool, bool], is_calm: bool = False
 ) -> Config:
     """Config of node `id`. `knobs`: its pre-vote and check-quorum. `is_calm`: faults have ended."""
+    is_current = o.commit_in_votes and (is_calm or id not in o.older_nodes)
     config = Config(
         id=id,
         storage=storage,
@@ -252,7 +253,8 @@ def config_of(
         disable_proposal_forwarding=o.disable_proposal_forwarding,
         step_down_on_removal=o.step_down_on_removal,
         strict_pre_votes=o.strict_pre_votes,
-        commit_in_votes=o.commit_in_votes and (is_calm or id not in o.older_nodes),
+        commit_in_votes=is_current,
+        back_off_retries=is_current,
         abort_reads_on_step_down=o.abort_reads_on_step_down,
         random=random,
         logger=NullLogger(),

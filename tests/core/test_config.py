@@ -202,6 +202,7 @@ def test_the_defaults_are_safe() -> None:
             config.single_voter_reads_need_commit,
             config.strict_pre_votes,
             config.commit_in_votes,
+            config.back_off_retries,
             config.abort_reads_on_step_down,
         ]
     )

@@ -302,6 +302,7 @@ def test_empty_appends_do_not_hold_a_probe_up() -> None:
     follow(node, 2, 3)
     node.raw.report_unreachable(2)
     for _ in range(3):
+        node.tick()
         assert appends(node.step(beat_back(1))) == [(1, [], 1)]
         assert str(node.progress(2)) == "StateProbe match=1 next=2"
 

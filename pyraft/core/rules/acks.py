@@ -22,8 +22,13 @@ def handle_append_response(r: Raft, m: Message, progress: Progress) -> None:
     if m.reject:
         _handle_rejection(r, m, progress)
         return
-    if not (progress.maybe_update(m.index) or (progress.match == m.index and progress.state is PROBE)):
-        return
+    if not progress.maybe_update(m.index):
+        _warn_of_ignored_snapshot(r, progress)
+        if progress.match != m.index or progress.state is not PROBE:
+            return
+        # Leaving Probe sends all that the follower lacks again, also a snapshot that it has just ignored.
+        if progress.match < r.log.last_index() and not _admit_retry(r, progress):
+            return
     if progress.state is PROBE:
         progress.become_replicate()
     elif progress.state is REPLICATE:
@@ -112,11 +117,29 @@ def next_probe_index(log: RaftLog, hint_index: u64, hint_term: u64) -> u64:
 def handle_heartbeat_response(r: Raft, m: Message, progress: Progress) -> None:
     """Send again to a follower that is alive, and count it for the reads that the heartbeat carried."""
     progress.recent_active = True
-    progress.flow_paused = False
-    if progress.match < r.log.last_index() or progress.state is PROBE:
+    if (progress.match < r.log.last_index() or progress.state is PROBE) and _admit_retry(r, progress):
+        progress.flow_paused = False
         replication.maybe_send_append(r, progress, True)
     if m.context:
         reads.handle_confirmation(r, m.from_, position_of(m.context))
+
+
+def _admit_retry(r: Raft, progress: Progress) -> bool:
+    """True if an answer without progress may make the leader send again; see `Config.back_off_retries`."""
+    return not r.back_off_retries or progress.admit_retry(r.ticks)
+
+
+def _warn_of_ignored_snapshot(r: Raft, progress: Progress) -> None:
+    """Warn once if a follower answers without progress after a snapshot that does not list it.
+
+    It is too early to warn when the snapshot is sent, because the application may hold it back and make a new one.
+    """
+    index: u64 = progress.foreign_snapshot
+    if index > progress.match and index != progress.warned_snapshot:
+        progress.warned_snapshot = index
+        r.logger.warning(
+            "%x: the snapshot at %d does not list %x, which ignores it; make a new snapshot", r.id, index, progress.id
+        )
 
 
 def handle_snapshot_status(r: Raft, progress: Progress, failed: bool) -> None:

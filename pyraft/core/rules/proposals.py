@@ -65,7 +65,7 @@ def _check_conf_changes(r: Raft, entries: list[Entry], refused: list[RefusedConf
         reason = membership.refuse_reason(r, conf_change_of(entry))
         if reason is not None and not r.disable_conf_change_validation:
             r.logger.info("%x: refuses a membership change at %d: %s", r.id, index, reason)
-            refused.append(RefusedConfChange(index, reason))
+            refused.append(RefusedConfChange(index, reason, decode_change(entry)))
             checked.append(Entry())
         else:
             r.pending_conf_index = index

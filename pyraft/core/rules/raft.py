@@ -67,6 +67,7 @@ class Raft:
         self.retry_lost_acks_at_heartbeat = config.retry_lost_acks_at_heartbeat
         self.recheck_reads = config.recheck_reads
         self.retry_auto_leave = config.retry_auto_leave
+        self.back_off_retries = config.back_off_retries
         self.random = config.random
         self.logger = config.logger
         self.tracer = None if config.trace_logger is None else StateTracer(config.trace_logger)

@@ -12,7 +12,7 @@ from pyraft.core.rules.raft import Raft
 from pyraft.core.tracker.progress import REPLICATE, Progress
 from pyraft.core.types import MAX_ENTRY_OVERHEAD, payload_size, u64
 from raftpb.enums import MSG_APP, MSG_APP_RESP, MSG_HEARTBEAT, MSG_HEARTBEAT_RESP, MSG_SNAP
-from raftpb.message import NO_ENTRIES, Entry, Message
+from raftpb.message import NO_ENTRIES, Entry, Message, Snapshot
 
 # -- the leader
 
@@ -119,9 +119,17 @@ def _maybe_send_snapshot(r: Raft, progress: Progress) -> bool:
         )
     index: u64 = snapshot.metadata.index
     r.logger.debug("%x: sends %x a snapshot at %d", r.id, progress.id, index)
+    if r.back_off_retries:
+        progress.foreign_snapshot = 0 if lists_member(snapshot, progress.id) else index
     progress.become_snapshot(index)
     r.send(Message(MSG_SNAP, progress.id, snapshot=snapshot))
     return True
+
+
+def lists_member(snapshot: Snapshot, id: u64) -> bool:
+    """True if the node `id` is a member in `snapshot`. Any other node ignores that snapshot."""
+    conf_state = snapshot.metadata.conf_state
+    return id in conf_state.voters or id in conf_state.learners or id in conf_state.voters_outgoing
 
 
 def broadcast_heartbeat(r: Raft) -> None:

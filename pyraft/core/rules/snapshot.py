@@ -6,7 +6,7 @@ Source: thesis §5.3; etcd raft.go handleSnapshot, restore.
 from __future__ import annotations
 
 from pyraft.core.confchange.restore import restore
-from pyraft.core.rules import membership
+from pyraft.core.rules import membership, replication
 from pyraft.core.rules.raft import Raft
 from pyraft.core.types import u64
 from raftpb.enums import MSG_APP_RESP
@@ -27,8 +27,7 @@ def _install(r: Raft, snapshot: Snapshot) -> bool:
     if metadata.index <= r.log.committed:
         r.logger.info("%x: ignores a snapshot at %d, committed is %d", r.id, metadata.index, r.log.committed)
         return False
-    conf_state = metadata.conf_state
-    if r.id not in conf_state.voters and r.id not in conf_state.learners and r.id not in conf_state.voters_outgoing:
+    if not replication.lists_member(snapshot, r.id):
         r.anomalies.foreign_snapshots += 1
         r.logger.warning("%x: ignores a snapshot at %d that does not list this node", r.id, metadata.index)
         return False
@@ -40,7 +39,7 @@ def _install(r: Raft, snapshot: Snapshot) -> bool:
     if r.log.unstable.snapshot is None:
         r.applied_config = r.tracker.config
     tracker = r.tracker
-    config, progress = restore(conf_state, metadata.index, tracker.max_inflight, tracker.max_inflight_bytes)
+    config, progress = restore(metadata.conf_state, metadata.index, tracker.max_inflight, tracker.max_inflight_bytes)
     r.log.restore(snapshot)
     r.misses_entries = False
     membership.switch_to(r, config, progress)

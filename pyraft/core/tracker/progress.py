@@ -50,10 +50,16 @@ class Progress:
     `recent_active`: it answered since quorum was last checked. `flow_paused`: nothing is sent in Probe and Replicate
     until an answer or a heartbeat response. `is_learner`: follows the configuration; a voter that a joint configuration
     is about to demote is still none. Etcd's Progress.
+
+    Four more fields serve `Config.back_off_retries`, and are neither compared nor printed. `stalled_answers`: the
+    answers that called for a retry during the tick `stalled_tick`, since `match` last rose. `foreign_snapshot`: the
+    index of the last snapshot sent, if it does not list this follower, or else 0. `warned_snapshot`: the last such
+    index that was logged.
     """
 
     __slots__ = (
         "flow_paused",
+        "foreign_snapshot",
         "id",
         "inflights",
         "is_learner",
@@ -62,7 +68,10 @@ class Progress:
         "pending_snapshot",
         "recent_active",
         "sent_commit",
+        "stalled_answers",
+        "stalled_tick",
         "state",
+        "warned_snapshot",
     )
     __hash__ = None  # type: ignore[assignment]
 
@@ -78,6 +87,10 @@ class Progress:
         sent_commit: u64 = 0,
         pending_snapshot: u64 = 0,
         flow_paused: bool = False,
+        stalled_answers: u64 = 0,
+        stalled_tick: u64 = 0,
+        foreign_snapshot: u64 = 0,
+        warned_snapshot: u64 = 0,
     ) -> None:
         self.id = id
         self.match = match
@@ -89,6 +102,10 @@ class Progress:
         self.sent_commit = sent_commit
         self.pending_snapshot = pending_snapshot
         self.flow_paused = flow_paused
+        self.stalled_answers = stalled_answers
+        self.stalled_tick = stalled_tick
+        self.foreign_snapshot = foreign_snapshot
+        self.warned_snapshot = warned_snapshot
 
     def restart(self, next: u64) -> None:
         """Forget what is known of the follower, in a new role or term; send from `next` (etcd raft.go reset)."""
@@ -97,6 +114,7 @@ class Progress:
         self.next = next
         self.sent_commit = 0
         self.recent_active = False
+        self.stalled_answers = 0
 
     def become_probe(self) -> None:
         """Look for the place where the logs part, after the snapshot under way if there is one."""
@@ -155,7 +173,19 @@ class Progress:
         if self.next <= index:
             self.next = index + 1
         self.flow_paused = False
+        self.stalled_answers = 0
         return True
+
+    def admit_retry(self, tick: u64) -> bool:
+        """Count an answer without progress; True for the 1st, 2nd, 4th, 8th... one during `tick`.
+
+        A limit of one retry a tick would stop a program that never ticks.
+        """
+        if tick != self.stalled_tick:
+            self.stalled_tick = tick
+            self.stalled_answers = 0
+        self.stalled_answers += 1
+        return self.stalled_answers & (self.stalled_answers - 1) == 0
 
     def maybe_decrease(self, rejected: u64, hint: u64) -> bool:
         """Take a refusal of entries after `rejected`; `hint` is where the follower's log may agree.
@@ -194,6 +224,10 @@ class Progress:
             self.sent_commit,
             self.pending_snapshot,
             self.flow_paused,
+            self.stalled_answers,
+            self.stalled_tick,
+            self.foreign_snapshot,
+            self.warned_snapshot,
         )
 
     def _enter(self, state: ProgressState) -> None:
@@ -248,7 +282,9 @@ class Progress:
 
     def __reduce__(
         self,
-    ) -> tuple[type[Progress], tuple[int, int, int, Inflights, bool, bool, ProgressState, int, int, bool]]:
+    ) -> tuple[
+        type[Progress], tuple[int, int, int, Inflights, bool, bool, ProgressState, int, int, bool, int, int, int, int]
+    ]:
         return (
             Progress,
             (
@@ -262,5 +298,9 @@ class Progress:
                 self.sent_commit,
                 self.pending_snapshot,
                 self.flow_paused,
+                self.stalled_answers,
+                self.stalled_tick,
+                self.foreign_snapshot,
+                self.warned_snapshot,
             ),
         )

@@ -58,6 +58,7 @@ class Knobs(TypedDict, total=False):
     strict_pre_votes: bool
     abort_reads_on_step_down: bool
     retry_lost_acks_at_heartbeat: bool
+    back_off_retries: bool
     recheck_reads: bool
     retry_auto_leave: bool
 

@@ -1,0 +1,121 @@
+"""`Config.back_off_retries`: how often a leader sends again to a follower that makes no progress."""
+
+import logging
+import pickle
+
+import pytest
+from harness import Host, acked, beat_back, follow, leader, of_type, rejected
+
+from pyraft import ProgressState, SnapshotStatus
+from raftpb import ConfChange, ConfChangeType
+from raftpb.enums import MSG_APP, MSG_HEARTBEAT, MSG_SNAP
+from rafttest.record.state import Fields, decode_state, encode_state, put_fields
+from rafttest.record.values import Cursor
+
+EITHER_WAY = pytest.mark.parametrize(("on", "expected"), [(True, [1, 2, 4, 8, 16]), (False, list(range(1, 21)))])
+
+
+def retries(node, answer=None, report=lambda: None):
+    """Give the leader the same answer 20 times, and return the numbers of those at which it sends again."""
+    numbers = []
+    for number in range(1, 21):
+        report()
+        sent = node.step(answer or beat_back(node.term))
+        if of_type(sent, MSG_APP, MSG_SNAP):
+            numbers.append(number)
+    return numbers
+
+
+def with_entries_under_way(**knobs):
+    node = leader(**knobs)
+    follow(node, 2)
+    node.raw.propose(b"first")
+    node.raw.propose(b"second")
+    node.settle()
+    return node
+
+
+def with_a_snapshot_under_way(to, **knobs):
+    """The snapshot lists the nodes 1 to 3, but not the learner 4."""
+    node = leader(snapshot=(1, 5), logger=logging.getLogger("pyraft"), **knobs)
+    node.raw.apply_conf_change(ConfChange(ConfChangeType.ConfChangeAddLearnerNode, 4))
+    assert of_type(node.step(rejected(5, node.term, from_=to)), MSG_SNAP)
+    return node
+
+
+@EITHER_WAY
+@pytest.mark.parametrize("window", [1, 256])
+@pytest.mark.parametrize("make", [leader, with_entries_under_way])
+def test_heartbeat_answers_repeat_an_append(make, window, on, expected):
+    assert retries(make(back_off_retries=on, max_inflight_msgs=window)) == expected
+
+
+@EITHER_WAY
+def test_heartbeat_answers_repeat_a_failed_snapshot(on, expected, caplog):
+    node = with_a_snapshot_under_way(2, back_off_retries=on)
+    assert retries(node, report=lambda: node.raw.report_snapshot(2, SnapshotStatus.SnapshotFailure)) == expected
+    node.step(acked(0, node.term))
+    assert "does not list" not in caplog.text
+
+
+@EITHER_WAY
+def test_an_ignored_snapshot_is_repeated_with_one_warning(on, expected, caplog):
+    node = with_a_snapshot_under_way(4, back_off_retries=on)
+    assert "does not list" not in caplog.text
+    refusal = acked(0, node.term, from_=4)
+    for _ in range(2):
+        assert retries(node, refusal, lambda: node.raw.report_snapshot(4, SnapshotStatus.SnapshotFinish)) == expected
+        node.tick()
+    assert caplog.text.count("the snapshot at 5 does not list 4") == int(on)
+
+
+@EITHER_WAY
+def test_old_acknowledgements_repeat_what_was_reported_as_lost(on, expected):
+    node = with_entries_under_way(back_off_retries=on)
+    assert retries(node, acked(1, node.term), lambda: node.raw.report_unreachable(2)) == expected
+
+
+def test_a_tick_or_progress_starts_the_count_again():
+    node = with_entries_under_way()
+    first = retries(node)
+    assert retries(node) == [32 - 20]
+    node.tick()
+    assert retries(node) == first
+    node.step(acked(2, node.term))
+    assert retries(node) == first
+
+
+def test_a_follower_that_lacks_nothing_leaves_probe_at_once():
+    node = leader()
+    follow(node, 2)
+    node.raw.report_unreachable(2)
+    retries(node)
+    follow(node, 2)
+    assert node.progress(2).state is ProgressState.StateReplicate
+
+
+def test_every_answer_confirms_its_read():
+    node = with_entries_under_way()
+    for number in range(1, 21):
+        node.raw.read_index(b"%d" % number)
+        context = of_type(node.settle(), MSG_HEARTBEAT)[0].context
+        node.step(beat_back(node.term, context))
+        assert len(node.read_states) == number
+
+
+def recorded(state):
+    parts = []
+    put_fields(parts, encode_state(state))
+    return decode_state(Fields(Cursor(b"".join(parts))))
+
+
+@pytest.mark.parametrize("copy", [recorded, lambda state: pickle.loads(pickle.dumps(state))])
+def test_a_stored_state_keeps_the_count_and_the_warning(copy, caplog):
+    node = with_a_snapshot_under_way(4)
+    node.tick()
+    answer = acked(0, node.term, from_=4)
+    retries(node, answer, lambda: node.raw.report_snapshot(4, SnapshotStatus.SnapshotFinish))
+    rebuilt = Host(node.config, copy(node.raw.export_state()))
+    rebuilt.raw.report_snapshot(4, SnapshotStatus.SnapshotFailure)
+    assert retries(rebuilt, answer) == [32 - 20]
+    assert caplog.text.count("does not list") == 1
