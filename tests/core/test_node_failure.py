@@ -314,7 +314,8 @@ def check_dead(node: RawNode, cause: BaseException) -> None:
 
 def test_every_method_that_can_fail_is_among_them() -> None:
     """The others ask no collaborator."""
-    assert {name.split(":")[0] for name in FAILING} == CALLS.keys() - {"has_ready", "export_state", "end_lease"}
+    cannot_fail = {"has_ready", "applied_state", "export_state", "end_lease"}
+    assert {name.split(":")[0] for name in FAILING} == CALLS.keys() - cannot_fail
 
 
 def test_a_broken_law_stops_the_node() -> None:
