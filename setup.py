@@ -279,6 +279,8 @@ def _of_class(module: str, node: ast.ClassDef) -> Iterator[Documented]:
     yield Documented(module, (node.name,), node.lineno, ast.get_docstring(node) or "", signature.replace("$self, ", ""))
     for method in methods:
         decorators = {ast.unparse(one) for one in method.decorator_list}
+        if f"{method.name}.setter" in decorators:  # the getter has the same name, and the text
+            continue
         first = "" if "staticmethod" in decorators else "type" if "classmethod" in decorators else "self"
         text = ast.get_docstring(method) or ""
         yield Documented(module, (node.name, method.name), method.lineno, text, _signature(method, first))
