@@ -166,6 +166,16 @@ def _renamed_arguments(arguments: dict[str, Any]) -> dict[str, Any]:
     return arguments | old
 
 
+def _unpickle_config(config: Config, values: list[object]) -> None:
+    """A pickle has the values in the order of the fields. One of 0.4 lacks `back_off_retries`, which is then off."""
+    names = [field.name for field in fields(Config)]
+    if len(values) < len(names):
+        names.remove("back_off_retries")
+        object.__setattr__(config, "back_off_retries", False)
+    for name, value in zip(names, values, strict=True):
+        object.__setattr__(config, name, value)
+
+
 def _accept(cls: Any, names: Mapping[str, str], convert: Callable[[dict[str, Any]], dict[str, Any]]) -> None:
     """Let the constructor of `cls` take the keyword arguments `names` too, which `convert` turns into today's."""
     init = cls.__init__
@@ -183,6 +193,7 @@ def _accept(cls: Any, names: Mapping[str, str], convert: Callable[[dict[str, Any
 
 def install() -> None:
     """Add the deprecated names to `Config` and `CoreState`."""
+    Config.__setstate__ = _unpickle_config  # type: ignore[attr-defined]
     _accept(Config, RENAMED_OPTIONS, _renamed_arguments)
     for old, new in RENAMED_OPTIONS.items():
         setattr(Config, old, renamed_attribute(f"Config.{old}", new))

@@ -2,11 +2,12 @@
 
 import logging
 import pickle
+from dataclasses import fields, replace
 
 import pytest
 from harness import Host, acked, beat_back, follow, leader, of_type, rejected
 
-from pyraft import ProgressState, SnapshotStatus
+from pyraft import Config, ProgressState, SnapshotStatus
 from raftpb import ConfChange, ConfChangeType
 from raftpb.enums import MSG_APP, MSG_HEARTBEAT, MSG_SNAP
 from rafttest.record.state import Fields, decode_state, encode_state, put_fields
@@ -101,6 +102,14 @@ def test_every_answer_confirms_its_read():
         context = of_type(node.settle(), MSG_HEARTBEAT)[0].context
         node.step(beat_back(node.term, context))
         assert len(node.read_states) == number
+
+
+def test_a_config_that_was_pickled_without_the_option_has_it_off():
+    config = leader().config
+    loaded = Config.__new__(Config)
+    loaded.__setstate__([getattr(config, field.name) for field in fields(Config) if field.name != "back_off_retries"])
+    assert loaded == replace(config, back_off_retries=False)
+    assert pickle.loads(pickle.dumps(config)).back_off_retries
 
 
 def recorded(state):
