@@ -17,7 +17,8 @@ __all__ = ["SqliteStorage", "apply", "main", "run"]
 
 def run(path: Path, *commands: bytes) -> list[str]:
     """One life of a process: start from the file, propose `commands`, return all that has been applied."""
-    log = SqliteStorage(path)
+    log = SqliteStorage(path, strict=True)
+    log.claim(1, "example")
     is_new = log.last_index() == 0
     node = RawNode(Config(id=1, storage=log))
     if is_new:
