@@ -68,6 +68,7 @@ async def write_asynchronously(trial):
 
 def keep_a_log(trial):
     with trial.call(SqliteStorage, "raft.db") as storage:
+        trial.call(storage.claim, 1, "g")
         node = RawNode(config_of(1, storage))
         node.bootstrap([Peer(1)])
 
@@ -87,6 +88,7 @@ def keep_a_log(trial):
         trial.call(storage.make_snapshot, node, b"first", 2)
         node.propose(b"data")
         handle_readys()
+        trial.call(storage.begin_snapshot, node)
         trial.call(storage.keep_snapshot, 3, ConfState((1,)), b"second", 2)
         return is_due, storage.snapshot(), trial.call(storage.term, 3), trial.call(storage.entries, 2, 4, 1000)
 
