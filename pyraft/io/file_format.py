@@ -1,14 +1,15 @@
-"""Format 2 of a `SqliteStorage`: a host's SQLite log with one group, and how a file gets this format.
+"""Format 3 of a `SqliteStorage`: a host's SQLite log with one group, and how a file gets this format.
 
 It differs from a host's `raft.db` in four ways:
 
-- `PRAGMA user_version` is 2, and the file may have other tables. One is `entry`, so that older releases refuse it.
+- `PRAGMA user_version` is 3, and the file may have other tables. One is `entry`, so that older releases refuse it.
 - The data of the snapshot is a reference (`pyraft.io.snapshot_files`).
 - The hard state is in the log's one text record, the `Header`. With a commit index in its own column, the log
   would stop at harmless writes: a Ready that is saved a second time, or a hard state with a lower commit index.
 - The header says whether the file was closed. Only then is it known to be complete without its mark.
 
-A new file is converted like an old one that is empty. The conversion is one transaction.
+A new file is converted like an old one that is empty. The conversion is one transaction. A file of format 2 differs
+only as a host's log of format 2 does, and keeps its format.
 """
 
 from __future__ import annotations
@@ -23,9 +24,9 @@ from typing import Final, NamedTuple
 from pyraft.host.identity import Identity
 from pyraft.host.log.directory import MEMBER_IS_LOST, DataDirectoryError, damaged, holds_data
 from pyraft.host.log.interface import GroupRecord, NodesRecord, Record, Write
-from pyraft.host.log.sqlite import configure, connect, explained
+from pyraft.host.log.sqlite import configure, connect, explained, found_no_space
 from pyraft.host.log.sqlite_rows import create_tables
-from pyraft.host.log.tables import TABLES, Reader
+from pyraft.host.log.tables import FORMAT, TABLES, Reader
 from pyraft.io.lone_file import LoneFile
 from pyraft.io.old_formats import StoredLog, empty_log, read_old_format, synced_commits
 from pyraft.io.snapshot_files import SnapshotFiles
@@ -34,7 +35,6 @@ from raftpb.codec import decode_hard_state, encode_hard_state
 
 logger = logging.getLogger("pyraft.io")
 
-FORMAT: Final = 2
 GROUP: Final = 1
 IDENTITY: Final = Identity(cluster="pyraft.io", cluster_id="", node=1, directory=1, incarnation=0)
 """The same in every file: a SqliteStorage learns its node only after it has opened (`pyraft.io.owner`)."""
@@ -65,10 +65,10 @@ class FileReader(Reader):
     def _check_format(self, tables: dict[str, bytes]) -> None:
         (format,) = self._run("PRAGMA user_version").fetchone()
         _check_not_newer(self._path, format)
-        if format != FORMAT or "identity" not in tables:
+        if format not in TABLES or "identity" not in tables:
             problem = f"is not the file that {self._path.name}-synced belongs to, but an older copy or another file"
             raise DataDirectoryError(self._path, problem, MEMBER_IS_LOST)
-        super()._check_format({name: sql for name, sql in tables.items() if name in TABLES})
+        super()._check_format({name: sql for name, sql in tables.items() if name in TABLES[format]})
 
 
 def prepare(place: LoneFile, snapshots: SnapshotFiles) -> None:
@@ -91,10 +91,10 @@ def prepare(place: LoneFile, snapshots: SnapshotFiles) -> None:
         if not tables:
             _refuse_traces(place, snapshots.paths())
             _convert(connection, place, snapshots, empty_log())
-        elif format < FORMAT:
+        elif format not in TABLES:
             stored = read_old_format(connection, path, format, place.mark_bytes())
             logger.warning("%s is converted to format %d, which release 0.4 cannot open", path, FORMAT)
-            _convert(connection, place, snapshots, stored)
+            _convert_old(connection, place, snapshots, stored)
         elif mark is None:
             _check_closed(connection, place)
             place.reset_mark()
@@ -124,6 +124,20 @@ def _check_closed(connection: sqlite3.Connection, place: LoneFile) -> None:
     if found is None or not Header.decode(found.contents.nodes, place.database).is_closed:
         problem = f"was not closed, and {name}-synced is missing or damaged, so it may have lost writes with {name}-wal"
         raise DataDirectoryError(place.database, problem, MEMBER_IS_LOST)
+
+
+def _convert_old(connection: sqlite3.Connection, place: LoneFile, snapshots: SnapshotFiles, stored: StoredLog) -> None:
+    """Convert a file that has data. If the space does not suffice, the release that wrote it still opens it."""
+    # With a rollback journal the database grows before the commit, and the journal's space is free after it. A commit
+    # to the write-ahead log could leave a converted file that has no space for its checkpoint.
+    connection.execute("PRAGMA journal_mode=DELETE").fetchall()
+    try:
+        _convert(connection, place, snapshots, stored)
+    except sqlite3.Error as error:
+        if found_no_space(error):
+            for unused in snapshots.paths():
+                unused.unlink()
+        raise
 
 
 def _convert(connection: sqlite3.Connection, place: LoneFile, snapshots: SnapshotFiles, stored: StoredLog) -> None:

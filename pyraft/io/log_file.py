@@ -16,7 +16,7 @@ from pathlib import Path
 from pyraft import NO_LIMIT, StorageError
 from pyraft.host.log.directory import MEMBER_IS_LOST, DataDirectoryError, DirectoryLockedError, holds_data
 from pyraft.host.log.interface import Record, Write
-from pyraft.host.log.sqlite import explained, open_in
+from pyraft.host.log.sqlite import explained, found_no_space, open_in
 from pyraft.io.errors import StorageDamagedError, StorageLockedError
 from pyraft.io.file_format import GROUP, IDENTITY, FileReader, Header, prepare
 from pyraft.io.lone_file import LoneFile
@@ -28,10 +28,15 @@ from raftpb import Entry, HardState, Snapshot
 logger = logging.getLogger("pyraft.io")
 
 
+class NoSpaceError(StorageError):
+    """A write that the node can do without did not fit on the disk, and has changed nothing."""
+
+
 class LogFile:
     """Call `open` first. One thread at a time may write or close; others may call `store` and `remove_unused`.
 
-    A write raises OSError or DataDirectoryError if it fails. Only `close` may be called then.
+    A write raises OSError or DataDirectoryError if it fails. Only `close` may be called then. `name_snapshot` and
+    `compact` may also raise NoSpaceError, after which the file remains usable.
     """
 
     def __init__(self, path: Path) -> None:
@@ -139,11 +144,15 @@ class LogFile:
 
     def name_snapshot(self, hard_state: HardState, named: Snapshot, compact_to: int) -> None:
         """Keep a snapshot whose data is a reference from `store`, and delete the entries up to `compact_to`."""
-        self._write(Write(GROUP, snapshot=named, compact_to=compact_to), hard_state)
+        try:
+            self._write_if_it_fits(Write(GROUP, snapshot=named, compact_to=compact_to), hard_state)
+        except NoSpaceError:
+            self.discard(named.data)
+            raise
 
     def compact(self, index: int) -> None:
         """Delete the entries up to `index`. A power failure may bring them back."""
-        self._write(Write(GROUP, compact_to=index, sync=False), self._hard_state)
+        self._write_if_it_fits(Write(GROUP, compact_to=index, sync=False), self._hard_state)
 
     def discard(self, reference: bytes) -> None:
         """Note that the log will never name what `store` has returned."""
@@ -155,6 +164,17 @@ class LogFile:
         while self._unused:
             with suppress(IndexError):  # another thread has taken the last one
                 remove(self._unused.popleft())
+
+    def _write_if_it_fits(self, write: Write, hard_state: HardState) -> None:
+        try:
+            self._write(write, hard_state)
+        except OSError as error:
+            if not found_no_space(error):
+                raise
+            self._log.resume()
+            self._is_usable = True
+            action = "compact the log" if write.snapshot is None else "store the snapshot"
+            raise NoSpaceError(f"cannot {action} in {self._path}: the disk is full; the log remains usable") from error
 
     def _write(self, write: Write, hard_state: HardState, *, clears: bool = False) -> None:
         records: list[Record] = [write]

@@ -27,7 +27,7 @@ from pyraft.host.log.directory import DataDirectoryError
 from pyraft.host.snapshots.policy import SLOW_FOLLOWER_BYTES, SNAPSHOT_ENTRIES, SnapshotPolicy, Unset
 from pyraft.io.errors import StorageMismatchError
 from pyraft.io.followers import Followers
-from pyraft.io.log_file import LogFile, NoFile
+from pyraft.io.log_file import LogFile, NoFile, NoSpaceError
 from pyraft.io.nodes import AnyNode, applied_of, status_of
 from pyraft.io.owner import Owner
 from pyraft.user_input import StrPath, as_path
@@ -257,8 +257,8 @@ class SqliteStorage:
 
         Raises:
             MisuseError: A Ready is still being handled, or an applied entry was never saved.
-            StorageError: The write has failed. If only the separate file of a large snapshot could not be written, the
-                storage remains usable.
+            StorageError: The write has failed. If the snapshot only did not fit on the disk, the storage remains
+                usable.
 
         Example:
             ```python
@@ -327,8 +327,8 @@ class SqliteStorage:
             UnavailableError: `index` is beyond the end of the log.
             SnapshotOutOfDateError: The storage already has a newer snapshot.
             ValueError: `conf_state` differs from the members that `needs_snapshot` saw at this index.
-            StorageError: The write has failed. If only the separate file of a large snapshot could not be written, for
-                example on a full disk, the storage keeps the previous snapshot and remains usable.
+            StorageError: The write has failed. If the snapshot did not fit on the disk, or only the separate file of a
+                large one could not be written, the storage keeps the previous snapshot and remains usable.
 
         Example:
             ```python
@@ -350,8 +350,10 @@ class SqliteStorage:
             snapshot = Snapshot(bytes(data), metadata)
             reference = self._store_data(snapshot.data)
             compact_to = self._compact_to(snapshot, keep)
-            self._name_snapshot(snapshot, reference, compact_to)
-            self._file.remove_unused()
+            try:
+                self._name_snapshot(snapshot, reference, compact_to)
+            finally:
+                self._file.remove_unused()
             while self.first_index() <= compact_to:
                 self._let_save_pass()
                 self._compact_step(compact_to)
@@ -443,6 +445,8 @@ class SqliteStorage:
         """End all use of the storage if the block fails, because nobody knows then what was written."""
         try:
             yield
+        except NoSpaceError:
+            raise
         except BaseException as error:
             cause = f"{error.path} {error.problem}" if isinstance(error, DataDirectoryError) else repr(error)
             self._problem = f"a write has failed ({cause}); stop the node, remove the cause, and start it again"

@@ -146,13 +146,13 @@ def test_the_write_ahead_log_does_not_grow_for_ever(tmp_path):
 @pytest.mark.parametrize(
     ("damage", "error", "text"),
     [
-        ("UPDATE entries SET data = x'00' WHERE idx = 4", StorageDamagedError, "entry 4 .* wrong checksum"),
-        ("DELETE FROM entries WHERE idx = 5", StorageDamagedError, "does not end with entry 5"),
+        ("UPDATE entries SET data = x'00' WHERE id = 4", StorageDamagedError, "entry 4 .* wrong checksum"),
+        ("DELETE FROM entries WHERE id = 5", StorageDamagedError, "does not end with entry 5"),
         ("UPDATE nodes SET text = '[]'", StorageDamagedError, "wrong checksum"),
         ("DELETE FROM nodes", StorageDamagedError, "hard state is missing"),
         ("DELETE FROM snapshots", StorageDamagedError, "contradicts itself"),
         ("DROP TABLE entries", StorageDamagedError, "not those of its format"),
-        ("PRAGMA user_version = 3", StorageError, "has format 3"),
+        ("PRAGMA user_version = 4", StorageError, "has format 4"),
     ],
 )
 def test_damage_is_found_at_the_start(damage, error, text, tmp_path):

@@ -83,7 +83,7 @@ def test_it_is_converted_once(format, is_killed, size, tmp_path, caplog):
     path = write_old(tmp_path, format, size, is_killed=is_killed)
     for _ in range(2):
         assert_whole(path, format, size)
-    assert caplog.text.count("is converted to format 2") == 1
+    assert caplog.text.count("is converted to format 3") == 1
 
 
 def test_tables_of_the_application_stay(tmp_path):

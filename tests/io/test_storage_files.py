@@ -1,13 +1,17 @@
 """The side files of a SqliteStorage: their loss, and snapshots that are written while the node goes on."""
 
 import errno
+import gc
 import os
 import shutil
+import sqlite3
 import stat
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from itertools import combinations
-from threading import Event
+from inspect import CO_GENERATOR
+from itertools import combinations, count
+from threading import Event, Thread
 
 import pytest
 
@@ -202,3 +206,63 @@ def test_a_long_log_is_deleted_in_short_transactions(tmp_path, monkeypatch):
         assert statements.count("COMMIT") == 10
     with SqliteStorage(tmp_path / "log") as log:
         assert [entry.index for entry in log.entries(log.first_index(), 101, NO_LIMIT)] == [96, 97, 98, 99, 100]
+
+
+def test_a_small_snapshot_that_does_not_fit_leaves_the_log_usable(tmp_path):
+    with SqliteStorage(tmp_path / "log") as log:
+        save(log, 1, 5)
+        log._file._log.connection.execute("PRAGMA max_page_count = 20")
+        with pytest.raises(StorageError, match="the disk is full"):
+            log.keep_snapshot(3, MEMBERS, bytes(INLINE_BYTES))
+        save(log, 6, 6)
+        assert (log.first_index(), log.snapshot()) == (1, Snapshot())
+    with SqliteStorage(tmp_path / "log") as log:
+        assert (log.first_index(), log.last_index(), log.snapshot()) == (1, 6, Snapshot())
+
+
+@pytest.mark.parametrize(("free", "text"), [(0, "the disk is full"), (1 << 30, "disk I/O error")])
+def test_opening_names_a_full_disk(free, text, tmp_path, monkeypatch):
+    def connect(*_, **__):
+        error = sqlite3.OperationalError("disk I/O error")
+        error.sqlite_errorcode = sqlite3.SQLITE_IOERR_SHMSIZE
+        raise error
+
+    SqliteStorage(tmp_path / "log").close()
+    usage = shutil.disk_usage(tmp_path)._replace(free=free)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+    monkeypatch.setattr(sqlite3, "connect", connect)
+    with pytest.raises(StorageError, match=text):
+        SqliteStorage(tmp_path / "log")
+
+
+@pytest.mark.parametrize(
+    "write", [lambda log: save(log, 6, 6), lambda log: log.keep_snapshot(3, MEMBERS, b"")], ids=["save", "snapshot"]
+)
+def test_it_closes_after_an_interrupt_at_any_call(write):
+    calls_left = 0
+
+    def interrupt(frame, event, _):
+        nonlocal calls_left
+        if event == "call" and not frame.f_code.co_flags & CO_GENERATOR:  # finalizing one would swallow the interrupt
+            calls_left -= 1
+            if calls_left == 0:
+                raise KeyboardInterrupt
+
+    for calls in count(1):
+        log = SqliteStorage(":memory:")
+        save(log, 1, 5)
+        calls_left = calls
+        try:
+            gc.disable()
+            sys.setprofile(interrupt)
+            write(log)
+            break
+        except KeyboardInterrupt:
+            closing = Thread(target=log.close, daemon=True)
+            closing.start()
+            closing.join(20)
+            assert not closing.is_alive()
+        finally:
+            sys.setprofile(None)
+            gc.enable()
+    assert calls > 10

@@ -48,9 +48,11 @@ def test_bcd9ed3_has_them_and_1069777_refuses_the_directory(tmp_path):
 
 
 @pytest.mark.parametrize("release", [SECOND, THIRD])
-def test_a_release_takes_a_new_directory_if_it_is_told_the_kind_or_after_a_migration(tmp_path, release):
+def test_a_release_takes_a_new_directory_if_it_is_told_the_kind(tmp_path, release):
     written = look(TODAY, tmp_path)
     assert "holds a log of the kind segments, and sqlite was asked for" in run(release, "-c", LOOK, tmp_path, code=1)
     assert look(release, tmp_path, "segments") == written
     run(TODAY, "-m", "pyraft", "migrate-log", "--from", "segments", "--to", "sqlite", tmp_path)
-    assert look(release, tmp_path) == look(TODAY, tmp_path) == written
+    assert "has format 3; this version reads 2" in run(release, "-c", LOOK, tmp_path, code=1)
+    run(TODAY, "-m", "pyraft", "migrate-log", "--from", "sqlite", "--to", "segments", tmp_path)
+    assert look(release, tmp_path, "segments") == look(TODAY, tmp_path) == written

@@ -76,6 +76,31 @@ def test_the_file_opens_whole_and_takes_more(written, tmp_path, how, suffixes):
         assert contents(log) == ((HARD_STATE, MEMBERS), snapshot, 2, [*ENTRIES, added])
 
 
+OPEN = """
+import sys
+from pyraft.io import SqliteStorage
+try:
+    said = str(SqliteStorage(sys.argv[1], create=False).last_index())
+except Exception as error:
+    said = repr(error)
+assert said.startswith(sys.argv[2]) and sys.argv[3] in said, said
+"""
+
+
+def test_a_file_of_format_2_goes_back_to_its_release(tmp_path):
+    run(FIFTH, PROGRAMS / "io_file.py", tmp_path / "log.db", "kill", 100)
+    with SqliteStorage(tmp_path / "log.db", create=False) as log:
+        log.claim(1, "orders")
+        log.save(SimpleNamespace(entries=[Entry(EntryType.EntryNormal, 4, 31, b"")], hard_state=None, snapshot=None))
+    run(FIFTH, "-c", OPEN, tmp_path / "log.db", "31", "")
+
+
+@pytest.mark.parametrize("release", [FOURTH, FIFTH])
+def test_a_release_calls_a_new_file_newer_and_not_damaged(tmp_path, release):
+    SqliteStorage(tmp_path / "log.db").close()
+    run(release, "-c", OPEN, tmp_path / "log.db", "StorageError", "format 3")
+
+
 def test_a_killed_file_of_format_1_opens_without_its_count(tmp_path):
     """Format 2 has always refused such a file."""
     run(FOURTH, PROGRAMS / "io_file.py", tmp_path / "log.db", "kill", 100)

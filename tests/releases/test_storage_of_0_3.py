@@ -278,7 +278,7 @@ def test_the_storage_says_that_it_converts_a_file(tmp_path, caplog):
     assert sqlite_storage.run(tmp_path / "new.db", b"a") == ["a"]
     assert example_of(THIRD, "sqlite_storage").run(tmp_path / "old.db", b"a") == ["a"]
     assert sqlite_storage.run(tmp_path / "old.db", b"b") == sqlite_storage.run(tmp_path / "old.db") == ["a", "b"]
-    assert caplog.messages == [f"{tmp_path / 'old.db'} is converted to format 2, which release 0.4 cannot open"]
+    assert caplog.messages == [f"{tmp_path / 'old.db'} is converted to format 3, which release 0.4 cannot open"]
 
 
 @pytest.mark.slow

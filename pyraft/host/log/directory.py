@@ -286,7 +286,7 @@ def _refuse_format_1(path: Path) -> None:
             path, "was converted by `raftexample convert`", f"Give {path / format_1.CONVERTED} in its place"
         )
     if format_1.has_format_1(path):
-        raise DataDirectoryError(path / DATA["sqlite"], "has format 1; this version reads 2", format_1.WAY_OUT)
+        raise DataDirectoryError(path / DATA["sqlite"], "has format 1; this version reads 2 and 3", format_1.WAY_OUT)
 
 
 def kind_of(path: Path) -> str:

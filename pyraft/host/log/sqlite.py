@@ -3,6 +3,7 @@
     pyraft.host.log.directory      who may use the directory, and how much must be there
     pyraft.host.log.tables         what a row looks like, and how all of them are read and checked
     pyraft.host.log.sqlite_rows    how rows are written
+    pyraft.host.log.entry_table    how the row of an entry is found
     pyraft.host.log.transaction    what may be written
 
 There is one connection, which commits and checkpoints in one thread: SQLite's race between the two (see
@@ -99,7 +100,7 @@ class SqliteLog(SqliteRows, CheckedStore, HasFiles):
 
         `resources`: what `close` closes.
         """
-        SqliteRows.__init__(self, connection)
+        SqliteRows.__init__(self, connection, found.format)
         CheckedStore.__init__(self, found.contents)
         forks.own(self)
         self.path = directory.database
@@ -171,6 +172,12 @@ class SqliteLog(SqliteRows, CheckedStore, HasFiles):
         """Raise DataDirectoryError if a file in use was deleted, renamed, replaced or truncated."""
         self._directory.check()
 
+    def resume(self) -> None:
+        """Go on after a write that `found_no_space`, as if it had not been tried."""
+        with system_errors(self.path):
+            self.roll_back()
+        self._is_usable = True
+
     def _begin(self, sync: bool) -> Transaction:
         self.check_files()
         if sync != self._is_synced:
@@ -182,9 +189,9 @@ class SqliteLog(SqliteRows, CheckedStore, HasFiles):
     def _commit(self, transaction: Transaction, sync: bool) -> None:
         for group in (*transaction.groups, *transaction.logs):
             self._unread.pop(group, None)
-        self._sequence += 1
-        self.write_summaries(transaction, self._contents, self._sequence)
+        self.write_summaries(transaction, self._contents, self._sequence + 1)
         self._connection.execute("COMMIT")
+        self._sequence += 1
         if sync:
             self._directory.set_mark(self._sequence)
 
@@ -243,6 +250,11 @@ def configure(connection: sqlite3.Connection) -> None:
     connection.text_factory = bytes
     for setting in _SETTINGS:
         connection.execute(f"PRAGMA {setting}")
+
+
+def found_no_space(error: BaseException) -> bool:
+    """Return True if SQLite could not write for lack of space. Unlike a failed sync, that has committed nothing."""
+    return getattr(error.__cause__ or error, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL
 
 
 def _owned(path: Path, found: Found, asked: Identity | None) -> Found:

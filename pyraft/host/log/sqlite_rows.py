@@ -6,6 +6,7 @@ import sqlite3
 from collections.abc import Sequence
 
 from pyraft.host.identity import Identity
+from pyraft.host.log.entry_table import ENTRY_TABLES
 from pyraft.host.log.interface import Record
 from pyraft.host.log.tables import FORMAT, TABLES, checksum
 from pyraft.host.log.transaction import Contents, Transaction
@@ -15,33 +16,34 @@ from raftpb import Entry, Snapshot, encode_conf_state
 class SqliteRows:
     """The `Rows` of a Transaction; `pyraft.host.log.tables` describes the tables."""
 
-    def __init__(self, connection: sqlite3.Connection) -> None:
+    def __init__(self, connection: sqlite3.Connection, format: int) -> None:
         self._connection = connection
+        self._format = format
+        self._entries = ENTRY_TABLES[format](connection)
         self._last: dict[int, tuple[int, int]] = {}
         """By group, the index and the term of the entry that was added last: each append asks for it."""
+
+    def roll_back(self) -> None:
+        """Undo the transaction, unless SQLite has done so, and forget what it wrote."""
+        self._connection.rollback()
+        self._entries = ENTRY_TABLES[self._format](self._connection)
+        self._last.clear()
 
     def term_at(self, group: int, index: int) -> int | None:
         """As in Rows."""
         last = self._last.get(group)
         if last is not None and last[0] == index:
             return last[1]
-        query = "SELECT term FROM entries WHERE group_id = ? AND idx = ?"
-        row = self._connection.execute(query, (group, index)).fetchone()
-        return None if row is None else int(row[0])
+        return self._entries.term_at(group, index)
 
     def delete_entries(self, group: int, first: int, last: int) -> None:
         """As in Rows."""
         self._last.pop(group, None)
-        query = "DELETE FROM entries WHERE group_id = ? AND idx BETWEEN ? AND ?"
-        self._connection.execute(query, (group, first, last))
+        self._entries.delete(group, first, last)
 
     def add_entries(self, group: int, entries: list[Entry]) -> None:
         """As in Rows."""
-        rows = []
-        for entry in entries:
-            numbers = (group, entry.index, entry.term, int(entry.type))
-            rows.append((*numbers, entry.data, checksum("entries", numbers, entry.data)))
-        self._connection.executemany("INSERT INTO entries VALUES (?, ?, ?, ?, ?, ?)", rows)
+        self._entries.add(group, entries)
         if entries:
             self._last[group] = (entries[-1].index, entries[-1].term)
 
@@ -74,22 +76,24 @@ class SqliteRows:
             run("REPLACE INTO nodes VALUES (1, ?, ?)", (text, checksum("nodes", (), text.encode())))
         groups = before.groups
         group_count = len(groups) + sum(group not in groups for group in transaction.groups)
-        write_identity(self._connection, transaction.identity, group_count, sequence)
+        write_identity(self._connection, self._format, transaction.identity, group_count, sequence)
 
 
-def write_identity(connection: sqlite3.Connection, identity: Identity, group_count: int, sequence: int) -> None:
+def write_identity(
+    connection: sqlite3.Connection, format: int, identity: Identity, group_count: int, sequence: int
+) -> None:
     """Write the row that changes with every transaction."""
     numbers = (identity.node, identity.directory, identity.incarnation, group_count, sequence)
-    crc = checksum("identity", (FORMAT, *numbers), identity.cluster.encode(), identity.cluster_id.encode())
-    row = (1, FORMAT, identity.cluster, identity.cluster_id, *numbers, crc)
+    crc = checksum("identity", (format, *numbers), identity.cluster.encode(), identity.cluster_id.encode())
+    row = (1, format, identity.cluster, identity.cluster_id, *numbers, crc)
     connection.execute("REPLACE INTO identity VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", row)
 
 
 def create_tables(connection: sqlite3.Connection, identity: Identity, records: Sequence[Record] = ()) -> None:
     """Make the tables of a new log, which holds `records` as its first transaction."""
-    for statement in TABLES.values():
+    for statement in TABLES[FORMAT].values():
         connection.execute(statement)
-    rows = SqliteRows(connection)
+    rows = SqliteRows(connection, FORMAT)
     empty = Contents(identity)
     transaction = Transaction(empty, rows)
     for record in records:

@@ -3,6 +3,7 @@
     identity     one row: whose the directory is, how many groups there are, the number of the last transaction
     group_records, logs      a row for each group; without `logs` if it was destroyed
     entries, snapshots       what the groups' logs hold
+    entry_spans  which rows of `entries` belong to which group (`pyraft.host.log.entry_table`); not in format 2
     nodes        one row, or none: the text of the last NodesRecord
 
 Every row carries a checksum of its table and its values: SQLite's own check sees a broken tree, but not a changed
@@ -12,6 +13,7 @@ that the mark counts, is never repaired and never used.
 
 from __future__ import annotations
 
+import shutil
 import sqlite3
 import struct
 from collections.abc import Sequence
@@ -28,11 +30,17 @@ from pyraft.host.log.interface import GroupRecord
 from pyraft.host.log.transaction import Contents, LogSummary, restored
 from raftpb import DecodeError, Entry, EntryType, Snapshot, SnapshotMetadata, decode_conf_state
 
-FORMAT: Final = 2
+FORMAT: Final = 3
+"""That of a new log. An existing one keeps its format."""
+
+SPAN: Final = 1 << 32
+"""How many indexes a row of `entry_spans` stands for."""
+CRC_BIAS: Final = 1 << 31
+"""Format 3 subtracts this from the checksum of an entry, so that SQLite stores it in four bytes and never in six."""
 
 _BINARY: Final = (bytes, bytearray, memoryview)
 
-TABLES: Final = {
+_TABLES_2: Final = {
     "entries": (
         "CREATE TABLE entries (group_id INTEGER NOT NULL, idx INTEGER NOT NULL, term INTEGER NOT NULL, "
         "type INTEGER NOT NULL, data BLOB NOT NULL, crc INTEGER NOT NULL, PRIMARY KEY (group_id, idx)) WITHOUT ROWID"
@@ -57,6 +65,27 @@ TABLES: Final = {
         "conf_state BLOB NOT NULL, data BLOB NOT NULL, crc INTEGER NOT NULL)"
     ),
 }
+_TABLES_3: Final = _TABLES_2 | {
+    "entries": (
+        "CREATE TABLE entries (id INTEGER PRIMARY KEY, term INTEGER NOT NULL, type INTEGER NOT NULL, "
+        "data BLOB NOT NULL, crc INTEGER NOT NULL)"
+    ),
+    "entry_spans": (
+        "CREATE TABLE entry_spans (group_id INTEGER NOT NULL, start INTEGER NOT NULL, number INTEGER NOT NULL, "
+        "crc INTEGER NOT NULL, PRIMARY KEY (group_id, start)) WITHOUT ROWID"
+    ),
+}
+TABLES: Final = {2: _TABLES_2, 3: _TABLES_3}
+"""By format and by name, the statement that creates a table."""
+
+_READ_ENTRIES: Final = {
+    2: "SELECT * FROM entries{which} ORDER BY group_id, idx",
+    3: (
+        f"SELECT group_id, start + id % {SPAN}, term, type, data, entries.crc + {CRC_BIAS} "
+        "FROM entry_spans CROSS JOIN entries "
+        f"ON id BETWEEN number * {SPAN} AND number * {SPAN} + {SPAN - 1}{{which}} ORDER BY group_id, start, id"
+    ),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +97,7 @@ class Found:
     """Number of the last transaction."""
     storages: dict[int, MemoryStorage]
     """The logs, by group."""
+    format: int = FORMAT
 
 
 class Reader:
@@ -90,7 +120,8 @@ class Reader:
         if problem != b"ok":
             raise damaged(self._path, f"the integrity check found: {problem.decode(errors='replace')}")
         self._check_format({name.decode(errors="replace"): sql for name, sql in tables.items()})
-        identity, group_count, sequence = self._identity()
+        format = self._format()
+        identity, group_count, sequence = self._identity(format)
         if sequence < mark:
             raise damaged(
                 self._path,
@@ -99,14 +130,16 @@ class Reader:
             )
         groups = self._groups(group_count)
         logs = self.logs()
+        if "entry_spans" in TABLES[format]:
+            self._check_spans(sum(log.last - log.offset for log, _ in logs.values()))
         if {group for group, record in groups.items() if not record.is_destroyed} != logs.keys():
             raise damaged(self._path, "the tables logs and group_records name different groups")
         summaries = {group: log for group, (log, _) in logs.items()}
         storages = {group: storage for group, (_, storage) in logs.items()}
-        return Found(Contents(identity, groups, self._nodes(), summaries), sequence, storages)
+        return Found(Contents(identity, groups, self._nodes(), summaries), sequence, storages, format)
 
     def logs(self, group: int | None = None) -> dict[int, tuple[LogSummary, MemoryStorage]]:
-        """Read and check the logs of all groups, in three queries however many they are, or that of one."""
+        """Read and check the logs of all groups, in four queries however many they are, or that of one."""
         which = "" if group is None else f" WHERE group_id = {group:d}"
         summaries: dict[int, LogSummary] = {}
         columns = 'group_id, term, vote, "commit", "offset", offset_term, last, crc'
@@ -127,21 +160,31 @@ class Reader:
     def _check_format(self, tables: dict[str, bytes]) -> None:
         if "identity" not in tables:
             raise DataDirectoryError(self._path, "is not a database of this program", "Choose another directory")
+        if tables != {name: statement.encode() for name, statement in TABLES[self._format()].items()}:
+            raise damaged(self._path, "its tables are not those of its format")
+
+    def _format(self) -> int:
         rows = self._run("SELECT format FROM identity").fetchall()
         if len(rows) != 1:
             raise damaged(self._path, "it does not say whose it is")
         format = rows[0][0]
-        if tables != {name: statement.encode() for name, statement in TABLES.items()} and format == FORMAT:
-            raise damaged(self._path, "its tables are not those of its format")
-        if format != FORMAT:
+        if format not in TABLES:
             way_out = format_1.WAY_OUT if format == 1 else "Use the version that wrote it, or newer"
-            raise DataDirectoryError(self._path, f"has format {format}; this version reads {FORMAT}", way_out)
+            raise DataDirectoryError(self._path, f"has format {format}; this version reads 2 and {FORMAT}", way_out)
+        return int(format)
 
-    def _identity(self) -> tuple[Identity, int, int]:
+    def _check_spans(self, entry_count: int) -> None:
+        for *numbers, crc in self._run("SELECT * FROM entry_spans"):
+            if checksum("entry_spans", numbers) != crc:
+                raise damaged(self._path, "a row of the table entry_spans has a wrong checksum")
+        if self._run("SELECT count(*) FROM entries").fetchone() != (entry_count,):
+            raise damaged(self._path, "the table entries has rows that belong to no span")
+
+    def _identity(self, format: int) -> tuple[Identity, int, int]:
         columns = "cluster, cluster_id, node, directory, incarnation, group_count, sequence, crc"
         (row,) = self._run(f"SELECT {columns} FROM identity").fetchall()
         cluster, cluster_id, *numbers, crc = row
-        if checksum("identity", (FORMAT, *numbers), cluster, cluster_id) != crc:
+        if checksum("identity", (format, *numbers), cluster, cluster_id) != crc:
             raise damaged(self._path, "the row that says whose it is has a wrong checksum")
         node, directory, incarnation, group_count, sequence = numbers
         identity = Identity(
@@ -188,7 +231,7 @@ class Reader:
         log = LogSummary(-1)
         last_term = 0
         held: list[Entry] = []
-        for group, index, term, type, data, crc in self._run(f"SELECT * FROM entries{which} ORDER BY group_id, idx"):
+        for group, index, term, type, data, crc in self._run(_READ_ENTRIES[self._format()].format(which=which)):
             if checksum("entries", (group, index, term, type), data) != crc:
                 raise damaged(self._path, f"entry {index} of group {group} has a wrong checksum")
             if group != log.group:
@@ -233,4 +276,15 @@ def cannot_open(path: Path, error: Exception) -> DataDirectoryError:
         return in_use(path, "another process")
     if kind in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB) or isinstance(error, UnicodeDecodeError):
         return damaged(path, str(error))
+    if kind in (sqlite3.SQLITE_IOERR, sqlite3.SQLITE_CANTOPEN) and _is_disk_full(path):
+        # SQLite hides the system's error when it cannot create a side file, or the index of its write-ahead log.
+        return DataDirectoryError(path, "cannot be opened: the disk is full", "Free some space, and start again")
     return unusable(path, error)
+
+
+def _is_disk_full(path: Path) -> bool:
+    try:
+        usage = shutil.disk_usage(path.parent)
+    except OSError:
+        return False
+    return usage.free == 0 < usage.total

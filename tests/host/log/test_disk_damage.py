@@ -150,17 +150,20 @@ def remove(name: str) -> Damage:
 
 
 DAMAGES: dict[str, tuple[str, str, Damage]] = {
-    "an entry's data": ("raft.db", "entry 3 of group 1", sql("UPDATE entries SET data = x'00' WHERE idx = 3")),
+    "an entry's data": ("raft.db", "entry 3 of group 1", sql("UPDATE entries SET data = x'00' WHERE id = 3")),
     "an entry's term": ("raft.db", "entry 1 of group 1", sql("UPDATE entries SET term = 1")),
     "an entry's type": ("raft.db", "entry 1 of group 1", sql("UPDATE entries SET type = 'x'")),
     "an entry's data is no blob": ("raft.db", "entry 1 of group 1", sql("UPDATE entries SET data = 5")),
     "an entry in another group": (
         "raft.db",
         "entry 11 of group 1 has a wrong checksum",
-        sql("UPDATE entries SET group_id = 1, idx = 11 WHERE group_id = 2 AND idx = 4"),
+        sql("UPDATE entries SET id = 11 WHERE id = (1 << 32) + 4"),
     ),
-    "an entry is gone": ("raft.db", "entry 4 of group 1 does not follow", sql("DELETE FROM entries WHERE idx = 3")),
-    "the last entry is gone": ("raft.db", "does not end with entry 10", sql("DELETE FROM entries WHERE idx = 10")),
+    "an entry is gone": ("raft.db", "entry 4 of group 1 does not follow", sql("DELETE FROM entries WHERE id = 3")),
+    "the last entry is gone": ("raft.db", "does not end with entry 10", sql("DELETE FROM entries WHERE id = 10")),
+    "a span": ("raft.db", "entry_spans has a wrong checksum", sql("UPDATE entry_spans SET crc = 0")),
+    "a span is gone": ("raft.db", "does not end with entry 10", sql("DELETE FROM entry_spans WHERE group_id = 1")),
+    "an entry too many": ("raft.db", "belong to no span", sql("INSERT INTO entries VALUES (1 << 40, 1, 0, x'', 0)")),
     "a vote": ("raft.db", "logs has a wrong checksum", sql("UPDATE logs SET vote = 1 WHERE group_id = 1")),
     "a log is gone": ("raft.db", "entries has rows that belong to no log", sql("DELETE FROM logs WHERE group_id = 1")),
     "a log contradicts itself": ("raft.db", "contradicts itself", log_row(1, 3, 2, 11, 0, 0, 10)),
@@ -186,7 +189,7 @@ DAMAGES: dict[str, tuple[str, str, Damage]] = {
     "the start is another": ("raft.db", "whose it is has a wrong", sql("UPDATE identity SET incarnation = 7")),
     "the owner": ("raft.db", "whose it is has a wrong checksum", sql("UPDATE identity SET node = 2")),
     "the owner is gone": ("raft.db", "does not say whose it is", sql("DELETE FROM identity")),
-    "a newer format": ("raft.db", "has format 3; this version reads 2", sql("UPDATE identity SET format = 3")),
+    "a newer format": ("raft.db", "has format 4; this version reads 2 and 3", sql("UPDATE identity SET format = 4")),
     "another database": ("raft.db", "not a database of this program", sql("DROP TABLE identity")),
     "a table is gone": ("raft.db", "its tables are not those of its format", sql("DROP TABLE snapshots")),
     "the count of free pages": ("raft.db", "integrity check found: ", overwrite(36, b"\0\0\0\7")),

@@ -1,6 +1,6 @@
 """The format of a data directory: what an earlier version has written is read, or refused with the way out.
 
-`format_2.sql` and `format_1.sql` hold the tables of a directory of each format. A format that has been released is
+The files `format_N.sql` hold the tables of a directory of each format. A format that has been released is
 never changed: a new one gets a new number, and a file of its own here.
 """
 
@@ -16,6 +16,7 @@ from disk_setup import CONF, DIRECTORY, LOG, contents, entries, group, open_log,
 from pyraft.host.identity import Identity
 from pyraft.host.log.directory import DataDirectoryError
 from pyraft.host.log.interface import GroupRecord, NodesRecord, Write
+from raftpb import Entry, EntryType
 from raftpb.message import ConfState, HardState, Snapshot
 
 HERE = Path(__file__).parent
@@ -46,8 +47,9 @@ def dump(path: Path) -> list[str]:
         return list(connection.iterdump())
 
 
-def test_a_directory_of_format_2_is_read(tmp_path: Path) -> None:
-    with closing(open_log(written(tmp_path / "node", 2), cluster="clüster")) as log:
+@pytest.mark.parametrize("format", [2, 3])
+def test_a_directory_is_read(tmp_path: Path, format: int) -> None:
+    with closing(open_log(written(tmp_path / "node", format), cluster="clüster")) as log:
         assert log.identity == Identity(cluster="clüster", cluster_id="id", node=1, directory=DIRECTORY, incarnation=2)
         assert log.groups == {1: group(1), 2: group(2), 3: DESTROYED}
         assert log.nodes == "1 a:1"
@@ -57,18 +59,48 @@ def test_a_directory_of_format_2_is_read(tmp_path: Path) -> None:
         }
 
 
-def test_format_2_is_written_as_it_ever_was(tmp_path: Path) -> None:
+def test_format_3_is_written_as_it_ever_was(tmp_path: Path) -> None:
     with closing(open_log(tmp_path / "now", cluster="clüster")) as log:
         write_all(log, [LOG, *RECORDS])
         log.commit([DESTROYED, NodesRecord("1 a:1")])
-    assert dump(tmp_path / "now") == dump(written(tmp_path / "then", 2))
+    assert dump(tmp_path / "now") == dump(written(tmp_path / "then", 3))
+
+
+@pytest.mark.parametrize("format", [2, 3])
+@pytest.mark.parametrize("border", [2**32, 2**63 - 2**32])
+def test_a_log_keeps_its_format_and_takes_any_index(tmp_path: Path, format: int, border: int) -> None:
+    directory = written(tmp_path / "node", format)
+    replacing = [Entry(EntryType.EntryNormal, 2, index, b"new") for index in range(border - 1, border + 3)]
+    first = entries(border - 3, border + 5)
+    for write, expected in [
+        (Write(2, first, snapshot=snapshot(border - 4)), first),
+        (Write(2, replacing, HardState(2, 0, border)), first[:2] + replacing),
+        (Write(2, snapshot=snapshot(border, term=2), compact_to=border), replacing[2:]),
+    ]:
+        with closing(open_log(directory, cluster="clüster")) as log:
+            log.commit([write])
+            assert [contents(log)[id][3] for id in (1, 2)] == [LOG.entries, expected]
+    with closing(sqlite3.connect(directory / "raft.db")) as connection:
+        assert connection.execute("SELECT format FROM identity").fetchall() == [(format,)]
+
+
+@pytest.mark.parametrize("groups", [1, 3])
+@pytest.mark.parametrize("size", [200, 1000, 1350, 2030, 4060, 6130, 65536])
+def test_a_log_takes_little_more_than_twice_its_data(tmp_path: Path, size: int, groups: int) -> None:
+    """1,350, 2,030 and 6,130 bytes are sizes from which a page holds a row less."""
+    count = 600_000 // size // groups
+    with closing(open_log(tmp_path)) as log:
+        log.commit([group(id + 1) for id in range(groups)])
+        added = [Entry(EntryType.EntryNormal, 1, index + 1, bytes(size)) for index in range(count)]
+        log.commit([Write(id + 1, [entry]) for entry in added for id in range(groups)])
+    assert sum(file.stat().st_size for file in tmp_path.iterdir()) <= 2.2 * size * count * groups
 
 
 def test_a_directory_of_format_1_is_refused(tmp_path: Path) -> None:
     directory = written(tmp_path / "node", 1)
     with pytest.raises(DataDirectoryError) as refused:
         open_log(directory)
-    assert refused.value.problem == "has format 1; this version reads 2"
+    assert refused.value.problem == "has format 1; this version reads 2 and 3"
     assert "raftexample convert" in refused.value.way_out
 
 

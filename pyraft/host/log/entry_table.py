@@ -1,0 +1,103 @@
+"""The table `entries` of a SQLite log, in each format: how the row of an entry is found by its group and its index.
+
+Format 2 has both as the key of a table WITHOUT ROWID, where a row above 1,000 bytes takes a page of its own.
+
+Format 3 computes a rowid from them, so that a commit needs no second b-tree for an index. Both numbers have 63 bits.
+Therefore a log is divided into spans of 2**32 indexes, and `entry_spans` numbers the spans that were ever written to.
+The rowid is the number of the span, followed by the low 32 bits of the index. An entry's checksum covers its group and
+its index, and thereby the rowid.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator
+from typing import Final
+
+from pyraft.host.log.tables import CRC_BIAS, SPAN, checksum
+from raftpb import Entry
+
+
+class EntriesByKey:
+    """The entries of format 2."""
+
+    def __init__(self, connection: sqlite3.Connection) -> None:
+        self._connection = connection
+
+    def term_at(self, group: int, index: int) -> int | None:
+        """Return the term of an entry; None if it is not there."""
+        query = "SELECT term FROM entries WHERE group_id = ? AND idx = ?"
+        row = self._connection.execute(query, (group, index)).fetchone()
+        return None if row is None else int(row[0])
+
+    def delete(self, group: int, first: int, last: int) -> None:
+        """Delete the entries of [first, last] that are there."""
+        query = "DELETE FROM entries WHERE group_id = ? AND idx BETWEEN ? AND ?"
+        self._connection.execute(query, (group, first, last))
+
+    def add(self, group: int, entries: list[Entry]) -> None:
+        """Add entries that are not there."""
+        rows = []
+        for entry in entries:
+            numbers = (group, entry.index, entry.term, int(entry.type))
+            rows.append((*numbers, entry.data, checksum("entries", numbers, entry.data)))
+        self._connection.executemany("INSERT INTO entries VALUES (?, ?, ?, ?, ?, ?)", rows)
+
+
+class EntriesByRowid:
+    """The entries of format 3."""
+
+    def __init__(self, connection: sqlite3.Connection) -> None:
+        self._connection = connection
+        self._spans: dict[int, dict[int, int]] = {}
+        """The first rowid of each span, by its group and its first index."""
+        self._next_span = 0
+        for group, start, number in connection.execute("SELECT group_id, start, number FROM entry_spans"):
+            self._note_span(group, start, number)
+
+    def term_at(self, group: int, index: int) -> int | None:
+        """Return the term of an entry; None if it is not there."""
+        for rowid, _ in self._rowids(group, index, index):
+            if row := self._connection.execute("SELECT term FROM entries WHERE id = ?", (rowid,)).fetchone():
+                return int(row[0])
+        return None
+
+    def delete(self, group: int, first: int, last: int) -> None:
+        """Delete the entries of [first, last] that are there."""
+        self._connection.executemany("DELETE FROM entries WHERE id BETWEEN ? AND ?", self._rowids(group, first, last))
+
+    def add(self, group: int, entries: list[Entry]) -> None:
+        """Add entries that are not there."""
+        spans = self._spans.setdefault(group, {})
+        rows = []
+        for entry in entries:
+            offset = entry.index % SPAN
+            start = entry.index - offset
+            if start not in spans:
+                self._add_span(group, start)
+            kind = int(entry.type)
+            crc = checksum("entries", (group, entry.index, entry.term, kind), entry.data)
+            rows.append((spans[start] + offset, entry.term, kind, entry.data, crc - CRC_BIAS))
+        self._connection.executemany("INSERT INTO entries VALUES (?, ?, ?, ?, ?)", rows)
+
+    def _rowids(self, group: int, first: int, last: int) -> Iterator[tuple[int, int]]:
+        """Yield the lowest and the highest rowid that the indexes [first, last] have in each span."""
+        for start, rowid in self._spans.get(group, {}).items():
+            low = max(first - start, 0)
+            high = min(last - start, SPAN - 1)
+            if low <= high:
+                yield rowid + low, rowid + high
+
+    def _add_span(self, group: int, start: int) -> None:
+        numbers = (group, start, self._next_span)
+        row = (*numbers, checksum("entry_spans", numbers))
+        self._connection.execute("INSERT INTO entry_spans VALUES (?, ?, ?, ?)", row)
+        self._note_span(*numbers)
+
+    def _note_span(self, group: int, start: int, number: int) -> None:
+        self._spans.setdefault(group, {})[start] = number * SPAN
+        self._next_span = max(self._next_span, number + 1)
+
+
+ENTRY_TABLES: Final[dict[int, type[EntriesByKey | EntriesByRowid]]] = {2: EntriesByKey, 3: EntriesByRowid}
+"""By format."""
