@@ -8,11 +8,14 @@ import pytest
 from simulation import programs
 from simulation.__main__ import search
 from simulation.checker import Checker
-from simulation.options import PROGRAMS, draw
+from simulation.options import LARGE_BURST, PROGRAMS, TRIALS, draw
 from simulation.run import missing_points, run
+from simulation.state import State
 
 from pyraft.io import SqliteStorage, Transport
+from pyraft.io.network import Network
 from raftpb import HardState, Message, MessageType
+from rafttest.record import RecordingNode
 from rafttest.sim.checker.violation import Violation
 
 pytestmark = pytest.mark.long
@@ -21,7 +24,15 @@ pytestmark = pytest.mark.long
 def plain(seed, *faults, **options):
     """Return a short run with small snapshots and only these faults."""
     small = {"founders": 3, "seconds": 8.0, "write_seconds": 0.3, "every": 3, "keep": 0, "snapshot_bytes": 0}
-    return replace(draw(seed), faults=faults, **small | options)
+    quick = {"trial": None, "recorded": (), "burst_bytes": 0, "read_seconds": 0.5}
+    return replace(draw(seed), faults=faults, **small | quick | options)
+
+
+def trial(name, **options):
+    """Return a run with default limits and no fault, which is hardly more than its trial."""
+    defaults = dict.fromkeys(("every", "message_bytes", "queued_messages", "queued_bytes", "narrow_bytes_per_second"))
+    short = {"seconds": 0.1, "burst": 100, "burst_bytes": 1000, "has_small_thresholds": False}
+    return plain(1, trial=name, **defaults | short | options)
 
 
 def first_violation(*faults, **options):
@@ -32,7 +43,7 @@ def first_violation(*faults, **options):
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_each_program_keeps_the_invariants(program):
     points = ("kills", "power losses", "joint configurations", "snapshots restored", "large writes acknowledged")
-    points += ("starts from a snapshot file of several pieces",)
+    points += ("starts from a snapshot file of several pieces", "reads answered")
     counts = Counter()
     for seed in range(1, 20):
         result = run(plain(seed, *draw(seed).faults, program=program, seconds=10.0))
@@ -55,7 +66,7 @@ def test_drawn_seeds_keep_the_invariants_and_meet_every_coverage_point():
 
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_a_seed_has_one_history(program):
-    options = plain(1, "crash", "power", "cut", "change", program=program, seconds=2.0)
+    options = plain(1, "crash", "power", "cut", "change", "move", program=program, seconds=2.0)
     assert run(options).trace == run(options).trace
 
 
@@ -66,6 +77,26 @@ def test_a_node_names_its_own_members_while_a_received_snapshot_waits():
         if result.counts["received snapshots with other members that wait"]:
             return
     pytest.fail("no snapshot with other members has arrived within a Ready")
+
+
+@pytest.mark.parametrize("name", TRIALS)
+def test_a_healthy_group_passes_each_trial(name):
+    result = run(trial(name))
+    assert result.violation is None
+    assert result.counts[f"trials: {name}"] == 1
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_the_recordings_of_each_program_replay(program):
+    result = run(trial("return", program=program, burst=10, recorded=(1, 2, 3, 4)))
+    assert result.violation is None
+    assert result.counts["replays across a restart"] == 1
+
+
+def test_a_follower_forwards_a_burst_above_the_default_of_queued_messages():
+    result = run(trial("writes at a follower", founders=1, burst=LARGE_BURST, burst_bytes=0))
+    assert result.violation is None
+    assert result.counts["bursts above the default of queued_messages"] == 1
 
 
 def test_a_search_that_has_met_too_little_fails(capsys):
@@ -126,3 +157,82 @@ def test_a_forgotten_vote_a_second_vote_and_a_second_leader_are_found():
         checker.sent(1, [Message(type=MessageType.MsgVote, to=3, term=5)])
     with pytest.raises(Violation, match="one-leader"):
         checker.sent(3, [Message(type=MessageType.MsgHeartbeat, to=1, term=5)])
+
+
+def test_a_program_that_reads_its_local_state_is_found(monkeypatch):
+    def read_at_once(program, tag):
+        program.reads.answer([SimpleNamespace(context=program.reads.begin(tag))], program.state)
+
+    monkeypatch.setattr(programs.Tutorial, "read", read_at_once)
+    assert first_violation("stale-leader").law == "linearizable-reads"
+
+
+def test_a_read_must_see_the_writes_and_reads_that_ended_before_it_began():
+    checker = Checker(founders=3)
+    checker.began_read(1)
+    checker.acknowledged_write(2, index=5)
+    checker.began_read(3)
+    checker.began_read(4)
+    checker.answered_read(1, 1, State(index=4))
+    with pytest.raises(Violation, match="had seen 5"):
+        checker.answered_read(1, 3, State(index=4))
+    checker.answered_read(1, 4, State(index=7))
+    checker.began_read(5)
+    with pytest.raises(Violation, match="had seen 7"):
+        checker.answered_read(2, 5, State(index=6))
+
+
+def change_messages(monkeypatch, change):
+    send = Transport.send
+    monkeypatch.setattr(Transport, "send", lambda net, messages: send(net, change(messages)))
+
+
+def test_a_transport_that_drops_forwarded_reads_is_found(monkeypatch):
+    change_messages(monkeypatch, lambda messages: [m for m in messages if m.type is not MessageType.MsgReadIndex])
+    assert "answered no new read" in run(trial(None, write_seconds=1.0)).violation.detail
+
+
+@pytest.mark.parametrize("name", ["writes at a follower", "reads at a follower"])
+def test_a_transport_that_drops_the_end_of_a_burst_is_found(monkeypatch, name):
+    change_messages(monkeypatch, lambda messages: messages[:99])
+    assert run(trial(name)).violation.law == "bursts"
+
+
+def test_a_transport_that_ignores_a_new_address_is_found(monkeypatch):
+    monkeypatch.setattr(programs.Tutorial, "add_peer", lambda *_: None)
+    assert run(trial("move", founders=1)).violation.law == "reaching"
+
+
+def test_a_leader_that_repeats_its_probe_for_each_read_is_found(monkeypatch):
+    config = programs.Tutorial._config
+    monkeypatch.setattr(programs.Tutorial, "_config", lambda one, **more: config(one, back_off_retries=False, **more))
+    assert "bytes were handed to the transports" in run(trial("return")).violation.detail
+
+
+def test_a_network_that_sends_each_append_twice_is_found(monkeypatch):
+    send = Network.send
+
+    def send_twice(network, m):
+        send(network, m)
+        if m.type is MessageType.MsgApp:
+            send(network, m)
+
+    monkeypatch.setattr(Network, "send", send_twice)
+    assert "bytes were on the wire" in run(trial("writes at the leader")).violation.detail
+
+
+def test_a_storage_that_keeps_copies_of_its_entries_is_found(monkeypatch):
+    save = SqliteStorage.save
+
+    def save_with_copies(log, ready):
+        save(log, ready)
+        with log._path.with_name("copies").open("ab") as file:
+            file.writelines(2 * entry.data for entry in ready.entries)
+
+    monkeypatch.setattr(SqliteStorage, "save", save_with_copies)
+    assert run(trial("writes at the leader")).violation.law == "stored-bytes"
+
+
+def test_a_call_that_bypasses_the_recorder_is_found(monkeypatch):
+    monkeypatch.setattr(RecordingNode, "propose", lambda node, data: node.raw.propose(data))
+    assert run(trial(None, recorded=(1,))).violation.law == "replay"

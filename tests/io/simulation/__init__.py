@@ -1,7 +1,7 @@
 """A simulator of own loops: programs that drive the core themselves, on the real `pyraft.io`, under seeded faults.
 
     options ─> run ─> machines ─> programs ─> Transport on the virtual network, SqliteStorage on real files
-                └───> faults                └─> checker
+                └───> faults, trials        └─> checker, traffic, recorder
 
 tests/README.md says how to run it, and what it checks.
 """

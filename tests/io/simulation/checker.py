@@ -24,6 +24,10 @@ class Checker:
         self._votes: dict[int, tuple[int, int]] = {}
         """By node, the term and the candidate of the last vote that it has sent."""
         self._leaders: dict[int, int] = {}
+        self._seen = 0
+        """The highest index that a client knows of, from an acknowledgement or a read."""
+        self._seen_before: dict[int, int] = {}
+        """By the tag of a read, `_seen` when it began."""
 
     def reached(self, id: int, state: State, conf_state: ConfState) -> None:
         """Check a state that node `id` has applied, restored or started with."""
@@ -36,6 +40,20 @@ class Checker:
         if state.index > self.newest.index:
             self.newest = state
             self.conf_state = conf_state
+
+    def acknowledged_write(self, tag: int, index: int) -> None:
+        self.acknowledged.add(tag)
+        self._seen = max(self._seen, index)
+
+    def began_read(self, tag: int) -> None:
+        self._seen_before[tag] = self._seen
+
+    def answered_read(self, id: int, tag: int, state: State) -> None:
+        """Check the state that a read returns. Its index is enough, since `reached` has checked the contents."""
+        least = self._seen_before.pop(tag)
+        detail = f"node {id} answers read {tag} at index {state.index}; a client had seen {least} before it began"
+        demand(state.index >= least, "linearizable-reads", detail)
+        self._seen = max(self._seen, state.index)
 
     def sent(self, id: int, messages: Iterable[Message]) -> None:
         """Check the votes and the claims to lead that node `id` sends."""

@@ -1,16 +1,20 @@
-"""Cluster: the machines of a run, their restarts, and the clients' writes."""
+"""Cluster: the machines of a run, their restarts and moves, and the clients' requests."""
 
 from __future__ import annotations
 
 import asyncio
+import socket
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
 from rafttest.host_sim.system.machine import VirtualMachine
 
 from .disk import Disk
-from .programs import PROGRAM_CLASSES, Tutorial
+from .programs import PROGRAM_CLASSES
+from .recorder import Recorder
 from .state import command, members_of
+from .tutorial import Tutorial
 from .world import World
 
 
@@ -22,44 +26,72 @@ class Cluster:
         self.programs: dict[int, Tutorial] = {}
         """Those that run."""
         self.last_tag = 0
-        self._disks: dict[int, Disk] = {}
+        self.disks: dict[int, Disk] = {}
+        self.recorders: dict[int, Recorder] = {}
+        self._stopped: set[int] = set()
         self._world = world
         self._home = home
 
     def add_machine(self) -> int:
         """Start a node with an empty disk, and return its id."""
         world, id = self._world, len(self.machines) + 1
-        self._disks[id] = Disk(self._home / f"node-{id}", world.random, world.count)
-        self.machines[id] = VirtualMachine(world.network, id, self._disks[id])
+        self.disks[id] = Disk(self._home / f"node-{id}", world.random, world.count, is_strict=world.options.is_strict)
+        if id in world.options.recorded:
+            self.recorders[id] = Recorder(self._home / f"recording-{id}", world.count)
+        self.machines[id] = VirtualMachine(world.network, id, self.disks[id])
         self.machines[id].on_death = partial(self._on_death, id)
         if world.options.narrow_bytes_per_second and id % 3 == 1:
             world.network.bytes_per_second[id] = world.options.narrow_bytes_per_second
-        self._start(id)
+        self.start(id)
         return id
 
-    def _start(self, id: int) -> None:
+    def start(self, id: int) -> None:
         self._world.note(f"node {id} starts")
+        self._stopped.discard(id)
         machine = self.machines[id]
         process = machine.start()
-        program = PROGRAM_CLASSES[self._world.options.program](self._world, machine, self._disks[id])
+        program = PROGRAM_CLASSES[self._world.options.program](
+            self._world, machine, self.disks[id], self.recorders.get(id)
+        )
         process.context.copy().run(program.start)
         self.programs[id] = program
+
+    def stop(self, id: int, *, loses_power: bool = False) -> None:
+        """Kill a running node, and leave it down until `start`."""
+        self._stopped.add(id)
+        self.machines[id].kill(loses_power=loses_power)
+
+    async def move(self, id: int) -> None:
+        """Restart a running node at another address, and tell the others. The old address never answers again."""
+        world = self._world
+        host, port = world.addresses[id].split(":")
+        self.stop(id, loses_power=world.random.random() < 0.3)
+        world.network.make_socket(socket.AF_INET).bind((host, int(port)))
+        await asyncio.sleep(world.random.uniform(0.1, 1.5))
+        world.addresses[id] = f"{host}:{int(port) + 100}"
+        world.note(f"node {id} moves to {world.addresses[id]}")
+        for program in self.programs.values():
+            program.add_peer(id, world.addresses[id])
+        self.start(id)
 
     def _on_death(self, id: int) -> None:
         kind = "power losses" if self.machines[id].process.loses_power else "kills"
         self._world.note(f"node {id} is down ({kind})")
         self._world.count(kind)
         del self.programs[id]
-        self._world.start_task(self._restart(id))
+        if id not in self._stopped:
+            self._world.start_task(self._restart(id))
 
     async def _restart(self, id: int) -> None:
         random = self._world.random
         await asyncio.sleep(random.choice((0.02, 0.5, 3.0)) * random.random())
-        self._start(id)
+        self.start(id)
 
     def close(self) -> None:
-        for disk in self._disks.values():
+        for disk in self.disks.values():
             disk.close()
+        for recorder in self.recorders.values():
+            recorder.close()
 
     def members(self) -> list[int]:
         """Return the members, as the node knows them that has applied most."""
@@ -71,17 +103,29 @@ class Cluster:
         leaders = [(status.hard_state.term, id) for id, status in statuses.items() if status.soft_state.leader == id]
         return self.programs[max(leaders)[1]] if leaders else None
 
-    def write(self, program: Tutorial | None = None, size: int = 0) -> None:
-        """Propose a write at `program`, or at any running member."""
-        running = [self.programs[id] for id in self.members() if id in self.programs]
-        if program is None and running:
-            program = self._world.random.choice(running)
-        if program is not None:
-            self.last_tag += 1
-            program.write(self.last_tag, command(self.last_tag, size))
+    def write(self, program: Tutorial | None = None, size: int = 0) -> int:
+        """Propose a write at `program`, or at any running member. Return its tag."""
+        self.last_tag += 1
+        if program := program or self._any_member():
+            data = command(self.last_tag, size)
+            self._world.network.traffic.note_write(data)
+            program.write(self.last_tag, data)
+        return self.last_tag
 
-    async def keep_writing(self) -> None:
-        """Write until this is cancelled."""
+    def read(self, program: Tutorial | None = None) -> int:
+        """Begin a read at `program`, or at any running member. Return its tag."""
+        self.last_tag += 1
+        if program := program or self._any_member():
+            self._world.network.traffic.note_read()
+            program.read(self.last_tag)
+        return self.last_tag
+
+    def _any_member(self) -> Tutorial | None:
+        running = [self.programs[id] for id in self.members() if id in self.programs]
+        return self._world.random.choice(running) if running else None
+
+    async def repeat(self, request: Callable[[], int], mean_seconds: float) -> None:
+        """Make a request now and then, until this is cancelled."""
         while True:
-            await asyncio.sleep(self._world.random.expovariate(1 / self._world.options.write_seconds))
-            self.write()
+            await asyncio.sleep(self._world.random.expovariate(1 / mean_seconds))
+            request()

@@ -12,13 +12,20 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from random import Random
+from typing import Final
 
 from pyraft import NO_LIMIT, LogWrite, Ready, StorageError
 from pyraft.io import SqliteStorage, snapshot_files
 from raftpb import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
-from rafttest.sim.checker.violation import Violation
+from rafttest.sim.checker.violation import Violation, demand
 
+from .options import KIB
 from .state import State
+
+_GROWTH: Final = 2.2
+_ROW_BYTES: Final = 16
+"""What an entry counts besides its data."""
+_EMPTY_BYTES: Final = 64 * KIB
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +81,7 @@ class Disk:
 
     log: SqliteStorage
 
-    def __init__(self, home: Path, random: Random, count: Callable[[str], None]) -> None:
+    def __init__(self, home: Path, random: Random, count: Callable[[str], None], *, is_strict: bool) -> None:
         self.slow_seconds = 0.0
         self.saved = Saved()
         self._database = [(State(), ConfState())]
@@ -85,6 +92,10 @@ class Disk:
         """What `_synced_files` hold, if they exist."""
         self._has_lost_power = False
         self._is_new = True
+        self._arguments = {"strict": True} if is_strict else {}
+        self._entry_bytes = 0
+        """Of all entries that were ever saved: a file does not shrink when they are compacted."""
+        self._largest_snapshot = 0
         self._random = random
         self._count = count
         self._files.mkdir(parents=True)
@@ -125,7 +136,7 @@ class Disk:
 
     def _open_and_compare(self, directory: Path) -> SqliteStorage:
         try:
-            log = SqliteStorage(directory / "log.db", create=self._is_new)
+            log = SqliteStorage(directory / "log.db", create=self._is_new, **self._arguments)
         except StorageError as error:
             raise Violation("reopening", f"the storage of {self._name} does not open: {error}") from error
         if difference := self.saved.difference(log):
@@ -137,7 +148,18 @@ class Disk:
         """Check what a restart would read now. The next write may hide a fault, and few crashes come before it."""
         shutil.copytree(self._files, self._copy)
         self._open_and_compare(self._copy).close()
+        self._check_size(self._copy)
         shutil.rmtree(self._copy)
+
+    def _check_size(self, directory: Path) -> None:
+        """Bound the files of a closed storage. A snapshot is stored before the last one is deleted."""
+        size = sum(path.stat().st_size for path in directory.rglob("*") if path.is_file())
+        besides = _EMPTY_BYTES + 2 * self._largest_snapshot
+        most = int(_GROWTH * self._entry_bytes) + besides
+        detail = f"{self._name} stores {size} bytes for {self._entry_bytes} of entries; expected at most {most}"
+        demand(size <= most, "stored-bytes", detail)
+        if size > 2 * besides:
+            self._count("measured files that are mostly entries")
 
     # -- the log
 
@@ -152,6 +174,8 @@ class Disk:
         is_overwriting = bool(ready.entries) and ready.entries[0].index <= self.saved.last_index
         self.log.save(ready)
         self.saved = self.saved.after(ready)
+        self._entry_bytes += sum(_ROW_BYTES + len(entry.data) for entry in ready.entries)
+        self._largest_snapshot = max(self._largest_snapshot, len(self.saved.snapshot.data))
         if ready.must_sync and not is_empty:
             self._note_sync()
         if is_overwriting:
@@ -165,6 +189,7 @@ class Disk:
         term = saved.entries[index - saved.start].term if index >= saved.start else saved.snapshot.metadata.term
         snapshot = Snapshot(data, SnapshotMetadata(conf_state, index, term))
         self.saved = replace(saved, snapshot=snapshot, kept_from=max(saved.kept_from, index - keep + 1))
+        self._largest_snapshot = max(self._largest_snapshot, len(data))
         self._note_sync()
 
     def _note_sync(self) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
 from raftpb import ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState
@@ -12,9 +12,9 @@ from rafttest.host_sim.system.machine import VirtualMachine
 from rafttest.host_sim.system.network import directions_between
 
 from .cluster import Cluster
-from .options import KIB
-from .programs import MOST_NODES, STEPS
+from .options import KIB, MOST_NODES
 from .state import members_of
+from .tutorial import STEPS, Tutorial
 from .world import World
 
 _VOTER: Final = ConfChangeType.ConfChangeAddNode
@@ -44,6 +44,9 @@ class Faults(FaultLoop):
         self.add("transfer", self.transfer, 2.0)
         self.add("change", self.change_members, 1.5)
         self.add("large-entry", self.write_large_entry, 3.0)
+        self.add("burst", lambda: self.burst(cluster.write), 5.0)
+        self.add("read-storm", lambda: self.burst(cluster.read), 4.0)
+        self.add("move", self.move, 4.0)
 
     def machines(self) -> list[VirtualMachine]:
         return list(self._cluster.machines.values())
@@ -123,6 +126,18 @@ class Faults(FaultLoop):
     def transfer(self) -> None:
         if leader := self._cluster.leader():
             leader.transfer(self._random.choice(list(self._cluster.machines)))
+
+    def burst(self, request: Callable[[Tutorial], int]) -> None:
+        """Make many requests at once, at any node."""
+        if machine := self.choose():
+            self.count("bursts and storms among faults")
+            for _ in range(self._random.choice((10, 60))):
+                request(self._cluster.programs[machine.number])
+
+    async def move(self) -> None:
+        if machine := self.choose():
+            self.count("moves among faults")
+            await self._cluster.move(machine.number)
 
     def write_large_entry(self) -> None:
         self._cluster.write(size=self._random.choice((100, 150, 300, 1100)) * KIB)

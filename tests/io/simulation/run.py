@@ -1,4 +1,4 @@
-"""One run: faults, then catching up under load, then the last comparison."""
+"""One run: faults, then catching up under load, then a trial, then the replays."""
 
 from __future__ import annotations
 
@@ -16,17 +16,19 @@ from random import Random
 from typing import Final
 from unittest.mock import patch
 
+from pyraft.host import Limits
 from pyraft.host.base.system import System
 from pyraft.host.net.tcp import TcpStreams
-from pyraft.io import link, network, pieces, snapshot_files, storage
+from pyraft.io import link, network, pieces, send_queue, snapshot_files, storage
 from raftpb import ConfChange, ConfChangeType, ConfChangeV2
 from rafttest.host_sim.system.process import PROCESS
 from rafttest.sim.checker.violation import Violation, demand
 
 from .cluster import Cluster
 from .faults import Faults
-from .options import Options
-from .programs import STEPS
+from .options import TRIALS, Options
+from .trials import Trials
+from .tutorial import STEPS
 from .world import World
 
 CATCH_UP_SECONDS: Final = 40.0
@@ -58,6 +60,19 @@ COVERAGE_POINTS: Final = (
     "received snapshots with other members that wait",
     "durable states behind the snapshot at a start",
     "durable states ahead of the snapshot at a start",
+    "calls of make_snapshot",
+    "calls of keep_snapshot",
+    "calls of begin_snapshot",
+    "reads answered",
+    "reads that wait for entries",
+    "bursts and storms among faults",
+    "moves among faults",
+    "full queues",
+    *(f"trials: {name}" for name in TRIALS),
+    "bursts above the default of queued_messages",
+    "measured files that are mostly entries",
+    "replays across a restart",
+    "replays of a life in several segments",
 )
 """What a series of seeds must have met, or it has proved too little."""
 
@@ -96,11 +111,12 @@ def run(options: Options) -> Result:
 @contextmanager
 def _thresholds(options: Options) -> Iterator[None]:
     """Lower the size thresholds of `pyraft.io` for a run, if its options say so."""
-    has_large_data = options.snapshot_bytes or "large-entry" in options.faults
+    has_large_data = options.snapshot_bytes or "large-entry" in options.faults or options.burst_bytes >= 1000
     piece_bytes = 20_000 if has_large_data else 100
     small = [
         (pieces, "PIECE_BYTES", piece_bytes),
         (link, "PIECE_BYTES", piece_bytes),
+        (send_queue, "PIECE_BYTES", piece_bytes),
         (link, "_BYTES_WITHOUT_PAUSE", 300),
         (snapshot_files, "INLINE_BYTES", 40),
         (snapshot_files, "SYNC_BLOCKS", 1),
@@ -117,7 +133,8 @@ def _thresholds(options: Options) -> Iterator[None]:
 async def _play(world: World, cluster: Cluster) -> None:
     for _ in range(world.options.founders):
         cluster.add_machine()
-    writer = world.start_task(cluster.keep_writing())
+    writer = world.start_task(cluster.repeat(cluster.write, world.options.write_seconds))
+    reader = world.start_task(cluster.repeat(cluster.read, world.options.read_seconds))
     faults = Faults(world, cluster)
     faults.begin(world.options.faults)
     await asyncio.sleep(world.options.seconds)
@@ -127,14 +144,39 @@ async def _play(world: World, cluster: Cluster) -> None:
     # A member that only ever gets snapshots makes progress, too. It has caught up when it answers a write.
     last_tag = cluster.last_tag
     await _wait_for_members(world, cluster, "answered no new write", lambda one: one.last_acknowledged > last_tag)
+    reader.cancel()
+    await _read_at_all_members(world, cluster)
     writer.cancel()
     await _add_last_member(world, cluster)
     await _wait_for_members(world, cluster, "not applied all", lambda one: one.state == world.checker.newest)
     for id in cluster.members():
         world.checker.ended(id, cluster.programs[id].state)
+    if world.options.trial is not None:
+        await _run_trial(world, cluster)
+    for disk in cluster.disks.values():
+        disk.check_copy()
+    for recorder in cluster.recorders.values():
+        recorder.replay()
     for failure in world.loop.find_failures():
         raise failure.get("exception") or RuntimeError(failure["message"])
     world.end()
+
+
+async def _read_at_all_members(world: World, cluster: Cluster) -> None:
+    last_tag = cluster.last_tag
+    reader = world.start_task(cluster.repeat(cluster.read, 0.05))
+    await _wait_for_members(world, cluster, "answered no new read", lambda one: one.reads.last_answered > last_tag)
+    reader.cancel()
+
+
+async def _run_trial(world: World, cluster: Cluster) -> None:
+    if "silence-connections" in world.options.faults:
+        await asyncio.sleep(1.5 * Limits().ping_seconds)  # until the unused ones among them are given up, too
+    await _read_at_all_members(world, cluster)
+    leader = cluster.leader()
+    if leader is None:
+        raise Violation("catch-up", "the group has lost its leader without a fault")
+    await Trials(world, cluster, leader).run()
 
 
 async def _add_last_member(world: World, cluster: Cluster) -> None:
@@ -174,6 +216,8 @@ class _TraceHandler(logging.Handler):
         process = PROCESS.get()
         if process is not None and process.is_alive:
             self._world.note(f"node {process.machine} logs: {record.getMessage()}")
+            if "Limits.queued_" in record.getMessage():
+                self._world.count("full queues")
             if record.exc_info:
                 self._world.end(record.exc_info[1])
 

@@ -11,12 +11,12 @@ from random import Random
 from typing import Any, Final
 
 from rafttest.host_sim.system.loop import VirtualLoop
-from rafttest.host_sim.system.network import VirtualNetwork
 from rafttest.host_sim.system.process import PROCESS
 from rafttest.sim.checker.violation import Violation
 
 from .checker import Checker
-from .options import Options
+from .options import MOST_NODES, Options
+from .traffic import CountingNetwork, Traffic
 
 _MOST_STEPS: Final = 1_000_000
 """Of the event loop. Several times what the busiest seeds need."""
@@ -31,6 +31,8 @@ class World:
         self.checker = Checker(options.founders)
         self.counts: Counter[str] = Counter()
         self.trace: list[str] = []
+        self.addresses = {id: f"127.0.0.1:{7100 + id}" for id in range(1, MOST_NODES + 1)}
+        """In the virtual network. A process reads them when it starts."""
         self.fatal_step = ""
         """The next process that has done the step of this name dies."""
         self.on_snapshot_sent: Callable[[int], None] | None = None
@@ -38,7 +40,8 @@ class World:
         self.violation: Violation | None = None
         self.loop = VirtualLoop()
         self.ended = self.loop.create_future()
-        self.network = VirtualNetwork(self.loop, self.random, self._latency, self.count)
+        self.network = CountingNetwork(self.loop, self.random, self._latency, self.count)
+        self.network.traffic = Traffic()
         self.network.split = 0.1
         self.loop.network = self.network
         self._works: list[Coroutine[Any, Any, None]] = []

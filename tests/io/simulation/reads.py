@@ -1,0 +1,45 @@
+"""Reads: the linearizable reads of one process, served as docs/reads.md says."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from pyraft import ReadState
+
+from .state import State
+from .world import World
+
+
+class Reads:
+    """A read that gets no answer is not repeated."""
+
+    def __init__(self, world: World, id: int) -> None:
+        self.waiting: set[int] = set()
+        """The tags of the reads that have begun here, and were not answered yet."""
+        self.last_answered = 0
+        self._confirmed: list[ReadState] = []
+        self._world = world
+        self._id = id
+
+    def begin(self, tag: int) -> bytes:
+        """Return the context for `read_index`."""
+        self.waiting.add(tag)
+        self._world.checker.began_read(tag)
+        return b"%d" % tag
+
+    def serve(self, confirmed: Iterable[ReadState], state: State) -> None:
+        """Take the `read_states` of a Ready, and answer all reads whose index `state` has reached."""
+        reads = [*self._confirmed, *confirmed]
+        self._confirmed = [read for read in reads if read.index > state.index]
+        if self._confirmed:
+            self._world.count("reads that wait for entries")
+        self.answer([read for read in reads if read.index <= state.index], state)
+
+    def answer(self, reads: Iterable[ReadState], state: State) -> None:
+        for read in reads:
+            tag = int(read.context)
+            if tag in self.waiting:  # otherwise an earlier process has asked
+                self.waiting.remove(tag)
+                self.last_answered = max(self.last_answered, tag)
+                self._world.checker.answered_read(self._id, tag, state)
+                self._world.count("reads answered")
