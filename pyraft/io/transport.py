@@ -6,6 +6,7 @@ import asyncio
 import math
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Final, Self
 
 from pyraft import (
@@ -30,6 +31,7 @@ from pyraft.host.net.resolver import split_address
 from pyraft.host.net.secret import tls_of_node
 from pyraft.host.net.tls import TlsFiles, check_tls
 from pyraft.io.hello import Hello
+from pyraft.io.initial_members import InitialMembers
 from pyraft.io.network import Network
 from pyraft.io.nodes import AnyNode, has_failed, raw_of, storage_of
 from pyraft.io.storage import SqliteStorage
@@ -111,6 +113,7 @@ class Transport:
             deliver=self._step,
             report=self._report,
             meet=self._meet,
+            initial_members=partial(InitialMembers.read, self._storage),
         )
         self._max_entry_size = NO_LIMIT
         """The limit that the node had at the start, and gets back at the close."""
@@ -198,8 +201,11 @@ class Transport:
         """
         _check_peer(id)
         split_address(address)
-        if self._addresses.get(id, address) != address:
+        if self._addresses.get(id) == address:
+            return
+        if id in self._addresses:
             self._network.hang_up(id)
+        self._network.restart_dial(id)
         self._addresses[id] = address
 
     def remove_peer(self, id: int) -> None:
