@@ -121,6 +121,22 @@ def test_a_damaged_file_is_refused_and_not_converted(damage, error, text, tmp_pa
     assert change(path, "PRAGMA user_version") == [(1,)]
 
 
+def test_a_conversion_that_does_not_fit_leaves_the_old_file(tmp_path, monkeypatch):
+    path, connect = write_old(tmp_path, 1, is_killed=True), sqlite3.connect
+
+    def connect_without_space(*args, **options):
+        db = connect(*args, **options)
+        db.executescript("PRAGMA locking_mode = EXCLUSIVE; PRAGMA max_page_count = 1")
+        return db
+
+    with monkeypatch.context() as patch:
+        patch.setattr(sqlite3, "connect", connect_without_space)
+        with pytest.raises(StorageError, match="disk is full"):
+            SqliteStorage(path)
+    assert change(path, "PRAGMA user_version") == [(1,)]
+    assert_whole(path, 1)
+
+
 def test_a_file_that_an_older_release_has_open_is_left_alone(tmp_path):
     path = write_old(tmp_path, 1)
     mark = (tmp_path / "log-synced").read_bytes()

@@ -10,7 +10,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from inspect import CO_GENERATOR
-from itertools import combinations, count
+from itertools import combinations
 from threading import Event, Thread
 
 import pytest
@@ -248,7 +248,7 @@ def test_it_closes_after_an_interrupt_at_any_call(write):
             if calls_left == 0:
                 raise KeyboardInterrupt
 
-    for calls in count(1):
+    for calls in range(1, 1000):
         log = SqliteStorage(":memory:")
         save(log, 1, 5)
         calls_left = calls
@@ -265,4 +265,4 @@ def test_it_closes_after_an_interrupt_at_any_call(write):
         finally:
             sys.setprofile(None)
             gc.enable()
-    assert calls > 10
+    assert 10 < calls < 999
