@@ -115,7 +115,6 @@ def _thresholds(options: Options) -> Iterator[None]:
     piece_bytes = 20_000 if has_large_data else 100
     small = [
         (pieces, "PIECE_BYTES", piece_bytes),
-        (link, "PIECE_BYTES", piece_bytes),
         (send_queue, "PIECE_BYTES", piece_bytes),
         (link, "_BYTES_WITHOUT_PAUSE", 300),
         (snapshot_files, "INLINE_BYTES", 40),

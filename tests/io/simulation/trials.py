@@ -53,10 +53,10 @@ class Trials:
         began = world.loop.now
         await trials[name]()
         await self._wait(self._have_all_applied, "catch-up", "not all members have applied the leader's log")
-        # A queue that overflows may drop an entry that the leader then sends again.
-        copies = len(cluster.members()) * (3 if self._options.has_small_queues else 1)
-        probes = _PROBES if name == "return" else 0
-        world.network.traffic.check(len(cluster.machines), world.loop.now - began, copies + probes)
+        members = len(cluster.members())
+        # The leader probes a follower that returns, and each one whose queue has overflowed.
+        probed = members - 1 if self._options.has_small_queues else int(name == "return")
+        world.network.traffic.check(len(cluster.machines), world.loop.now - began, members + probed * _PROBES)
         world.count(f"trials: {name}")
 
     async def _write_burst(self, program: Tutorial) -> None:
