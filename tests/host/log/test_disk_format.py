@@ -76,6 +76,7 @@ def test_a_log_keeps_its_format_and_takes_any_index(tmp_path: Path, format: int,
         (Write(2, first, snapshot=snapshot(border - 4)), first),
         (Write(2, replacing, HardState(2, 0, border)), first[:2] + replacing),
         (Write(2, snapshot=snapshot(border, term=2), compact_to=border), replacing[2:]),
+        (Write(2, snapshot=snapshot(border + 9, term=2)), []),
     ]:
         with closing(open_log(directory, cluster="clüster")) as log:
             log.commit([write])
