@@ -107,6 +107,7 @@ _NONE_CHECK = re.compile(
     r'if \(unlikely\(cpy_r_r\d+ != Py_None\)\) \{\s*CPy_TypeError\("None", cpy_r_r\d+\); (?P<result>\w+) = 2;'
     r"\s*\} else\s*(?P=result) = 1;"
 )
+_PROPERTY_SETTER = re.compile(r"PyObject \*value, void \*closure\)\s*\{(?=\s*char retval)")
 _LAST_INCLUDE = re.compile(r'#include "__native_internal_\w+\.h"\n')
 _MODULE = re.compile(r'(?P<before>PyModuleDef_HEAD_INIT,\s*"(?P<module>[\w.]+)",\s*)NULL, /\* docstring \*/')
 _ORDINARY_CLASS = re.compile(
@@ -193,6 +194,7 @@ def translate(modules: list[str]) -> list[Extension]:
     for extension in found:
         take_out_trashcan(extension)
         ignore_results(extension)
+        refuse_deletions(extension)
         if sys.platform != "win32":
             take_out_checks(extension)
     put_in_docstrings({Path(source) for extension in found for source in extension.sources}, modules)
@@ -228,6 +230,14 @@ def ignore_results(extension: Extension) -> None:
         if 'CPy_TypeError("None", cpy_r_r' in text:
             sys.exit(f"{source}: mypyc checks results otherwise than it did; see ignore_results in setup.py")
         source.write_text(text, encoding="utf-8")
+
+
+def refuse_deletions(extension: Extension) -> None:
+    """Let `del` of a property raise AttributeError. The setters of mypyc 2.4.1 would read a null pointer."""
+    check = 'if (value == NULL) { PyErr_SetString(PyExc_AttributeError, "the property has no deleter"); return -1; }'
+    for source in map(Path, extension.sources):
+        text = source.read_text(encoding="utf-8")
+        source.write_text(_PROPERTY_SETTER.sub(lambda match: match[0] + check, text), encoding="utf-8")
 
 
 def take_out_checks(extension: Extension) -> None:

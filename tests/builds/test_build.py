@@ -180,3 +180,10 @@ def test_compiled_modules_set_the_causes_of_their_errors_themselves():
         if not ast.unparse(node.exc).startswith("with_cause(")
     ]
     assert lacking == []
+
+
+def test_a_property_with_a_setter_cannot_be_deleted():
+    """`mock.patch.object` tries that, and mypyc's own setter would crash."""
+    node = pyraft.RawNode(pyraft.Config(id=1, storage=pyraft.MemoryStorage()))
+    with pytest.raises(AttributeError):
+        del node.max_entry_size
