@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
+from functools import cached_property
 from typing import Final, ParamSpec, TypeVar, final
 
 from pyraft import (
@@ -239,7 +240,7 @@ class Node:
         self._was_removed = False
         self._is_stopped = False
 
-    @property
+    @cached_property
     def node(self) -> NodeLike:
         """The wrapped node. Only read from it, because a call that changes it wakes no waiting task."""
         return self._node

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import cached_property
 from typing import Final, TypeVar, TypeVarTuple
 
 from pyraft import (
@@ -242,12 +243,12 @@ class RecordingNode:
         """Return the last applied index and the members at it. This call changes nothing and is not recorded."""
         return self._raw.applied_state()
 
-    @property
+    @cached_property  # Unlike a property, it lets a subclass have an attribute of this name.
     def config(self) -> Config:
         """The settings with which the node was created."""
         return self._config
 
-    @property
+    @cached_property
     def storage(self) -> Storage:
         """Your storage. Reading it is not recorded."""
         return self._raw.storage
