@@ -97,6 +97,11 @@ class Network:
         """Queue `m` for its receiver."""
         self._link(m.to).put(m)
 
+    def flush(self) -> None:
+        """Write what is queued now, and not at the end of the event loop's turn."""
+        for link in list(self._links.values()):
+            link.flush()
+
     def restart_dial(self, id: int) -> None:
         """Do not wait for a dial to the earlier address of node `id`."""
         if link := self._links.get(id):

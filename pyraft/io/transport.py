@@ -36,6 +36,7 @@ from pyraft.io.network import Network
 from pyraft.io.nodes import AnyNode, has_failed, raw_of, storage_of
 from pyraft.io.storage import SqliteStorage
 from raftpb import Message, MessageType
+from raftpb.enums import MSG_APP
 
 _LIMITS: Final = Limits(snapshot_bytes=2**30)
 _GROUP_BYTES: Final = 255
@@ -253,6 +254,68 @@ class Transport:
                 self._report(m, False)
             else:
                 self._network.send(m)
+
+    async def save_and_send(self, ready: Ready, *, in_thread: bool = False) -> None:
+        """Save a Ready in the node's storage, and send its messages, in the fastest safe order.
+
+        A leader's appends leave first, so that its followers write to their disks while it writes to its own (thesis
+        §10.2.1). All other messages leave after the save. So do the appends if the Ready changes the term or the vote,
+        or has a snapshot. Apply the entries and call `advance()` after this call has returned.
+
+        If the save fails or is cancelled, the transport closes, which ends `readies()`. Stop the node then: it must not
+        be told by `advance()` that the Ready is on disk.
+
+        Args:
+            ready: The Ready.
+            in_thread: Whether to save in a thread. That takes a little longer, but the event loop's other tasks do not
+                wait for the disk.
+
+        Raises:
+            StorageError: The write has failed.
+            MisuseError: The transport was not started, the node has `Config.async_storage_writes`, or its storage is
+                not a `SqliteStorage`.
+
+        Example:
+            ```python
+            async for ready in transport.readies():
+                await transport.save_and_send(ready)
+                apply_to_state(ready.snapshot, ready.committed_entries)
+                node.advance()
+            ```
+        """
+        self._check_usable()
+        check_type("ready", ready, Ready)
+        storage = self._storage
+        if not isinstance(storage, SqliteStorage) or self._raw.config.async_storage_writes:
+            raise MisuseError("save_and_send() needs a node with a SqliteStorage, and without async_storage_writes")
+        messages = ready.messages
+        try:
+            appends = [m for m in messages if m.type is MSG_APP]
+            if appends and self._may_send_appends_early(ready):
+                messages = [m for m in messages if m.type is not MSG_APP]
+                self._send_now(appends)
+            if in_thread:
+                await asyncio.to_thread(storage.save, ready)
+            else:
+                storage.save(ready)
+        except BaseException:
+            await self.close()
+            raise
+        if messages:
+            self._send_now(messages)
+
+    def _may_send_appends_early(self, ready: Ready) -> bool:
+        """A leader whose term is not on disk could lead it again after a crash, and send other entries in it."""
+        if ready.snapshot is not None:
+            return False
+        if ready.hard_state is None:
+            return True
+        saved, _ = self._storage.initial_state()
+        return (ready.hard_state.term, ready.hard_state.vote) == (saved.term, saved.vote)
+
+    def _send_now(self, messages: list[Message]) -> None:
+        self.send(messages)
+        self._network.flush()
 
     def _is_unsaved(self, m: Message) -> bool:
         is_vote = m.type is MessageType.MsgVoteResp
