@@ -1,0 +1,93 @@
+"""One node of a replicated key-value store. It takes the flags of Go's raftexample."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import logging
+import signal
+import sys
+from contextlib import suppress
+from importlib import import_module
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Final
+
+from aiohttp import web
+
+from pyraft import RaftError
+
+from .http_api import make_application
+from .members import parse_address
+from .startup import running_node
+
+_GOODBYE_SECONDS: Final = 3.0
+"""A removed node runs on for so long, because members that have not applied its removal may need its vote."""
+
+
+def parse_flags() -> argparse.Namespace:
+    """Return the flags, with `cluster` as addresses by id."""
+    parser = argparse.ArgumentParser(prog=f"python -m {__package__}", description=__doc__)
+    add = parser.add_argument
+    add("--cluster", default="http://127.0.0.1:9021", help="the addresses of nodes 1, 2, ..., separated by commas")
+    add("--id", type=int, default=1, help="this node's position in --cluster (default: 1)")
+    add("--port", type=int, default=9121, help="the port of the HTTP API (default: 9121)")
+    add("--join", action="store_true", help="join a running cluster in place of creating one")
+    add("--host", default="127.0.0.1", help="the address of the HTTP API (default: 127.0.0.1)")
+    add("--data-dir", type=Path, metavar="DIR", help="where the log is kept (default: own-loop-ID)")
+    add("--record", type=Path, metavar="DIR", help="record the node for `rafttest replay` and `rafttest view`")
+    add("--snapshot-entries", type=int, default=0, metavar="N", help="entries between snapshots (default: by size)")
+    flags = parser.parse_args()
+
+    try:
+        flags.cluster = dict(enumerate(map(parse_address, flags.cluster.split(",")), start=1))
+    except ValueError as error:
+        parser.error(f"--cluster: {error}")
+    if len(set(flags.cluster.values())) < len(flags.cluster) and not flags.join:
+        parser.error("--cluster has an address twice")
+    if flags.id not in flags.cluster:
+        parser.error(f"--id must be a position in --cluster, from 1 to {len(flags.cluster)}")
+    if not 0 < flags.port < 2**16:
+        parser.error("--port must be from 1 to 65535")
+    if flags.snapshot_entries < 0:
+        parser.error("--snapshot-entries must not be negative")
+    return flags
+
+
+async def serve(flags: argparse.Namespace) -> None:
+    """Run the node and its HTTP API until the node is removed."""
+    directory = flags.data_dir or Path(f"own-loop-{flags.id}")
+    options = {"join": flags.join, "record": flags.record, "snapshot_entries": flags.snapshot_entries}
+    async with running_node(flags.id, flags.cluster, directory, **options) as node:
+        runner = web.AppRunner(make_application(node), access_log=None)
+        await runner.setup()
+        try:
+            await web.TCPSite(runner, flags.host, flags.port).start()
+            logging.info("node %d serves on %s, port %d", flags.id, flags.host, flags.port)
+            await node.removed.wait()
+            logging.info("node %d was removed from the cluster, and shuts down", flags.id)
+            await asyncio.sleep(_GOODBYE_SECONDS)
+        finally:
+            await runner.cleanup()
+
+
+def main() -> None:
+    """Run a node, on uvloop if that is installed. SIGTERM stops it as Ctrl-C does."""
+    flags = parse_flags()
+    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
+    loop = import_module("uvloop" if find_spec("uvloop") else "asyncio").new_event_loop()
+    serving = loop.create_task(serve(flags))
+    for number in (signal.SIGINT, signal.SIGTERM):
+        loop.add_signal_handler(number, serving.cancel)
+    try:
+        with suppress(asyncio.CancelledError):
+            loop.run_until_complete(serving)
+    except* (RaftError, OSError) as errors:
+        logging.error("%s", errors.exceptions[0])
+    else:
+        return
+    sys.exit(1)
+
+
+if __name__ == "__main__":
+    main()

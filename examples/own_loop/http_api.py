@@ -1,0 +1,75 @@
+"""The HTTP API: the four routes of Go's raftexample. README.md lists the answers."""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+from .members import ChangeRefusedError
+from .node import Node
+from .pending import UnavailableError
+from .store import MAX_VALUE_BYTES
+
+
+def make_application(node: Node) -> web.Application:
+    """Return the routes for `node`."""
+
+    async def put(request: web.Request) -> web.Response:
+        value = await request.read()
+        await node.put(_key(request), value, _request_id(request, value))
+        return web.Response(status=204)
+
+    async def get(request: web.Request) -> web.Response:
+        value = await node.get(_key(request))
+        if value is None:
+            return web.Response(status=404, text="there is no such key\n")
+        return web.Response(body=value)
+
+    async def add_member(request: web.Request) -> web.Response:
+        address = await request.read()
+        await node.add_member(_node_id(request), address.decode(errors="replace"))
+        return web.Response(status=204)
+
+    async def remove_member(request: web.Request) -> web.Response:
+        await node.remove_member(_node_id(request))
+        return web.Response(status=204)
+
+    application = web.Application(client_max_size=MAX_VALUE_BYTES, middlewares=[_explain_errors])
+    for method, handler in {"PUT": put, "GET": get, "POST": add_member, "DELETE": remove_member}.items():
+        application.router.add_route(method, "/{path:(?s:.*)}", handler)
+    return application
+
+
+@web.middleware
+async def _explain_errors(request: web.Request, handler: Handler) -> web.StreamResponse:
+    try:
+        return await handler(request)
+    except (ValueError, web.RequestPayloadError) as error:
+        return web.Response(status=400, text=f"{error}\n")
+    except ChangeRefusedError as error:
+        return web.Response(status=409, text=f"{error}\n")
+    except UnavailableError as error:
+        return web.Response(status=504 if error.may_still_happen else 503, text=f"{error}\n")
+
+
+def _key(request: web.Request) -> bytes:
+    """As in Go's example, the key is the path with its query, exactly as it was sent."""
+    return request.raw_path.encode(errors="surrogateescape")
+
+
+def _request_id(request: web.Request, value: bytes) -> bytes:
+    """The id covers the key and the value, so a header that is used again for another write does not hide that."""
+    header = request.headers.get("Idempotency-Key")
+    if not header:
+        return b""
+    parts = [header.encode(errors="surrogateescape"), _key(request), value]
+    return blake2b(b"\n".join(parts), digest_size=16).digest()
+
+
+def _node_id(request: web.Request) -> int:
+    try:
+        return int(request.raw_path[1:], 0)
+    except ValueError:
+        raise ValueError(f"{request.method} takes a node id, such as /4; got {request.raw_path[:80]!a}") from None

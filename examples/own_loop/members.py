@@ -1,0 +1,48 @@
+"""The members and their addresses. Like the keys, they are replicated through the log and kept in snapshots."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field
+from typing import Final
+
+_ADDRESS: Final = re.compile(r"(?:http://)?(?P<host>[\w.-]{1,253}|\[[0-9a-f:.]{2,45}\]):(?P<port>\d{1,5})/?", re.ASCII)
+
+
+class ChangeRefusedError(Exception):
+    """A membership change does not fit the current members."""
+
+
+def parse_address(text: str) -> str:
+    """Return `host:port` for that, or for a URL as Go's raftexample takes it. Raises ValueError."""
+    match = _ADDRESS.fullmatch(text.strip().lower())
+    if match is None or not 0 < int(match["port"]) < 2**16:
+        raise ValueError(f"expected an address such as http://127.0.0.1:42379, got {text[:80]!a}")
+    return f"{match['host']}:{int(match['port'])}"
+
+
+@dataclass(frozen=True)
+class Members:
+    """A change returns a new value. Repeating a change has no effect, so it is safe to retry one."""
+
+    addresses: dict[int, str] = field(default_factory=dict)
+    removed: frozenset[int] = frozenset()
+    """These ids are never used again, because their nodes may still run."""
+
+    def changed(self, id: int, address: str | None) -> Members:
+        """Return the members with node `id` at `address`, or without it for None. Raises ChangeRefusedError."""
+        others = {other: place for other, place in self.addresses.items() if other != id}
+        if address is None:
+            if id not in self.addresses and id not in self.removed:
+                raise ChangeRefusedError(f"node {id} is not a member")
+            if not others:
+                raise ChangeRefusedError(f"node {id} is the last member")
+            return Members(others, self.removed | {id})
+
+        if id in self.removed:
+            raise ChangeRefusedError(f"node {id} was removed; give the new node a new id")
+        if self.addresses.get(id, address) != address:
+            raise ChangeRefusedError(f"node {id} is already a member, at {self.addresses[id]}")
+        if address in others.values():
+            raise ChangeRefusedError(f"another member has the address {address}")
+        return Members(others | {id: address}, self.removed)

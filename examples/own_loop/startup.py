@@ -1,0 +1,60 @@
+"""Puts a node together from a storage, a RawNode and a transport, at its first start and at a restart."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager, closing
+from pathlib import Path
+
+from pyraft import Config, NodeProxy, Peer, RawNode
+from pyraft.io import SqliteStorage, Transport
+
+from .node import Node, change_context
+
+
+@asynccontextmanager
+async def running_node(
+    id: int,
+    cluster: Mapping[int, str],
+    directory: Path,
+    *,
+    join: bool = False,
+    record: Path | None = None,
+    snapshot_entries: int = 0,
+) -> AsyncIterator[Node]:
+    """Run a node for the duration of the block. If its loop fails, the block is cancelled, and the error is raised in
+    an ExceptionGroup.
+
+    Args:
+        id: This node's id.
+        cluster: `host:port` by id: of all initial members, or with `join` at least of this node.
+        directory: Where the log is kept.
+        join: Whether a node without a log waits to be added to a running cluster, in place of creating one.
+        record: A directory in which to record the node, for `rafttest replay` and `rafttest view`.
+        snapshot_entries: The entries between two snapshots. With 0, the storage decides by the size of the log.
+    """
+    async with AsyncExitStack() as stack:
+        directory.mkdir(parents=True, exist_ok=True)
+        storage = stack.enter_context(SqliteStorage(directory / "raft.db", strict=True))
+
+        config = Config(id=id, storage=storage)
+        raft: RawNode | NodeProxy
+        if record is None:
+            raft = RawNode(config)
+        else:
+            from rafttest.record import RecordingNode
+
+            raft = stack.enter_context(closing(RecordingNode(config, record, clock=time.time)))
+
+        hard_state, _ = storage.initial_state()
+        if hard_state.is_empty() and not join:
+            raft.bootstrap([Peer(member, change_context(address)) for member, address in cluster.items()])
+
+        transport = await stack.enter_async_context(Transport(raft, group="own_loop", peers=cluster))
+        node = Node(raft, storage, transport, snapshot_entries)
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(node.run())
+            yield node
+            await transport.close()
