@@ -32,6 +32,7 @@ from pyraft.host.net.secret import tls_of_node
 from pyraft.host.net.tls import TlsFiles, check_tls
 from pyraft.io.hello import Hello
 from pyraft.io.initial_members import InitialMembers
+from pyraft.io.joining import joined
 from pyraft.io.network import Network
 from pyraft.io.nodes import AnyNode, has_failed, raw_of, storage_of
 from pyraft.io.storage import SqliteStorage
@@ -240,7 +241,11 @@ class Transport:
             raise TypeError(f"messages is {messages!r:.60}; expected a list, such as ready.messages")
         messages = list(messages)
         for m in messages:
-            check_type("a message", m, Message)
+            if not isinstance(m, Message):
+                check_type("a message", m, Message)
+        if len(messages) > 1:
+            messages = joined(messages)
+        for m in messages:
             if m.type in _LOCAL or m.to == self._id or not 0 < m.to <= MAX_ID:
                 raise MisuseError(f"{m.type.name} to {m.to} stays in this process; see docs/ready.md")
             if self._is_unsaved(m):

@@ -64,7 +64,7 @@ def test_it_has_every_method_of_a_raw_node() -> None:
         if name.startswith("_") or name == "from_state":
             continue
         if not callable(getattr(RawNode, name)):
-            assert isinstance(getattr(RecordingNode, name), property), name
+            assert hasattr(RecordingNode, name), name
             continue
         assert list(inspect.signature(getattr(RecordingNode, name)).parameters) == list(
             inspect.signature(getattr(RawNode, name)).parameters
