@@ -4,12 +4,12 @@
     node = RawNode(Config(id=1, storage=log))
     async with Transport(node, group="demo", peers=addresses) as net:
         async for ready in net.readies(tick_seconds=0.1):
-            log.save(ready)
-            net.send(ready.messages)
+            await net.save_and_send(ready)
             ...                                # apply
             node.advance()
 
-docs/guide/own-loop.md is the tutorial. `import pyraft` does not load this package.
+docs/guide/own-loop.md is the tutorial, and examples/own_loop is a complete node.
+`import pyraft` does not load this package.
 """
 
 from pyraft.io.errors import StorageDamagedError, StorageLockedError, StorageMismatchError

@@ -198,3 +198,11 @@ def test_every_page_is_in_the_index_and_in_the_site():
     pages = {path.relative_to(DOCS).as_posix() for path in DOCS.rglob("*.md") if not path.name[0].isdigit()}
     assert pages == set(re.findall(r": ([\w/-]+\.md)$", (ROOT / "mkdocs.yml").read_text(), re.MULTILINE))
     assert pages - {"index.md"} == set(re.findall(r"\]\(([\w/-]+\.md)", (DOCS / "index.md").read_text()))
+
+
+@pytest.mark.checkout
+def test_the_list_of_examples_is_complete_and_begins_with_own_loop():
+    examples = ROOT / "examples"
+    listed = re.findall(r"\]\((\w[\w.]*)", (examples / "README.md").read_text())
+    assert set(listed) == {path.name for path in examples.glob("[a-z]*")}
+    assert listed[0] == "own_loop"

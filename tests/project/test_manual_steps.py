@@ -3,6 +3,7 @@
 A fenced block with `title="NAME"` is saved as that file, and one with `title="NAME (continued)"` is appended to it.
 In a `console` block each line after `$ ` is run, and must print the lines below it; `...` stands for any text.
 It must succeed, unless it ends with the comment `# fails`.
+`$CHECKOUT` is the source, and the ports in `PORTS` are replaced by free ones.
 """
 
 import os
@@ -12,11 +13,22 @@ import sys
 from pathlib import Path
 
 import pytest
-from code_blocks import blocks_of
+from code_blocks import ROOT, blocks_in
+
+from pyraft.processes import free_ports
 
 DOCS = Path(__file__).parents[2] / "docs"
 MARK = "<!-- tested by: test_manual_steps.py -->"
 PAGES = [page for page in sorted(DOCS.rglob("*.md")) if MARK in page.read_text()]
+PORTS = {"event-loops": ["7201", "7202", "7203", "8201", "8202"]}
+
+
+def with_free_ports(page):
+    text = page.read_text()
+    if shown := PORTS.get(page.stem):
+        free = dict(zip(shown, free_ports(len(shown)), strict=True))
+        text = re.sub("|".join(shown), lambda match: str(free[match[0]]), text)
+    return text
 
 
 def is_as_shown(output, expected):
@@ -29,7 +41,7 @@ def check_command(command, expected, directory):
     done = subprocess.run(
         ["bash", "-c", command],
         cwd=directory,
-        env=environment,
+        env={**environment, "CHECKOUT": str(ROOT)},
         capture_output=True,
         text=True,
         timeout=120,
@@ -44,7 +56,7 @@ def check_command(command, expected, directory):
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_each_step_prints_what_the_page_shows(page, tmp_path):
     commands = 0
-    for block in blocks_of(page):
+    for block in blocks_in(with_free_ports(page)):
         if block.title:
             file = tmp_path / block.title
             before = file.read_text() + "\n\n" if block.is_continued else ""

@@ -1,0 +1,68 @@
+"""How the NodeThread of docs/event-loops.md starts, fails and stops. test_manual_steps.py runs the page's cluster."""
+
+import socket
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from code_blocks import code_of
+from waiting import SECONDS
+
+from examples.own_loop.node import Node
+from pyraft.io import SqliteStorage, Transport
+from pyraft.processes import free_ports
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture(autouse=True)
+def in_empty_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def first_node(ports):
+    names = {}
+    exec(code_of("docs/event-loops.md", "node_thread.py").replace("own_loop", "examples.own_loop"), names)
+    names["CLUSTER"] = {id: f"127.0.0.1:{port}" for id, port in enumerate(ports, start=1)}
+    return names["NodeThread"](1)
+
+
+def test_a_start_on_a_port_in_use_raises_and_releases_the_log():
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        node = first_node([taken.getsockname()[1]])
+        with pytest.raises(OSError, match="in use"), node:
+            pass
+    SqliteStorage("data-1/raft.db", create=False).close()
+
+
+def test_a_shutdown_ends_waiting_and_later_calls(monkeypatch):
+    has_arrived = threading.Event()
+    put = Node.put
+
+    async def watched_put(*args):
+        has_arrived.set()
+        await put(*args)
+
+    monkeypatch.setattr(Node, "put", watched_put)
+    with ThreadPoolExecutor(1) as pool, first_node(free_ports(3)) as node:
+        waiting = pool.submit(node.put, b"a", b"1")
+        assert has_arrived.wait(SECONDS)
+    with pytest.raises(RuntimeError, match="has stopped"):
+        waiting.result()
+    with pytest.raises(RuntimeError, match="has stopped"):
+        node.get(b"a")
+
+
+def test_a_failure_ends_the_waiting_call_and_is_raised_by_the_block(monkeypatch):
+    save_and_send = Transport.save_and_send
+
+    async def fail_at_the_write(transport, ready, **options):
+        if any(b"too much" in entry.data for entry in ready.entries):
+            raise OSError("the disk is full")
+        await save_and_send(transport, ready, **options)
+
+    monkeypatch.setattr(Transport, "save_and_send", fail_at_the_write)
+    with pytest.raises(ExceptionGroup) as raised, ThreadPoolExecutor(1) as pool, first_node(free_ports(1)) as node:
+        outcome = pool.submit(node.put, b"a", b"too much").exception(SECONDS)
+    assert isinstance(outcome, RuntimeError)
+    assert raised.group_contains(OSError, match="the disk is full")
