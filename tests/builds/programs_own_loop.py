@@ -110,4 +110,13 @@ async def carry_messages(trial):
         return isinstance(ready, Ready), receiver.basic_status().term
 
 
-PROGRAMS = (call_a_node, write_asynchronously, keep_a_log, carry_messages)
+async def save_and_send(trial):
+    with SqliteStorage(":memory:") as storage:
+        node = RawNode(config_of(1, storage))
+        node.bootstrap([Peer(1)])
+        async with Transport(node, group="g", listen="127.0.0.1:7001") as transport:
+            await trial.call(transport.save_and_send, node.ready(), in_thread=False)
+        return storage.last_index()
+
+
+PROGRAMS = (call_a_node, write_asynchronously, keep_a_log, carry_messages, save_and_send)

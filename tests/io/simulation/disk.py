@@ -172,7 +172,7 @@ class Disk:
         if ready.snapshot is not None and ready.snapshot.metadata.index < self.saved.last_index:
             self._count("received snapshots that end below the log's end")
         is_overwriting = bool(ready.entries) and ready.entries[0].index <= self.saved.last_index
-        self.log.save(ready)
+        SqliteStorage.save(self.log, ready)  # a program may have redirected `log.save` to this method
         self.saved = self.saved.after(ready)
         self._entry_bytes += sum(_ROW_BYTES + len(entry.data) for entry in ready.entries)
         self._largest_snapshot = max(self._largest_snapshot, len(self.saved.snapshot.data))

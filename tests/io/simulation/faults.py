@@ -36,6 +36,8 @@ class Faults(FaultLoop):
         self._cluster = cluster
         self.add("crash-at-step", self.crash_at_step, 1.5)
         self.add("power-in-ready", self.lose_power_in_ready, 3.0)
+        self.add("power-before-sync", self.lose_power_before_sync, 4.0)
+        self.add("needed-follower", self.lose_needed_follower, 4.0)
         self.add("blackout", self.blackout, 8.0)
         self.add("break-connections", lambda: world.network.break_some(0.5), 2.0)
         self.add("silence-connections", lambda: world.network.silence_some(0.3), 8.0)
@@ -67,6 +69,7 @@ class Faults(FaultLoop):
     async def end(self) -> None:
         await super().end()
         self._world.fatal_step = ""
+        self._world.before_sync = None
         self._world.on_snapshot_sent = None
         if "silence-connections" in self._world.options.faults:
             self._network.silence_some(0.3)  # once more, since other faults replace most silent connections
@@ -92,6 +95,41 @@ class Faults(FaultLoop):
         """Let the power fail between two steps of a Ready."""
         if machine := self.choose():
             self._doom(machine)
+
+    def lose_power_before_sync(self) -> None:
+        """Let the power of the next leader fail that has sent appends, and has not saved their entries yet."""
+        if self._world.before_sync is None:
+            self._world.before_sync = self._lose_sender
+
+    def _lose_sender(self, id: int, has_sent_appends: bool) -> None:
+        if has_sent_appends:
+            self._world.before_sync = None
+            self.count("power losses after appends had left, before their sync")
+            self._cluster.machines[id].kill(loses_power=True)
+
+    async def lose_needed_follower(self) -> None:
+        """Let a write depend on a follower that fails to save it. Then the others must do without the leader."""
+        leader = self._cluster.leader()
+        if leader is None or len(leader.conf_state.voters) < 2:
+            return
+        followers = sorted(set(leader.conf_state.voters) - {leader.id})
+        needed = self._random.sample(followers, len(leader.conf_state.voters) // 2)
+        outwards = {(leader.id, id) for id in followers}
+
+        def lose_follower(id: int, _: bool) -> None:
+            if id == needed[0]:
+                self._world.before_sync = None
+                self.count("power losses of a needed follower before its sync")
+                self._network.cut |= outwards
+                self._cluster.machines[id].kill(loses_power=True)
+
+        self.note(f"node {leader.id} reaches only {needed}")
+        self._network.cut |= outwards - {(leader.id, id) for id in needed}
+        self._world.before_sync = lose_follower
+        self._cluster.write(leader)
+        await asyncio.sleep(4.0)
+        self._world.before_sync = None
+        self._network.open(outwards)
 
     def blackout(self) -> None:
         """Let the power of all machines fail at about the same time."""

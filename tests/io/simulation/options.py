@@ -28,6 +28,8 @@ FAULT_SHARES: Final = {
     "read-storm": 0.3,
     "move": 0.3,
 }
+SYNC_FAULTS: Final = ("power-before-sync", "needed-follower")
+"""These strike within `save_and_send`."""
 BURSTS: Final = ("writes at the leader", "writes at a follower", "reads at the leader", "reads at a follower")
 TRIALS: Final = (*BURSTS, "return", "move")
 LARGE_BURST: Final = 4200
@@ -76,6 +78,8 @@ class Options:
     """How many requests the trial makes at once."""
     burst_bytes: int
     """The size of each of its writes."""
+    save_call: str = "save"
+    """How a program with a loop over `readies` saves and sends."""
 
     @property
     def has_small_queues(self) -> bool:
@@ -111,7 +115,18 @@ def draw(seed: int) -> Options:
         burst=random.choice((30, 100, 300)),
         burst_bytes=random.choice((0, 200, 1000)),
     )
-    if options.trial in BURSTS and not options.has_small_queues and random.random() < 0.1:
+    is_large = options.trial in BURSTS and not options.has_small_queues and random.random() < 0.1
+    if program != "ready-loop" and random.random() < 0.5:
+        save_call = random.choice(("save_and_send", "save_and_send in a thread"))
+        options = replace(options, save_call=save_call, faults=(*options.faults, random.choice(SYNC_FAULTS)))
+    if is_large:
         # Frequent snapshots and large writes would make such a seed take minutes.
         return replace(options, burst=LARGE_BURST, burst_bytes=0, every=None)
     return options
+
+
+def draw_example(seed: int) -> Options:
+    """Return the options of a seed for examples/own_loop. It has no learner for a trial, and its members never move."""
+    options = draw(seed)
+    faults = (*(name for name in options.faults if name not in ("move", *SYNC_FAULTS)), SYNC_FAULTS[seed % 2])
+    return replace(options, program="example", faults=faults, trial=None, keep=None, snapshot_bytes=0)

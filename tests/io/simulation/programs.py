@@ -21,6 +21,7 @@ from pyraft import (
 )
 from raftpb import ConfState, Entry, Message, Snapshot
 
+from .example import Example
 from .options import TICK_SECONDS
 from .state import State
 from .tutorial import Tutorial
@@ -138,4 +139,10 @@ class Driven(Tutorial, Duties):
         self._apply(entry, conf_state)
 
 
-PROGRAM_CLASSES: Final = {"tutorial": Tutorial, "durable": Durable, "aio": Aio, "ready-loop": Driven}
+PROGRAM_CLASSES: Final = {
+    "tutorial": Tutorial,
+    "durable": Durable,
+    "aio": Aio,
+    "ready-loop": Driven,
+    "example": Example,
+}

@@ -25,6 +25,7 @@ from rafttest.host_sim.system.process import PROCESS
 from rafttest.sim.checker.violation import Violation, demand
 
 from .cluster import Cluster
+from .example_cluster import ExampleCluster
 from .faults import Faults
 from .options import TRIALS, Options
 from .trials import Trials
@@ -35,7 +36,12 @@ CATCH_UP_SECONDS: Final = 40.0
 """Enough to notice a dead connection (12 s), to dial again, to elect a leader and to send a snapshot."""
 _MEMORY: Final = "/dev/shm"
 
+_BEFORE_SYNC: Final = (
+    "power losses after appends had left, before their sync",
+    "power losses of a needed follower before its sync",
+)
 COVERAGE_POINTS: Final = (
+    *_BEFORE_SYNC,
     *(f"deaths after {step}" for step in STEPS),
     "kills",
     "power losses",
@@ -75,6 +81,22 @@ COVERAGE_POINTS: Final = (
     "replays of a life in several segments",
 )
 """What a series of seeds must have met, or it has proved too little."""
+EXAMPLE_POINTS: Final = (
+    *_BEFORE_SYNC,
+    "kills",
+    "entries overwritten",
+    "writes acknowledged",
+    "writes refused for certain",
+    "retries of an applied write",
+    "reads answered",
+    "members added",
+    "members removed",
+    "snapshots of an earlier state",
+    "snapshots restored",
+    "starts from a snapshot",
+    "replays across a restart",
+)
+"""The same for examples/own_loop."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,8 +106,8 @@ class Result:
     trace: list[str]
 
 
-def missing_points(counts: Counter[str]) -> list[str]:
-    return [point for point in COVERAGE_POINTS if not counts[point]]
+def missing_points(counts: Counter[str], points: tuple[str, ...] = COVERAGE_POINTS) -> list[str]:
+    return [point for point in points if not counts[point]]
 
 
 def run(options: Options) -> Result:
@@ -95,10 +117,12 @@ def run(options: Options) -> Result:
     with (
         tempfile.TemporaryDirectory(dir=_MEMORY if os.access(_MEMORY, os.W_OK) else None) as home,
         patch.object(network, "TcpStreams", partial(TcpStreams, system=system)),
+        patch.object(os, "urandom", Random(f"{options.seed} tags").randbytes),
         _logging_to(world),
         _thresholds(options),
     ):
-        cluster = Cluster(world, Path(home))
+        cluster_class = ExampleCluster if options.program == "example" else Cluster
+        cluster = cluster_class(world, Path(home))
         try:
             world.start_task(_play(world, cluster))
             world.loop.run_until_complete(world.ended)
@@ -150,6 +174,7 @@ async def _play(world: World, cluster: Cluster) -> None:
     await _wait_for_members(world, cluster, "not applied all", lambda one: one.state == world.checker.newest)
     for id in cluster.members():
         world.checker.ended(id, cluster.programs[id].state)
+    world.history.check()
     if world.options.trial is not None:
         await _run_trial(world, cluster)
     for disk in cluster.disks.values():

@@ -47,7 +47,12 @@ def command(tag: int, size: int = 0) -> bytes:
 def tag_of(entry: Entry) -> int:
     """Return the tag of the write in `entry`; 0 if it is no write."""
     is_write = entry.type is EntryType.EntryNormal and entry.data
-    return int(entry.data[: entry.data.index(b" ")]) if is_write else 0
+    return tag_in(entry.data) if is_write else 0
+
+
+def tag_in(data: bytes) -> int:
+    """Return the tag that `command` was given."""
+    return int(data[: data.index(b" ")])
 
 
 def members_of(conf_state: ConfState) -> list[int]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
@@ -57,8 +58,11 @@ class CountingNetwork(VirtualNetwork):
     """Adds all that it carries to `traffic`. Assign a new one to count from zero."""
 
     traffic: Traffic
+    writes_by: Counter[int]
+    """By machine."""
 
     def carry(self, end: End, data: bytes | None) -> None:
+        self.writes_by[end.machine] += 1
         total = self.traffic.wire_bytes + len(data or b"")
         super().carry(end, data)  # it may call this method again, for a part of the data
         self.traffic.wire_bytes = total

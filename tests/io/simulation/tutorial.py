@@ -73,6 +73,8 @@ class Tutorial:
         self._disk = disk
         self._log = disk.open()
         self._is_making_snapshot = False
+        self._last_send: tuple[list[Message], int] = ([], 0)
+        """The messages that were sent last, and the number of this node's socket writes before that."""
         world.checker.restarted(self.id, self._log.initial_state()[0])
 
     # -- the start
@@ -83,8 +85,11 @@ class Tutorial:
         drawn = {name: getattr(self._options, name) for name in ("message_bytes", "queued_messages", "queued_bytes")}
         sizes = {name: size for name, size in drawn.items() if size is not None}
         limits = {"limits": Limits(**sizes)} if sizes else {}
-        self.net = Transport(self._driven(), group="demo", peers=self._world.addresses, **limits)
+        self.net = Transport(self._driven(), group="demo", peers=self._peers(), **limits)
         self._spawn(self._run())
+
+    def _peers(self) -> dict[int, str]:
+        return self._world.addresses
 
     def _recover(self) -> Config:
         self._load(self._log.snapshot())
@@ -147,10 +152,15 @@ class Tutorial:
 
     async def _run(self) -> None:
         await self.net.start()
+        if self._options.save_call != "save":
+            self._watch_save_and_send()
         async for ready in self.net.readies(tick_seconds=TICK_SECONDS):
             await self._wait_for_disk(ready)
-            self._save(ready)
-            self._send(ready.messages)
+            if self._options.save_call == "save":
+                self._save(ready)
+                self._send(ready.messages)
+            else:
+                await self.net.save_and_send(ready, in_thread=self._options.save_call == "save_and_send in a thread")
             await self._after_sending(ready.messages)
             if ready.snapshot is not None:
                 self._restore(ready.snapshot)
@@ -200,6 +210,20 @@ class Tutorial:
 
     # -- the steps
 
+    def _watch_save_and_send(self) -> None:
+        """Let the transport's own calls go through the steps below."""
+        self._log.save = self._save_after_early_send
+        self.net.send = self._send
+
+    def _save_after_early_send(self, ready: Ready) -> None:
+        self._check_alive()
+        world = self._world
+        if ready.entries and world.before_sync is not None:
+            messages, writes = self._last_send
+            is_handed = any(m.type is MessageType.MsgApp and ready.entries[0] in m.entries for m in messages)
+            world.before_sync(self.id, is_handed and world.network.writes_by[self.id] > writes)
+        self._save(ready)
+
     def _save(self, ready: Ready | LogWrite) -> None:
         self._check_alive()
         vote = self._disk.saved.hard_state.vote
@@ -214,7 +238,8 @@ class Tutorial:
 
     def _send(self, messages: list[Message]) -> None:
         self._check_alive()
-        self.net.send(messages)
+        self._last_send = (messages, self._world.network.writes_by[self.id])
+        Transport.send(self.net, messages)
         self._world.network.traffic.note_handed(messages)
         self._world.checker.sent(self.id, messages)
         for m in messages:

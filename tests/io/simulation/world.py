@@ -15,6 +15,7 @@ from rafttest.host_sim.system.process import PROCESS
 from rafttest.sim.checker.violation import Violation
 
 from .checker import Checker
+from .history import History
 from .options import MOST_NODES, Options
 from .traffic import CountingNetwork, Traffic
 
@@ -29,6 +30,7 @@ class World:
         self.options = options
         self.random = Random(f"{options.seed} events")
         self.checker = Checker(options.founders)
+        self.history = History()
         self.counts: Counter[str] = Counter()
         self.trace: list[str] = []
         self.addresses = {id: f"127.0.0.1:{7100 + id}" for id in range(1, MOST_NODES + 1)}
@@ -37,14 +39,21 @@ class World:
         """The next process that has done the step of this name dies."""
         self.on_snapshot_sent: Callable[[int], None] | None = None
         """Is called with the receiver."""
+        self.before_sync: Callable[[int, bool], None] | None = None
+        """Is called before `save_and_send` saves entries, with the node and whether it has sent some of them."""
         self.violation: Violation | None = None
-        self.loop = VirtualLoop()
+        self.loop = VirtualLoop(self._thread_seconds)
         self.ended = self.loop.create_future()
         self.network = CountingNetwork(self.loop, self.random, self._latency, self.count)
         self.network.traffic = Traffic()
+        self.network.writes_by = Counter()
         self.network.split = 0.1
         self.loop.network = self.network
         self._works: list[Coroutine[Any, Any, None]] = []
+
+    def _thread_seconds(self) -> float:
+        """The example stores its snapshots in a thread, and the other programs at most their Readys."""
+        return self.random.uniform(0.0001, 0.3 if self.options.program == "example" else 0.002)
 
     def _latency(self, sender: int, to: int) -> float:
         # This is checked here, and not by a timer: a node that sends without end may let no time pass.

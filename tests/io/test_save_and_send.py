@@ -1,0 +1,190 @@
+"""Transport.save_and_send: which messages are on the wire before the save, and which after it. Time is virtual."""
+
+import asyncio
+import functools
+from random import Random
+
+import pytest
+
+from pyraft import Config, MemoryStorage, MisuseError, Peer, RawNode, Ready, StorageError
+from pyraft.host.base.system import System
+from pyraft.io import SqliteStorage, Transport
+from raftpb import ConfState, Entry, HardState, Message, MessageType, Snapshot, SnapshotMetadata, encode_message
+from rafttest.host_sim.system.loop import VirtualLoop
+from rafttest.host_sim.system.network import VirtualNetwork
+
+PEERS = {1: "127.0.0.1:7101", 2: "127.0.0.1:7102"}
+THREAD_SECONDS = 0.01
+ENTRY = Entry(term=1, index=1, data=b"data")
+APPEND = Message(MessageType.MsgApp, 2, 1, 1, entries=[ENTRY])
+BEAT = Message(MessageType.MsgHeartbeat, 2, 1, 1)
+VOTE = Message(MessageType.MsgVote, 2, 1, 1)
+OTHERS = [
+    BEAT,
+    VOTE,
+    Message(MessageType.MsgPreVote, 2, 1, 2),
+    Message(MessageType.MsgAppResp, 2, 1, 1, index=1),
+    Message(MessageType.MsgVoteResp, 2, 1, 1, reject=True),
+    Message(MessageType.MsgHeartbeatResp, 2, 1, 1),
+    Message(MessageType.MsgTimeoutNow, 2, 1, 1),
+]
+
+either_way = pytest.mark.parametrize("in_thread", [False, True])
+
+
+class Sender:
+    """Node 1, in term 1 without a vote. `events` has its saves, and the messages in each of its socket writes."""
+
+    def __init__(self, storage):
+        self.events = []
+        self.save_error = None
+        self.loop = VirtualLoop(lambda: THREAD_SECONDS)
+        self.loop.network = VirtualNetwork(self.loop, Random(1), lambda *_: 0.001, lambda _: None)
+        self.loop.network.carry = self._carry
+        self.storage = storage
+        self.node = RawNode(Config(id=1, storage=storage))
+        self.node.bootstrap([Peer(1), Peer(2)])
+        storage.save(Ready(hard_state=HardState(1, 0, 0)))
+        storage.save = self._save
+
+    def _carry(self, end, data):
+        if messages := [m for m in (APPEND, *OTHERS) if data and encode_message(m) in data]:
+            self.events.append(messages)
+        VirtualNetwork.carry(self.loop.network, end, data)
+
+    def _save(self, ready):
+        if self.save_error is not None:
+            raise self.save_error
+        SqliteStorage.save(self.storage, ready)
+        self.events.append(saved(in_thread=self.loop.job is not None))
+
+
+def saved(in_thread):
+    return "saved in a thread" if in_thread else "saved"
+
+
+@pytest.fixture
+def sender(monkeypatch):
+    with SqliteStorage(":memory:") as storage:
+        sender = Sender(storage)
+        monkeypatch.setattr("pyraft.host.net.tcp.System", lambda: System(Random(1), sender.loop.network.make_socket))
+        yield sender
+        sender.loop.end()
+
+
+def connected(test):
+    """Run a test once `sender.net` has a connection to node 2."""
+
+    @functools.wraps(test)
+    def run(sender, **given):
+        async def main():
+            receiver = RawNode(Config(id=2, storage=MemoryStorage()))
+            async with (
+                asyncio.timeout(30),
+                Transport(receiver, group="g", peers=PEERS) as other,
+                Transport(sender.node, group="g", peers=PEERS) as sender.net,
+            ):
+                sender.net.send([BEAT])
+                await other.wait()
+                sender.events.clear()
+                await test(sender, **given)
+
+        sender.loop.run_until_complete(main())
+
+    return run
+
+
+@either_way
+@pytest.mark.parametrize("hard_state", [None, HardState(1, 0, 1)], ids=["no hard state", "a new commit index"])
+@connected
+async def test_only_appends_leave_before_the_save(sender, in_thread, hard_state):
+    ready = Ready(hard_state=hard_state, entries=[ENTRY], messages=[*OTHERS, APPEND])
+    await sender.net.save_and_send(ready, in_thread=in_thread)
+    assert sender.storage.last_index() == 1
+    await asyncio.sleep(0.1)
+    assert sender.events == [[APPEND], saved(in_thread), OTHERS]
+    assert list(ready.messages) == [*OTHERS, APPEND]
+
+
+@either_way
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"hard_state": HardState(2, 0, 0)},
+        {"hard_state": HardState(1, 1, 0)},
+        {"snapshot": Snapshot(b"state", SnapshotMetadata(ConfState([1, 2]), 5, 1))},
+    ],
+    ids=["term", "vote", "snapshot"],
+)
+@connected
+async def test_nothing_leaves_before_a_term_a_vote_or_a_snapshot_is_saved(sender, in_thread, change):
+    await sender.net.save_and_send(Ready(messages=[APPEND, VOTE], **change), in_thread=in_thread)
+    await asyncio.sleep(0.1)
+    assert sender.events == [saved(in_thread), [APPEND, VOTE]]
+
+
+@connected
+async def test_the_messages_of_one_turn_share_a_socket_write(sender):
+    sender.net.send([BEAT])
+    sender.net.send([VOTE])
+    await asyncio.sleep(0.1)
+    sender.net.send([BEAT])
+    await sender.net.save_and_send(Ready(entries=[ENTRY], messages=[VOTE]))
+    await asyncio.sleep(0.1)
+    assert sender.events == [[BEAT, VOTE], "saved", [BEAT, VOTE]]
+
+
+async def assert_has_ended_after_the_append(sender):
+    assert sender.node.has_ready()
+    assert await anext(sender.net.readies(), None) is None
+    sender.net.send([BEAT])
+    await asyncio.sleep(1)
+    assert [event for event in sender.events if isinstance(event, list)] == [[APPEND]]
+
+
+@either_way
+@connected
+async def test_a_failed_save_ends_the_loop_and_sends_nothing_more(sender, in_thread):
+    sender.save_error = StorageError("the disk is full")
+    with pytest.raises(StorageError, match="the disk is full"):
+        await sender.net.save_and_send(Ready(entries=[ENTRY], messages=[APPEND, *OTHERS]), in_thread=in_thread)
+    await assert_has_ended_after_the_append(sender)
+
+
+@connected
+async def test_a_cancelled_save_ends_the_loop_and_sends_nothing_more(sender):
+    with pytest.raises(TimeoutError):
+        async with asyncio.timeout(THREAD_SECONDS / 2):
+            await sender.net.save_and_send(Ready(entries=[ENTRY], messages=[APPEND, *OTHERS]), in_thread=True)
+    await assert_has_ended_after_the_append(sender)
+
+
+@connected
+async def test_after_a_close_the_last_ready_is_still_saved(sender):
+    await sender.net.close()
+    await sender.net.save_and_send(Ready(entries=[ENTRY], messages=[APPEND, *OTHERS]))
+    await asyncio.sleep(0.1)
+    assert sender.events == ["saved"]
+
+
+@connected
+async def test_a_wrong_argument_is_refused_and_leaves_the_transport_open(sender):
+    with pytest.raises(TypeError, match="ready"):
+        await sender.net.save_and_send([APPEND])
+    await sender.net.save_and_send(Ready(entries=[ENTRY], messages=[APPEND]))
+    assert sender.events == [[APPEND], "saved"]
+
+
+@connected
+async def test_misuse_is_refused_before_anything_is_saved(sender):
+    def transport(**config):
+        return Transport(RawNode(Config(id=1, **config)), group="g", listen="127.0.0.1:0")
+
+    ready = Ready(entries=[ENTRY])
+    with pytest.raises(MisuseError, match="not running"):
+        await transport(storage=sender.storage).save_and_send(ready)
+    for net in (transport(storage=MemoryStorage()), transport(storage=sender.storage, async_storage_writes=True)):
+        async with net:
+            with pytest.raises(MisuseError, match="SqliteStorage, and without async_storage_writes"):
+                await net.save_and_send(ready)
+    assert sender.events == []
