@@ -19,6 +19,7 @@ from pyraft import RaftError
 
 from .http_api import make_application
 from .members import parse_address
+from .pending import TIMEOUT_SECONDS
 from .startup import running_node
 
 _GOODBYE_SECONDS: Final = 3.0
@@ -47,6 +48,8 @@ def parse_flags() -> argparse.Namespace:
         parser.error("--cluster has an address twice")
     if flags.id not in flags.cluster:
         parser.error(f"--id must be a position in --cluster, from 1 to {len(flags.cluster)}")
+    if not flags.host:
+        parser.error("--host is empty; give 0.0.0.0 to listen on all interfaces")
     if not 0 < flags.port < 2**16:
         parser.error("--port must be from 1 to 65535")
     if flags.snapshot_entries < 0:
@@ -59,7 +62,7 @@ async def serve(flags: argparse.Namespace) -> None:
     directory = flags.data_dir or Path(f"own-loop-{flags.id}")
     options = {"join": flags.join, "record": flags.record, "snapshot_entries": flags.snapshot_entries}
     async with running_node(flags.id, flags.cluster, directory, **options) as node:
-        runner = web.AppRunner(make_application(node), access_log=None)
+        runner = web.AppRunner(make_application(node), access_log=None, shutdown_timeout=TIMEOUT_SECONDS)
         await runner.setup()
         try:
             await web.TCPSite(runner, flags.host, flags.port).start()
@@ -82,8 +85,8 @@ def main() -> None:
     try:
         with suppress(asyncio.CancelledError):
             loop.run_until_complete(serving)
-    except* (RaftError, OSError) as errors:
-        logging.error("%s", errors.exceptions[0])
+    except* (RaftError, OSError, UnicodeError) as errors:
+        logging.error("node %d cannot run: %s", flags.id, errors.exceptions[0])
     else:
         return
     sys.exit(1)

@@ -46,7 +46,7 @@ def make_application(node: Node) -> web.Application:
 async def _explain_errors(request: web.Request, handler: Handler) -> web.StreamResponse:
     try:
         return await handler(request)
-    except (ValueError, web.RequestPayloadError) as error:
+    except (ValueError, web.RequestPayloadError, ConnectionError) as error:  # The last two mean a broken upload.
         return web.Response(status=400, text=f"{error}\n")
     except ChangeRefusedError as error:
         return web.Response(status=409, text=f"{error}\n")
@@ -62,8 +62,10 @@ def _key(request: web.Request) -> bytes:
 def _request_id(request: web.Request, value: bytes) -> bytes:
     """The id covers the key and the value, so a header that is used again for another write does not hide that."""
     header = request.headers.get("Idempotency-Key")
-    if not header:
+    if header is None:
         return b""
+    if not header:
+        raise ValueError("the header Idempotency-Key is empty")
     parts = [header.encode(errors="surrogateescape"), _key(request), value]
     return blake2b(b"\n".join(parts), digest_size=16).digest()
 

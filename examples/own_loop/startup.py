@@ -46,6 +46,7 @@ async def running_node(
         else:
             from rafttest.record import RecordingNode
 
+            record.mkdir(parents=True, exist_ok=True)  # The recorder itself would only warn of a bad path.
             raft = stack.enter_context(closing(RecordingNode(config, record, clock=time.time)))
 
         hard_state, _ = storage.initial_state()

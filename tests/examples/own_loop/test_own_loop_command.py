@@ -1,0 +1,82 @@
+"""How the example's process starts and ends. `Processes` checks that none prints a traceback."""
+
+import shutil
+import signal
+import socket
+import sys
+
+import pytest
+from own_loop_processes import SOURCE, Processes
+
+from examples.own_loop.__main__ import parse_flags
+
+
+@pytest.mark.parametrize(
+    "flag",
+    [
+        *("--id=0", "--id=2", "--id=x", "--port=0", "--port=65536", "--host=", "--snapshot-entries=-1"),
+        *("--cluster=", "--cluster=127.0.0.1", "--cluster=https://127.0.0.1:1", "--cluster=a..b:1"),
+        "--cluster=127.0.0.1:1,http://127.0.0.1:1/",
+    ],
+)
+def test_a_bad_flag_is_named(flag, monkeypatch, capsys):
+    monkeypatch.setattr(sys, "argv", ["own_loop", flag])
+    with pytest.raises(SystemExit, match=r"^2$"):
+        parse_flags()
+    assert flag.partition("=")[0] in capsys.readouterr().err.splitlines()[-1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("ports", ["http_ports", "raft_ports"])
+def test_a_used_port_is_named(tmp_path, ports):
+    with Processes(tmp_path, 1) as nodes:
+        port = getattr(nodes, ports)[1]
+        with socket.create_server(("127.0.0.1", port)):
+            nodes.spawn(1)
+            assert nodes.exit_code(1) == 1
+        assert str(port) in nodes.log(1).splitlines()[-1]
+        assert "in use" in nodes.log(1).splitlines()[-1]
+
+
+@pytest.mark.long
+def test_the_directory_of_another_node_is_refused(tmp_path):
+    with Processes(tmp_path, 2) as nodes:
+        nodes.start(1)
+        nodes.spawn(2, "--data-dir", tmp_path / "data-1")
+        assert nodes.exit_code(2) == 1
+        assert "data-1" in nodes.log(2).splitlines()[-1]
+
+        nodes.kill(1)
+        nodes.spawn(2, "--data-dir", tmp_path / "data-1")
+        assert nodes.exit_code(2) == 1
+        assert "node 1 of group" in nodes.log(2).splitlines()[-1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_a_signal_ends_the_node_without_an_error(tmp_path, number):
+    with Processes(tmp_path, 1) as nodes:
+        nodes.start(1)
+        nodes.running[1].send_signal(number)
+        assert nodes.exit_code(1) == 0
+        assert "ERROR" not in nodes.log(1)
+
+
+@pytest.mark.long
+def test_a_copy_under_another_name_runs(tmp_path):
+    shutil.copytree(SOURCE, tmp_path / "my_store")
+    (tmp_path / "examples.py").write_text("raise ImportError('the copy must not need the original')")
+    with Processes(tmp_path, 1) as nodes:
+        nodes.start(1, module="my_store", cwd=tmp_path)
+        assert nodes.request(1, "PUT", "/key", b"value") == (204, b"")
+        assert nodes.request(1, "GET", "/key") == (200, b"value")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("flag", ["--data-dir", "--record"])
+def test_a_file_in_place_of_a_directory_is_named(tmp_path, flag):
+    (tmp_path / "a-file").touch()
+    with Processes(tmp_path, 1) as nodes:
+        nodes.spawn(1, flag, tmp_path / "a-file")
+        assert nodes.exit_code(1) == 1
+        assert "a-file" in nodes.log(1).splitlines()[-1]

@@ -1,0 +1,189 @@
+"""What the example answers, with its nodes in this process, where their logs can be read."""
+
+import asyncio
+import io
+import re
+from contextlib import asynccontextmanager
+
+import pytest
+from aiohttp import test_utils
+from waiting import SECONDS, until
+
+from examples.own_loop import pending
+from examples.own_loop.http_api import make_application
+from examples.own_loop.members import parse_address
+from examples.own_loop.startup import running_node
+from examples.own_loop.store import MAX_KEY_BYTES, MAX_VALUE_BYTES, REMEMBERED_REQUESTS, Store
+from pyraft.io import SqliteStorage
+from pyraft.processes import free_ports
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def _quick_elections_and_patient_requests(monkeypatch):
+    monkeypatch.setattr("examples.own_loop.node.TICK_SECONDS", 0.02)
+    monkeypatch.setattr(pending, "TIMEOUT_SECONDS", SECONDS)
+
+
+def addresses(count):
+    return {id: f"127.0.0.1:{port}" for id, port in enumerate(free_ports(count), 1)}
+
+
+@asynccontextmanager
+async def served(cluster, directory, **options):
+    """Run node 1, and yield it with a function that returns the status and the body of an HTTP request."""
+    async with (
+        running_node(1, cluster, directory, **options) as node,
+        test_utils.TestClient(test_utils.TestServer(make_application(node))) as client,
+    ):
+
+        async def request(method, path, body=b"", headers=None):
+            async with client.request(method, path, data=io.BytesIO(body), headers=headers) as response:
+                return response.status, await response.read()
+
+        yield node, request
+
+
+async def put(request, value, key):
+    return await request("PUT", "/key", value, {"Idempotency-Key": key})
+
+
+def test_bad_input_is_explained_and_never_reaches_the_log(tmp_path):
+    cluster = addresses(2)
+    spare = cluster.pop(2).encode()
+    cases = [
+        (400, b"4096 bytes", "PUT", "/" + "k" * MAX_KEY_BYTES),
+        (413, b"1048576", "PUT", "/key", bytes(MAX_VALUE_BYTES + 1)),
+        (400, b"Idempotency-Key", "PUT", "/key", b"", {"Idempotency-Key": ""}),
+        (405, b"Not Allowed", "PATCH", "/key"),
+        (404, b"no such key", "GET", "/key"),
+        (409, b"already a member", "POST", "/1", spare),
+        (409, b"another member", "POST", "/2", cluster[1].encode()),
+        (409, b"not a member", "DELETE", "/0x2"),
+        (409, b"last member", "DELETE", "/1"),
+    ]
+    for path in ("/", "/key", "/0", "/-1", "/2?x", f"/{2**63}", "/" + "9" * 5000):
+        cases += [(400, b"node id", method, path, spare) for method in ("POST", "DELETE")]
+    for body in (b"", b"\xff", b"127.0.0.1", b"127.0.0.1:0", b"127.0.0.1:65536", b"https://" + spare, spare + b"/x"):
+        cases.append((400, b"expected an address", "POST", "/2", body))
+
+    async def scenario():
+        async with served(cluster, tmp_path) as (node, request):
+            await node.put(b"before", b"")
+            before = node.applied
+            for expected, words, *arguments in cases:
+                status, body = await request(*arguments)
+                assert status == expected, body
+                assert words in body
+            await node.put(b"after", b"")
+            assert node.applied == before + 1
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("host", [".", "a..b", "a" * 64, "[:::]", "[12]"])
+def test_an_impossible_host_is_refused(host):
+    with pytest.raises(ValueError, match=re.escape(host.strip("[]"))):
+        parse_address(f"{host}:1")
+
+
+def test_an_address_has_one_spelling():
+    assert parse_address("HTTP://Node-1.example:080/\n") == "node-1.example:80"
+    assert parse_address("[0:0::1]:80") == "[::1]:80"
+
+
+def test_keys_and_values_come_back_as_they_were_sent(tmp_path):
+    values = {"/": b"", "/a": b"\xff\0", "/a?b": b"query", "/a/b": b"slash", "/a%2Fb": b"escape", "/%0A%FF": b"bytes"}
+    values["/".ljust(MAX_KEY_BYTES, "k")] = bytes(MAX_VALUE_BYTES)
+
+    async def scenario():
+        async with served(addresses(1), tmp_path) as (_, request):
+            for key, value in values.items():
+                assert await request("PUT", key, value) == (204, b"")
+            for key, value in values.items():
+                assert await request("GET", key) == (200, value)
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("from_snapshot", [False, True])
+def test_a_retry_is_applied_once_also_after_a_restart(tmp_path, from_snapshot):
+    cluster = addresses(1)
+
+    async def scenario():
+        is_in_snapshot = None
+        first_index = 0
+        while is_in_snapshot != from_snapshot:  # A stop does not wait for a snapshot that is due.
+            async with served(cluster, tmp_path, snapshot_entries=1 if from_snapshot else 0) as (node, request):
+                await put(request, b"old", "first")
+                first_index = first_index or node.applied
+                await put(request, b"new", "second")
+                assert await put(request, b"old", "first") == (204, b"")
+                assert await request("GET", "/key") == (200, b"new")
+            with SqliteStorage(tmp_path / "raft.db") as storage:
+                is_in_snapshot = storage.snapshot().metadata.index >= first_index
+
+        async with served(cluster, tmp_path) as (_, request):
+            assert await put(request, b"old", "first") == (204, b"")
+            assert await request("GET", "/key") == (200, b"new")
+            await put(request, b"another write", "first")
+            assert await request("GET", "/key") == (200, b"another write")
+
+    asyncio.run(asyncio.wait_for(scenario(), SECONDS))
+
+
+def test_the_oldest_request_id_is_forgotten():
+    store = Store({}, [])
+    store.apply((b"key", b"", b"%d" % number) for number in range(REMEMBERED_REQUESTS + 1))
+    store.apply([(b"key", b"forgotten", b"0"), (b"key", b"remembered", b"1")])
+    assert store.values == {b"key": b"forgotten"}
+
+
+def test_without_a_quorum_a_request_says_whether_it_may_still_happen(tmp_path, monkeypatch):
+    cluster = addresses(2)
+    monkeypatch.setattr("examples.own_loop.node.TICK_SECONDS", 0.1)  # The leader must last until the first write.
+
+    async def scenario():
+        async with served({1: cluster[1]}, tmp_path / "1") as (node, request):
+            await node.add_member(2, cluster[2])  # It votes at once, and does not run yet.
+            with monkeypatch.context() as patch:
+                patch.setattr(pending, "TIMEOUT_SECONDS", 0.2)
+                status, body = await request("PUT", "/accepted", b"late")
+                assert status == 504
+                assert b"may still happen" in body
+
+                await until(lambda: not node.raft.basic_status().soft_state.leader)
+                for method, path in [("PUT", "/refused"), ("GET", "/accepted"), ("DELETE", "/2")]:
+                    status, body = await request(method, path)
+                    assert status == 503
+                    assert b"has no effect" in body
+
+            async with running_node(2, cluster, tmp_path / "2", join=True):
+                assert await node.get(b"/accepted") == b"late"
+                assert await node.get(b"/refused") is None
+                assert node.members.addresses == cluster
+
+    asyncio.run(scenario())
+
+
+def test_waiting_readers_share_a_read_index_and_a_later_reader_does_not(tmp_path):
+    async def scenario():
+        async with running_node(1, addresses(1), tmp_path, record=tmp_path / "recording") as node:
+            await node.put(b"key", b"value")
+            original = node.raft.read_index
+            tags = set()
+            later = []
+
+            def read_index(context):
+                tags.add(context[: pending.TAG_BYTES])
+                if not later:
+                    later.append(asyncio.create_task(node.get(b"key")))
+                original(context)
+
+            node.raft.read_index = read_index  # A RecordingNode allows this, and a compiled RawNode does not.
+            assert await asyncio.gather(*(node.get(b"key") for _ in range(100))) == [b"value"] * 100
+            assert await later[0] == b"value"
+            assert len(tags) == 2
+
+    asyncio.run(scenario())
