@@ -137,13 +137,14 @@ def _thresholds(options: Options) -> Iterator[None]:
     """Lower the size thresholds of `pyraft.io` for a run, if its options say so."""
     has_large_data = options.snapshot_bytes or "large-entry" in options.faults or options.burst_bytes >= 1000
     piece_bytes = 20_000 if has_large_data else 100
+    has_large_snapshots = options.snapshot_bytes or (options.program == "example" and "large-entry" in options.faults)
     small = [
         (pieces, "PIECE_BYTES", piece_bytes),
         (send_queue, "PIECE_BYTES", piece_bytes),
         (link, "_BYTES_WITHOUT_PAUSE", 300),
         (snapshot_files, "INLINE_BYTES", 40),
         (snapshot_files, "SYNC_BLOCKS", 1),
-        (snapshot_files, "BLOCK_BYTES", 100_000 if options.snapshot_bytes else 32),
+        (snapshot_files, "BLOCK_BYTES", 100_000 if has_large_snapshots else 32),
         (storage, "_STEP_ENTRIES", 3),
         (storage, "_STEP_BYTES", 1000),
     ]
