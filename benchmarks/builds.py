@@ -28,7 +28,15 @@ GO_PEER: Final = HERE / "peers" / "etcd_raft"
 RUST_PEER: Final = HERE / "peers" / "raft_rs"
 
 _CORE_PACKAGES: Final = ("raftpb", "pyraft")
-_ABOVE: Final = ("pyraft/aio", "pyraft/host", "pyraft/blocks", "pyraft/admin", "pyraft/service", "examples")
+_ABOVE: Final = (
+    "pyraft/aio",
+    "pyraft/io",
+    "pyraft/host",
+    "pyraft/blocks",
+    "pyraft/admin",
+    "pyraft/service",
+    "examples",
+)
 """Packages that are mostly interpreted: a build refers to those files where they are, and stays when they change."""
 _ABOVE_SUFFIXES: Final = (".py", ".html", ".css", ".js")
 """The dashboard's page too: raftexample reads it when it starts."""

@@ -13,9 +13,10 @@ from matplotlib.figure import Figure
 from benchmarks.versus.results import Result, Run
 from benchmarks.versus.rows import FAILOVER, TAIL, Load
 
-_PEERS: Final = {
-    "etcd": ("raftexample, the key-value store, beside etcd", "#1b6ca8"),
-    "dragonboat": ("pyraft.host, the library, beside dragonboat", "#2a9d5c"),
+_PANELS: Final = {
+    ("raftexample", "etcd"): ("raftexample, the key-value store, beside etcd", "#1b6ca8"),
+    ("host", "dragonboat"): ("pyraft.host, the library, beside dragonboat", "#2a9d5c"),
+    ("own_loop", "dragonboat"): ("examples/own_loop, a node on RawNode, beside dragonboat", "#b5651d"),
 }
 _KINDS: Final = {"put": "writes", "get": "linearizable reads", TAIL: "p99.9 of writes"}
 _LONGEST: Final = 3.0
@@ -25,20 +26,24 @@ _BAR_INCHES: Final = 0.26
 
 
 def write(path: Path, run: Run) -> None:
-    """Draw a panel for each peer. The picture has its own white ground, so the page's colour does not matter."""
+    """Draw a panel for each pair. The picture has its own white ground, so the page's colour does not matter."""
     mpl.rcParams["svg.hashsalt"] = "pyraft"  # the same run gives the same file
-    panels = {peer: found for peer in _PEERS if (found := [one for one in run.results if one.row.theirs.side == peer])}
+    panels = {sides: found for sides in _PANELS if (found := [one for one in run.results if _sides(one) == sides])}
     if not panels:
-        raise ValueError(f"the run has no row of {' or '.join(_PEERS)}")
+        raise ValueError("the run has no row of etcd or dragonboat")
     heights = [len(results) for results in panels.values()]
     figure = Figure(figsize=(9, 2 + _BAR_INCHES * sum(heights)), facecolor="white")
     figure.set_layout_engine("constrained", w_pad=0.12, h_pad=0.08)
     every = figure.subplots(len(panels), sharex=True, squeeze=False, height_ratios=heights)[:, 0]
-    for axes, (peer, results) in zip(every, panels.items(), strict=True):
-        _draw(axes, results, *_PEERS[peer])
+    for axes, (sides, results) in zip(every, panels.items(), strict=True):
+        _draw(axes, results, *_PANELS[sides])
     every[-1].set_xlabel("times as good as the peer (more requests a second, or less time)", fontsize=9)
     figure.supxlabel(textwrap.fill(_caption(run, panels), 150), x=0.01, ha="left", fontsize=8, color=_GREY)
     figure.savefig(path, format="svg", metadata={"Date": None})
+
+
+def _sides(result: Result) -> tuple[str, str]:
+    return result.row.ours.side, result.row.theirs.side
 
 
 def _draw(axes: Axes, results: list[Result], title: str, colour: str) -> None:
@@ -72,7 +77,7 @@ def _name(load: Load) -> str:
     return f"{_KINDS[load.kind]}{size}, {load.clients:,} client{'' if load.clients == 1 else 's'}{keys}"
 
 
-def _caption(run: Run, panels: dict[str, list[Result]]) -> str:
+def _caption(run: Run, panels: dict[tuple[str, str], list[Result]]) -> str:
     rows = [one.row for results in panels.values() for one in results]
     titles = "; ".join(
         run.sides[name] for name in dict.fromkeys(load.side for r in rows for load in (r.ours, r.theirs))

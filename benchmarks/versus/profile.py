@@ -77,7 +77,8 @@ def profile(side: Side, load: Load, seconds: float) -> Profile:
 def show_profile(console: Console, found: Profile) -> None:
     """Print for each role the packages and the functions that take most."""
     name = f"{found.load.side}: {found.load.label}"
-    console.print(f"{name}: {found.syncs:.2f} syncs and {found.frames:.2f} frames a request, on all nodes together")
+    if found.frames:
+        console.print(f"{name}: {found.syncs:.2f} syncs and {found.frames:.2f} frames a request, on all nodes together")
     for role, stacks in found.stacks.items():
         microseconds = found.microseconds[role]
         packages = ", ".join(f"{package} {share:.0%}" for package, share in package_shares(stacks)[:_PACKAGES])
@@ -94,9 +95,10 @@ def show_profile(console: Console, found: Profile) -> None:
 
 
 def _figures(side: Side, cluster: Cluster) -> Counter[str]:
-    """Return the sums of `Host.figures` over all nodes."""
-    assert side.figures is not None
+    """Return the sums of `Host.figures` over all nodes; nothing for a side that has no host."""
     sums: Counter[str] = Counter()
+    if side.figures is None:
+        return sums
     for place in cluster.places.values():
         sums.update(side.figures(place))
     return sums

@@ -17,6 +17,7 @@ from benchmarks.versus.ours import Build, Raftexample
 
 _PATIENCE_SECONDS: Final = 90.0
 _HOST: Final = "pyraft.host, built as raftexample, with tune_garbage_collector()"
+_OWN_LOOP: Final = "the node of examples/own_loop, built as raftexample, with a request id for each write"
 
 
 @dataclass(frozen=True)
@@ -133,6 +134,7 @@ def our_sides(build: Build) -> dict[str, Side]:
             store, _by_go_client("http_client"), _snapshots_made, _make_snapshot, store.figures, client="http_client"
         ),
         "host": Side(host, _within, figures=_figures),
+        "own_loop": Side(Library(_OWN_LOOP, lambda: build.command("own_loop_node.py")), _within),
     }
 
 

@@ -80,6 +80,9 @@ class Node:
 
             self._snapshot_if_due()
 
+        if self._storing is not None:
+            await self._storing
+
     def _apply(self, entry: Entry) -> None:
         if entry.type is EntryType.EntryConfChange:
             self._apply_change(decode_conf_change(entry.data))

@@ -19,7 +19,7 @@ _BATCH_BYTES: Final = 1 << 20
 
 
 class UnavailableError(Exception):
-    """No quorum has answered in time. `may_still_happen` is False if the request certainly has no effect."""
+    """No quorum has answered in time. `may_still_happen` is False if this attempt certainly has no effect."""
 
     def __init__(self, may_still_happen: bool) -> None:
         super().__init__(may_still_happen)
@@ -27,7 +27,7 @@ class UnavailableError(Exception):
 
     def __str__(self) -> str:
         outcome = "may have happened, or may still happen" if self.may_still_happen else "has no effect"
-        return f"no quorum has answered in time; the request {outcome}"
+        return f"no quorum has answered in time; this attempt {outcome}"
 
 
 class Requests:

@@ -51,7 +51,7 @@ async def running_node(
 
         hard_state, _ = storage.initial_state()
         if hard_state.is_empty() and not join:
-            raft.bootstrap([Peer(member, change_context(address)) for member, address in cluster.items()])
+            raft.bootstrap([Peer(member, change_context(cluster[member])) for member in sorted(cluster)])
 
         transport = await stack.enter_async_context(Transport(raft, group="own_loop", peers=cluster))
         node = Node(raft, storage, transport, snapshot_entries)

@@ -177,7 +177,8 @@ class LogFile:
             raise NoSpaceError(f"cannot {action} in {self._path}: the disk is full; the log remains usable") from error
 
     def _write(self, write: Write, hard_state: HardState, *, clears: bool = False) -> None:
-        records: list[Record] = [write]
+        changes_log = write.entries or write.snapshot is not None or write.compact_to
+        records: list[Record] = [write] if changes_log else []
         if hard_state != self._hard_state:
             records.append(Header(hard_state).record())
         self._is_usable = False

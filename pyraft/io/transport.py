@@ -169,6 +169,13 @@ class Transport:
         """
         if forks.is_inherited(self):
             return
+        self._stop()
+        await self._network.close()
+        if self._ready_timeouts:
+            await asyncio.sleep(0)  # a loop that is about to take a Ready gets it before this call returns
+
+    def _stop(self) -> None:
+        """Send no further message, and end the loops."""
         if self._is_started and not self._is_closed:
             self._raw.max_entry_size = self._max_entry_size
         self._is_closed = True
@@ -176,9 +183,6 @@ class Transport:
         for timeout in self._ready_timeouts:
             if not timeout.expired():
                 timeout.reschedule(asyncio.get_running_loop().time())
-        await self._network.close()
-        if self._ready_timeouts:
-            await asyncio.sleep(0)  # a loop that is about to take a Ready gets it before this call returns
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -267,8 +271,8 @@ class Transport:
         §10.2.1). All other messages leave after the save. So do the appends if the Ready changes the term or the vote,
         or has a snapshot. Apply the entries and call `advance()` after this call has returned.
 
-        If the save fails or is cancelled, the transport closes, which ends `readies()`. Stop the node then: it must not
-        be told by `advance()` that the Ready is on disk.
+        If the save fails or is cancelled, `readies()` ends, and the transport sends no further message. Close it and
+        stop the node then. The Ready may or may not be on disk, since a thread finishes a save that was cancelled.
 
         Args:
             ready: The Ready.
@@ -304,7 +308,7 @@ class Transport:
             else:
                 storage.save(ready)
         except BaseException:
-            await self.close()
+            self._stop()
             raise
         if messages:
             self._send_now(messages)
