@@ -178,7 +178,9 @@ class SqliteStorage:
             transport.send(ready.messages)
             ```
         """
-        if not all(hasattr(ready, name) for name in ("snapshot", "entries", "hard_state")):
+        if not isinstance(ready, Ready) and not all(
+            hasattr(ready, name) for name in ("snapshot", "entries", "hard_state")
+        ):
             raise TypeError(f"ready is {ready!r:.60}; expected a Ready or a LogWrite")
         snapshot, entries = ready.snapshot, list(ready.entries)
         self._check()
@@ -235,7 +237,8 @@ class SqliteStorage:
             is_long = _DEFAULT_POLICY.is_log_long(entries, self._bytes_since_snapshot(index), len(last.data))
         else:
             is_long = entries >= every
-        if not is_long and _sets(conf_state) == _sets(last.metadata.conf_state):
+        stored = last.metadata.conf_state
+        if not is_long and (conf_state == stored or _sets(conf_state) == _sets(stored)):
             return False
         # `keep_snapshot` has no node to ask.
         self._note_followers(node)

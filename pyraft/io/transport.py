@@ -37,7 +37,7 @@ from pyraft.io.network import Network
 from pyraft.io.nodes import AnyNode, has_failed, raw_of, storage_of
 from pyraft.io.storage import SqliteStorage
 from raftpb import Message, MessageType
-from raftpb.enums import MSG_APP
+from raftpb.enums import MSG_APP, MSG_APP_RESP, MSG_PROP, MSG_VOTE_RESP
 
 _LIMITS: Final = Limits(snapshot_bytes=2**30)
 _GROUP_BYTES: Final = 255
@@ -327,8 +327,8 @@ class Transport:
         self._network.flush()
 
     def _is_unsaved(self, m: Message) -> bool:
-        is_vote = m.type is MessageType.MsgVoteResp
-        if m.reject or not (is_vote or (m.type is MessageType.MsgAppResp and m.index)):
+        is_vote = m.type is MSG_VOTE_RESP
+        if m.reject or not (is_vote or (m.type is MSG_APP_RESP and m.index)):
             return False
         storage = self._storage
         if not isinstance(storage, SqliteStorage):
@@ -484,7 +484,7 @@ class Transport:
         return problem is not None
 
     async def _step(self, m: Message) -> None:
-        if m.type is MessageType.MsgProp and self._refuses_proposal(m):
+        if m.type is MSG_PROP and self._refuses_proposal(m):
             return
         try:
             if isinstance(self._node, Node):

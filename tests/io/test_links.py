@@ -13,7 +13,8 @@ from pyraft.host import Limits
 from pyraft.host.base.system import System
 from pyraft.host.net.tcp import TcpStreams
 from pyraft.io import Transport
-from raftpb import EntryType, HardState, decode_change
+from pyraft.io.joining import joined
+from raftpb import Entry, EntryType, HardState, Message, MessageType, decode_change
 from rafttest.host_sim.system.loop import VirtualLoop
 from rafttest.host_sim.system.machine import VirtualMachine
 from rafttest.host_sim.system.network import VirtualNetwork, directions_between
@@ -167,3 +168,33 @@ async def test_a_node_that_has_received_only_some_bootstrap_entries_is_not_repor
     await one.campaign()
     assert one.node.basic_status().term >= 2, "they have talked"
     assert "initial members" not in caplog.text
+
+
+def append(to, index, count, commit=0, term=2, size=1):
+    entries = [Entry(term=term, index=index + 1 + offset, data=bytes(size)) for offset in range(count)]
+    return Message(MessageType.MsgApp, to, 1, term, term, index, entries, commit)
+
+
+def answer(index, **more):
+    return Message(MessageType.MsgAppResp, 2, 1, 2, index=index, **more)
+
+
+def test_consecutive_appends_and_acknowledgements_are_joined():
+    given = [append(2, 5, 1), append(3, 5, 1), append(2, 6, 2), append(2, 8, 0, commit=6), answer(3), answer(4)]
+    assert joined(given) == [append(2, 5, 3, commit=6), append(3, 5, 1), answer(4)]
+    assert given[0] == append(2, 5, 1)
+
+
+@pytest.mark.parametrize(
+    "messages",
+    [
+        pytest.param([append(2, 5, 1), append(2, 7, 1)], id="a gap"),
+        pytest.param([append(2, 5, 1), append(2, 5, 1)], id="a repeat"),
+        pytest.param([append(2, 5, 1), append(2, 6, 1, term=3)], id="another term"),
+        pytest.param([append(2, 5, 1, size=40_000), append(2, 6, 1, size=40_000)], id="too long"),
+        pytest.param([answer(3), answer(4, reject=True), answer(5)], id="a rejection"),
+        pytest.param([answer(4), answer(3)], id="a lower index"),
+    ],
+)
+def test_other_messages_are_not_joined(messages):
+    assert joined(messages) == messages
