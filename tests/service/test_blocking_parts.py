@@ -193,13 +193,68 @@ def in_generator_before_its_yield(block, work):
     list(rows())
 
 
-def in_loop_over_generator(block, work):
-    def rows():
-        with block:
-            yield
+def traced(method):
+    def wrapper(*arguments):
+        return method(*arguments)
 
-    for _ in rows():
+    return wrapper
+
+
+class Importer:
+    __slots__ = ("block", "stack")
+
+    def __init__(self, block):
+        self.block = block
+        self.stack = ExitStack()
+
+    def start(self):
+        self.stack.enter_context(self.block)
+
+    @traced
+    def __enter__(self):
+        with self.stack:
+            self.start()
+            self.stack = self.stack.pop_all()
+
+    def __exit__(self, *exception):
+        return self.stack.__exit__(*exception)
+
+
+def in_decorated_manager(block, work):
+    with Importer(block):
         work()
+
+
+def on_stack_in_attribute(block, work):
+    importer = Importer(block)
+    with importer.stack:
+        importer.start()
+        work()
+
+
+def on_stack_closed_in_finally(block, work):
+    stack = ExitStack()
+    try:
+        stack.enter_context(block)
+        work()
+    finally:
+        stack.close()
+
+
+def on_popped_stack(block, work):
+    with ExitStack() as stack:
+        stack.enter_context(block)
+        kept = stack.pop_all()
+    with kept:
+        work()
+
+
+def after_direct_call(block, work):
+    block.__enter__()
+    try:
+        work()
+    finally:
+        block.__exit__(None, None, None)
 
 
 def beside_a_coroutine(block, work):
@@ -215,11 +270,20 @@ def beside_a_coroutine(block, work):
         coroutine.close()
 
 
-INSIDE = [in_plain_block, in_context_manager, on_exit_stack, in_generator_before_its_yield]
+INSIDE = [
+    in_plain_block,
+    in_context_manager,
+    on_exit_stack,
+    in_generator_before_its_yield,
+    in_decorated_manager,
+    on_stack_in_attribute,
+    on_stack_closed_in_finally,
+    after_direct_call,
+]
 
 
 @pytest.mark.parametrize("kind", ["lock", "turn"])
-@pytest.mark.parametrize("enter", INSIDE)
+@pytest.mark.parametrize("enter", [*INSIDE, on_popped_stack])
 def test_a_thread_inside_the_block_is_interrupted(client, kind, enter):
     closing = threading.Thread(target=client.close)
 
@@ -233,7 +297,7 @@ def test_a_thread_inside_the_block_is_interrupted(client, kind, enter):
     assert caught.value.may_still_happen
 
 
-@pytest.mark.parametrize("enter", [*INSIDE, in_loop_over_generator, beside_a_coroutine])
+@pytest.mark.parametrize("enter", [*INSIDE, beside_a_coroutine])
 def test_a_thread_that_the_block_needs_does_not_wait_for_itself(client, enter):
     with pytest.raises(RuntimeError, match="wait for itself"):
         enter(client.lock("self", ttl=60), client.lock("self", timeout=1).__enter__)
@@ -272,18 +336,48 @@ def entered_in_coroutine(block):
     return values[0], lambda: coroutine.send(None)
 
 
-PASSED_ON = [entered_by_call, entered_on_stack, entered_as_dependency]
+def entered_in_generator(block):
+    def rows():
+        with block as value:
+            yield value
+
+    stream = rows()
+    return next(stream), lambda: next(stream, None)
+
+
+PASSED_ON = [entered_in_generator, entered_by_call, entered_on_stack, entered_as_dependency]
 
 
 @pytest.mark.parametrize("kind", ["lock", "turn"])
 @pytest.mark.parametrize("enter", [*PASSED_ON, entered_in_coroutine])
-def test_only_the_thread_that_leaves_a_block_that_was_passed_on_learns_of_the_loss(client, kind, enter):
+def test_only_the_thread_that_leaves_a_block_that_was_passed_on_learns_of_the_loss(client, kind, enter, caplog):
     value, leave = enter(getattr(client, kind)(enter.__name__, ttl=60))
     with ThreadPoolExecutor(2) as pool:
         pool.submit(client.close)
         blocking_until(lambda: not getattr(value, "lock", value).is_held)
-        time.sleep(0.02)
+        blocking_until(lambda: "was not interrupted" in caplog.text)
         assert isinstance(pool.submit(leave).exception(), LockLostError)
+
+
+@pytest.mark.slow
+def test_the_loss_reaches_no_thread_of_the_pool_of_fastapi(client, caplog):
+    concurrency = pytest.importorskip("fastapi.concurrency")
+    closing = threading.Thread(target=client.close)
+
+    def other_request():
+        closing.start()
+        blocking_until(lambda: "was not interrupted" in caplog.text)
+        return "undisturbed"
+
+    async def test():
+        answer = None
+        with pytest.raises(LockLostError):
+            async with concurrency.contextmanager_in_threadpool(wrapped(client.lock("pool", ttl=60))):
+                answer = await concurrency.run_in_threadpool(other_request)
+        return answer
+
+    assert asyncio.run(test()) == "undisturbed"
+    closing.join()
 
 
 @pytest.mark.parametrize("enter", PASSED_ON)

@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 
 import pytest
 
-from pyraft.service import AsyncClient, LockLostError, Service, Table, connect
+from pyraft.service import AsyncClient, LockLostError, LockTimeoutError, Service, Table, connect
 from rafttest.service import run, start_cluster
 
 STOCK = Table("stock/", int)
@@ -109,14 +109,99 @@ async def in_generator_with_default(block, work):
         await asyncio.sleep(0)
 
 
-inside = pytest.mark.parametrize(
-    "enter",
-    [in_plain_block, in_context_manager, in_dependency, in_outer_stack, in_generator, in_generator_with_default],
-)
+def traced(method):
+    async def wrapper(*arguments):
+        return await method(*arguments)
+
+    return wrapper
+
+
+class Importer:
+    __slots__ = ("block", "stack")
+
+    def __init__(self, block):
+        self.block = block
+        self.stack = AsyncExitStack()
+
+    async def start(self):
+        await self.stack.enter_async_context(self.block)
+
+    @traced
+    async def __aenter__(self):
+        async with self.stack:
+            await self.start()
+            self.stack = self.stack.pop_all()
+
+    async def __aexit__(self, *exception):
+        return await self.stack.__aexit__(*exception)
+
+
+async def in_decorated_manager(block, work):
+    async with Importer(block):
+        await work()
+
+
+async def on_stack_in_attribute(block, work):
+    importer = Importer(block)
+    async with importer.stack:
+        await importer.start()
+        await work()
+
+
+async def on_stack_closed_in_finally(block, work):
+    stack = AsyncExitStack()
+    try:
+        await stack.enter_async_context(block)
+        await work()
+    finally:
+        await stack.aclose()
+
+
+async def on_popped_stack(block, work):
+    async with AsyncExitStack() as stack:
+        await stack.enter_async_context(block)
+        kept = stack.pop_all()
+    async with kept:
+        await work()
+
+
+async def after_direct_call(block, work):
+    await block.__aenter__()
+    try:
+        await work()
+    finally:
+        await block.__aexit__(None, None, None)
+
+
+async def in_fastapi_route(block, work):
+    fastapi = pytest.importorskip("fastapi")
+
+    async def locked():
+        async with block:
+            yield
+
+    api = fastapi.FastAPI()
+    api.get("/", dependencies=[fastapi.Depends(locked)])(work)
+    request = {"type": "http", "method": "GET", "path": "/", "query_string": b"", "headers": []}
+    await api(request, None, asyncio.Queue().put)
+
+
+INSIDE = [
+    in_plain_block,
+    in_context_manager,
+    in_dependency,
+    in_outer_stack,
+    in_generator,
+    in_generator_with_default,
+    in_decorated_manager,
+    on_stack_in_attribute,
+    on_stack_closed_in_finally,
+    after_direct_call,
+]
 
 
 @either
-@inside
+@pytest.mark.parametrize("enter", [*INSIDE, on_popped_stack, pytest.param(in_fastapi_route, marks=pytest.mark.slow)])
 def test_a_task_inside_the_block_is_interrupted(kind, enter):
     async def test(nodes):
         async def work():
@@ -132,7 +217,7 @@ def test_a_task_inside_the_block_is_interrupted(kind, enter):
     on_node(test)
 
 
-@inside
+@pytest.mark.parametrize("enter", INSIDE)
 def test_a_task_inside_the_block_does_not_wait_for_itself(enter):
     async def test(nodes):
         with pytest.raises(RuntimeError, match="wait for itself"):
@@ -171,7 +256,7 @@ def test_the_consumer_of_a_generator_is_interrupted_only_when_it_is_back_in_the_
 
         with pytest.raises(LockLostError):
             async for _ in rows():
-                with pytest.raises(RuntimeError, match="wait for itself"):
+                with pytest.raises(LockTimeoutError):
                     await client.lock("a", timeout=1).__aenter__()
                 nodes[1].pause()
                 await asyncio.sleep(2)
@@ -202,7 +287,7 @@ passed_on = pytest.mark.parametrize("enter", [entered_by_call, entered_on_stack,
 
 @either
 @passed_on
-def test_only_the_task_that_leaves_a_block_that_was_passed_on_learns_of_the_loss(kind, enter):
+def test_only_the_task_that_leaves_a_block_that_was_passed_on_learns_of_the_loss(kind, enter, caplog):
     async def test(nodes):
         leave = await enter(getattr(nodes.client(), kind)("a", ttl=1))
         nodes[1].pause()
@@ -210,6 +295,40 @@ def test_only_the_task_that_leaves_a_block_that_was_passed_on_learns_of_the_loss
         with pytest.raises(LockLostError):
             await asyncio.create_task(leave())
         nodes[1].resume()
+
+    on_node(test)
+    assert sum("was not interrupted" in one for one in caplog.messages) == 1
+
+
+async def close_later(close):
+    await asyncio.sleep(2)
+    await close()
+
+
+def test_a_function_that_has_given_its_stack_away_is_not_interrupted():
+    async def test(nodes):
+        async with AsyncExitStack() as stack:
+            await stack.enter_async_context(nodes.client().lock("a", ttl=1))
+            closing = asyncio.create_task(close_later(stack.pop_all().aclose))
+        nodes[1].pause()
+        await asyncio.wait([closing])
+        assert isinstance(closing.exception(), LockLostError)
+        nodes[1].resume()
+
+    on_node(test)
+
+
+@pytest.mark.parametrize("is_direct", [True, False])
+def test_a_loop_that_takes_a_lock_for_other_tasks_waits_for_each(is_direct):
+    async def test(nodes):
+        locks = []
+        async with asyncio.TaskGroup() as tasks:
+            for _ in range(3):
+                stack, block = AsyncExitStack(), nodes[1].lock("a")
+                entry = stack.push_async_exit(block).__aenter__() if is_direct else stack.enter_async_context(block)
+                locks.append(await entry)
+                assert [one for one in locks if one.is_held] == locks[-1:]
+                tasks.create_task(close_later(stack.aclose))
 
     on_node(test)
 

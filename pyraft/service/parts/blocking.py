@@ -9,14 +9,15 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractAsyncContextManager, suppress
 from types import TracebackType
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar, cast
 
-from pyraft.blocks import LockLostError
+from pyraft.blocks import Held, LockLostError
 from pyraft.host import HostError
 from pyraft.service.callers import BlockingCaller
 from pyraft.service.parts.holders import LOOK_AGAIN_SECONDS, Holder, ThreadHolder
+from pyraft.service.parts.jobs import Turn
 from pyraft.service.parts.keys import Change, Item, Items, Keys, Position
-from pyraft.service.parts.locks import MAY_BE_APPLIED
+from pyraft.service.parts.locks import MAY_BE_APPLIED, warn_not_interrupted
 from pyraft.service.parts.timing import milliseconds
 from pyraft.service.threads import real_lock
 from pyraft.service.wrong_statement import NeedsFor, NeedsWith, OneBlock
@@ -239,6 +240,8 @@ class BlockingWatch(NeedsFor, Generic[T]):
 class BlockingHold(NeedsWith, OneBlock, Generic[T]):
     """A `with` block for which a task in the client's thread is in an `async with` block. To be used once."""
 
+    _held: Held
+
     def __init__(
         self, client: BlockingCaller, open: Callable[[Any, Holder], AbstractAsyncContextManager[T]], interrupt: bool
     ) -> None:
@@ -315,6 +318,7 @@ class BlockingHold(NeedsWith, OneBlock, Generic[T]):
     async def _hold(self, client: Any, block: AbstractAsyncContextManager[T], entered: asyncio.Future[T]) -> None:
         try:
             async with block as value:
+                self._held = value.lock if isinstance(value, Turn) else cast(Held, value)
                 entered.set_result(value)
                 try:
                     await self._is_over.wait()
@@ -343,17 +347,21 @@ class BlockingHold(NeedsWith, OneBlock, Generic[T]):
             if self._loss:
                 return
             self._loss = reason
-        if self._interrupts:
-            self._interrupt()
+            if self._holder is None:
+                return
+        if not (self._interrupts and self._interrupt()):
+            warn_not_interrupted(self._held)
 
-    def _interrupt(self) -> None:
-        """Raise LockLostError in the holder's thread as soon as that runs Python code inside the block."""
+    def _interrupt(self) -> bool:
+        """Raise LockLostError in the holder's thread when that is inside the block. Return True if it is now."""
         with self._mutex:
             holder = self._holder
             if holder is None or not holder.can_be_interrupted:
-                return
+                return False
+            thread = ctypes.c_ulong(holder.thread)
+            raise_in_thread = ctypes.pythonapi.PyThreadState_SetAsyncExc
             if holder.is_inside():
-                thread = ctypes.c_ulong(holder.thread)
-                ctypes.pythonapi.PyThreadState_SetAsyncExc(thread, ctypes.py_object(LockLostError))
-            else:
-                asyncio.get_running_loop().call_later(LOOK_AGAIN_SECONDS, self._interrupt)
+                raise_in_thread(thread, ctypes.py_object(LockLostError))
+                return True
+            asyncio.get_running_loop().call_later(LOOK_AGAIN_SECONDS, self._interrupt)
+            return False

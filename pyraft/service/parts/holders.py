@@ -1,8 +1,8 @@
 """Who is inside the block of a lock.
 
-The thread or task that enters a block need not stay in it. A generator yields, and a framework such as FastAPI enters a
-dependency in a thread of its pool, which then serves other requests. So a holder is known by the `with` statements
-that have entered its block: the lock's own, and those around it of context managers and exit stacks.
+The thread or task that takes a lock may go on to unrelated work: a generator yields, or a thread of a pool serves the
+next request. So it counts as inside only while it runs a function that has entered the lock or a context manager around
+it, or that has the exit stack on which one of those was entered.
 """
 
 from __future__ import annotations
@@ -14,66 +14,47 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, ExitStack
-from types import AsyncGeneratorType, CodeType, CoroutineType, FrameType
-from typing import Final
-
-from pyraft.service.parts.with_blocks import WithBlock, is_loop_header, with_blocks
+from types import AsyncGeneratorType, CoroutineType, FrameType, GeneratorType
+from typing import Any, Final
 
 LOOK_AGAIN_SECONDS: Final = 0.05
 """How often a holder that has lost its lock outside its block is looked for, in case it comes back."""
 
-_ENTER_METHODS: Final = ("__enter__", "__aenter__", "enter_context", "enter_async_context")
 _STACK_METHODS: Final = (ExitStack.enter_context.__code__, AsyncExitStack.enter_async_context.__code__)
 _ASYNC: Final = inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
+_AWAITABLE_WRAPPERS: Final = ("async_generator_asend", "async_generator_athrow", "anext_awaitable", "coroutine_wrapper")
 
 
 class Holder:
     """A thread or task that asks for a lock, and then holds it."""
 
     def __init__(self, runner: object, frame: FrameType | None) -> None:
-        """`runner`: the task, or the identity of the thread. `frame`: the one that enters the block."""
+        """`runner`: the task, or the identity of the thread. `frame`: that of the lock's own enter method."""
         self._runner = runner
-        self._callers = {(id(one), one.f_code) for one in _stack(frame)}
-        """The stack at the entry. It has no frames, whose variables would stay alive."""
-        self._blocks: list[tuple[FrameType, WithBlock]] = []
-        """The statements that have entered the block, from the innermost outwards."""
-        self._home: tuple[FrameType, WithBlock] | None = None
-        """The statement that the runner cannot leave without ending it; None if no such statement is known."""
-        self._loop: tuple[int, CodeType] | None = None
-        """The function whose `for` loop runs the generator that has the block."""
-        self._find_blocks(frame)
+        self._positions = {id(one): one.f_lasti for one in _callers(frame)}
+        """Where each caller was at the entry. It has no frames, whose variables would stay alive."""
+        self._takers = [taker for one in _callers(frame) if (taker := _taker(one)) and not _is_pool(taker)]
+        self._stacks = [_Stack(one) for one in _callers(frame) if one.f_code in _STACK_METHODS]
 
-    def _find_blocks(self, frame: FrameType | None) -> None:
-        while frame is not None:
-            is_stack = frame.f_code in _STACK_METHODS
-            found = _block_of_stack(frame) if is_stack else _block_being_entered(frame)
-            if found is not None:
-                self._blocks.append(found)
-                frame, block = found
-                if not self._can_leave(block):
-                    self._home = found
-                    return
-            elif frame.f_code.co_name not in _ENTER_METHODS:
-                if is_loop_header(frame.f_code, frame.f_lasti):
-                    self._loop = (id(frame), frame.f_code)
-                return
-            frame = frame.f_back
-
-    def _can_leave(self, block: WithBlock) -> bool:
-        """Return True if the runner may go elsewhere while `block` is open."""
-        return block.yields
+    def _frames(self) -> set[FrameType]:
+        """Return the functions in which the runner is inside the block. Some may have returned."""
+        return set(self._takers).union(*(stack.frames() for stack in self._stacks))
 
     def would_block(self, asker: Holder) -> bool:
         """Return True if `asker` would wait for itself, because this holder's block cannot end while it waits."""
         if asker._runner != self._runner:
             return False
-        return self._loop in asker._callers or any(
-            (id(frame), frame.f_code) in asker._callers and frame.f_lasti in block.body for frame, block in self._blocks
-        )
+        # A function that is back at the call that took the lock has passed it on: a `with` would have ended by then.
+        frames = [one for one in self._takers if asker._positions.get(id(one)) != self._positions[id(one)]]
+        frames += [one for stack in self._stacks if not stack.is_popped for one in stack.keepers()]
+        return any(self._is_held_up(frame, asker) for frame in frames)
+
+    def _is_held_up(self, frame: FrameType, asker: Holder) -> bool:
+        return id(frame) in asker._positions
 
     def forget(self) -> None:
         """Drop the frames at the end of the block. They refer to the lock, and would be cyclic garbage."""
-        self._blocks, self._home = [], None
+        self._takers, self._stacks = [], []
 
 
 class OwnTask(Holder):
@@ -98,11 +79,10 @@ class TaskHolder(Holder):
         """Return True if the task, which must be suspended, waits inside the block."""
         if self._task is None or self._task.done():
             return False
-        if self._home is not None:
-            frame, block = self._home
-            return frame.f_lasti in block.body
-        awaited = list(_awaited_frames(self._task))
-        return any(frame in awaited and frame.f_lasti in block.body for frame, block in self._blocks)
+        frames = self._frames()
+        if any(frame.f_code.co_flags & inspect.CO_COROUTINE and _is_unfinished(frame) for frame in frames):
+            return True  # Unlike a generator, a coroutine keeps its task until it ends.
+        return not frames.isdisjoint(_awaited_generators(self._task))
 
 
 class ThreadHolder(Holder):
@@ -111,61 +91,102 @@ class ThreadHolder(Holder):
     def __init__(self, frame: FrameType) -> None:
         self.thread = threading.get_ident()
         greenlet = sys.modules.get("greenlet")
-        self._is_greenlet = greenlet is not None and greenlet.getcurrent().parent is not None
+        self.can_be_interrupted = greenlet is None or greenlet.getcurrent().parent is None
+        """False for a greenlet: the exception could reach another one of its thread."""
         super().__init__(self.thread, frame)
 
-    def _can_leave(self, block: WithBlock) -> bool:
-        return block.yields or block.awaits
-
-    def would_block(self, asker: Holder) -> bool:
-        """See `Holder`. A coroutine needs its thread's event loop to leave the block, and a waiting thread stops it."""
-        is_in_coroutine = any(frame.f_code.co_flags & _ASYNC for frame, _ in self._blocks)
-        return (is_in_coroutine and asker._runner == self._runner) or super().would_block(asker)
-
-    @property
-    def can_be_interrupted(self) -> bool:
-        """False if the thread could leave a generator, or switch greenlets, just before an exception reaches it."""
-        return self._home is not None and not self._is_greenlet
+    def _is_held_up(self, frame: FrameType, asker: Holder) -> bool:
+        """A coroutine needs its thread's event loop to leave the block, and a waiting thread stops that loop."""
+        return bool(frame.f_code.co_flags & _ASYNC and _is_unfinished(frame)) or super()._is_held_up(frame, asker)
 
     def is_inside(self) -> bool:
         """Return True if the thread runs the block now. Any thread may ask."""
-        if (home := self._home) is None:
-            return False
-        frame, block = home
-        return frame in _stack(sys._current_frames().get(self.thread)) and frame.f_lasti in block.body
+        return not self._frames().isdisjoint(_callers(sys._current_frames().get(self.thread)))
 
 
-def _stack(frame: FrameType | None) -> Iterator[FrameType]:
+class _Stack:
+    """An exit stack on which a lock was entered, with the functions that had it then."""
+
+    def __init__(self, entering: FrameType) -> None:
+        self._stack = entering.f_locals["self"]
+        self._callbacks = self._stack._exit_callbacks
+        """`pop_all` moves this object to a new stack. Nothing public tells which stack has the lock."""
+        callers = (one for one in _callers(entering.f_back) if not _is_pool(one))
+        self._frames = [one for one in callers if one is entering.f_back or self._is_kept_by(one)]
+
+    @property
+    def is_popped(self) -> bool:
+        """True if `pop_all` has moved the lock to another stack."""
+        return self._stack._exit_callbacks is not self._callbacks
+
+    def frames(self) -> list[FrameType]:
+        """Return the functions, without those that have passed the lock on with `pop_all`."""
+        return self.keepers() if self.is_popped else self._frames
+
+    def keepers(self) -> list[FrameType]:
+        """Return those of the functions that have the lock's stack now."""
+        return [frame for frame in self._frames if self._is_kept_by(frame)]
+
+    def _is_kept_by(self, frame: FrameType) -> bool:
+        return any(
+            getattr(value, "_exit_callbacks", None) is self._callbacks
+            for variable in list(frame.f_locals.values())
+            for value in (variable, *_attributes(variable))
+            if issubclass(type(value), (ExitStack, AsyncExitStack))  # `isinstance` would evaluate a lazy proxy
+        )
+
+
+def _attributes(value: object) -> list[Any]:
+    """Return what an object has in its `__dict__` and its slots, without running its properties."""
+    try:
+        state: Any = object.__getstate__(value)
+    except Exception:  # a proxy may raise anything
+        return []
+    parts = state if isinstance(state, tuple) else (state,)
+    return [one for part in parts if part for one in list(part.values())]
+
+
+def _callers(frame: FrameType | None) -> Iterator[FrameType]:
     while frame is not None:
         yield frame
         frame = frame.f_back
 
 
-def _block_being_entered(frame: FrameType) -> tuple[FrameType, WithBlock] | None:
-    return next(((frame, block) for block in with_blocks(frame.f_code) if frame.f_lasti in block.entry), None)
+def _taker(frame: FrameType) -> FrameType | None:
+    """If `frame` runs an enter method, return the function that has called it, past the method's decorators."""
+    name = frame.f_code.co_name
+    if name not in ("__enter__", "__aenter__"):
+        return None
+    method = getattr(type(frame.f_locals.get("self")), name, None)
+    code = getattr(method, "__code__", None)
+    outermost = next((one for one in _callers(frame) if one.f_code is code), frame)
+    return outermost.f_back
 
 
-def _block_of_stack(entering: FrameType) -> tuple[FrameType, WithBlock] | None:
-    """Find the `with ... as stack` of the exit stack whose method runs in the frame `entering`."""
-    stack = entering.f_locals["self"]
-    for frame in _stack(entering.f_back):
-        for block in with_blocks(frame.f_code):
-            if block.target and frame.f_lasti in block.body and frame.f_locals.get(block.target) is stack:
-                return frame, block
-    return None
+def _is_pool(frame: FrameType) -> bool:
+    """FastAPI has anyio's threads call `__enter__`, straight from the loop that goes on to other requests."""
+    return frame.f_globals.get("__name__") == "anyio._backends._asyncio"
 
 
-def _awaited_frames(task: asyncio.Task[object]) -> Iterator[FrameType | None]:
-    """Yield the frames of the coroutines and async generators in which a task waits."""
+def _is_unfinished(frame: FrameType) -> bool:
+    """Return True if the coroutine or generator of `frame` has not ended."""
+    if sys.version_info >= (3, 14):
+        return frame.f_generator is not None
+    return not gc.is_tracked(frame)  # The collector takes over a frame when its function ends.
+
+
+def _awaited_generators(task: asyncio.Task[object]) -> Iterator[FrameType | None]:
+    """Yield the frames of the async generators in which a task waits."""
     awaited: object = task.get_coro()
     while awaited is not None:
         if isinstance(awaited, CoroutineType):
-            yield awaited.cr_frame
             awaited = awaited.cr_await
+        elif isinstance(awaited, GeneratorType):
+            awaited = awaited.gi_yieldfrom
         elif isinstance(awaited, AsyncGeneratorType):
             yield awaited.ag_frame
             awaited = awaited.ag_await
-        elif type(awaited).__name__ in ("async_generator_asend", "anext_awaitable"):
-            awaited = gc.get_referents(awaited)[0]  # no attribute leads to the generator
+        elif type(awaited).__name__ in _AWAITABLE_WRAPPERS:
+            awaited = gc.get_referents(awaited)[0]  # no attribute leads to what it wraps
         else:
             return

@@ -264,6 +264,16 @@ class Locks:
         return task
 
 
+def warn_not_interrupted(held: Held) -> None:
+    """Log that the holder of a lost lock goes on."""
+    logger.warning(
+        "the lock %r with token %d is lost, and its holder was not interrupted: it may work on beside the next "
+        "holder, until it calls lock.check() or its block ends",
+        held.name,
+        held.token,
+    )
+
+
 class _Interruption:
     """Cancels the running task, but only while it waits inside the block of its lock."""
 
@@ -282,10 +292,17 @@ class _Interruption:
         if self._is_over:
             return
         self._held.until = 0.0
+        self._cancel_inside()
+        if not self._has_cancelled:
+            warn_not_interrupted(self._held)
+
+    def _cancel_inside(self) -> None:
+        if self._is_over:
+            return
         if not isinstance(self._owner, TaskHolder) or self._owner.is_inside():
             self._has_cancelled = self._task.cancel()
         elif not self._task.done():
-            self._task.get_loop().call_later(LOOK_AGAIN_SECONDS, self.interrupt)
+            self._task.get_loop().call_later(LOOK_AGAIN_SECONDS, self._cancel_inside)
 
     def end(self) -> bool:
         """Take the cancellation back. Return True if there was one, and nobody else has cancelled the task."""
