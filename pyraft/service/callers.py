@@ -135,8 +135,8 @@ LeadingTask = TypeVar("LeadingTask", bound=Callable[[Any, int], Awaitable[object
 
 
 class Tasks:
-    """The coroutine functions that each node of a service runs. Add them before it starts. One that raises is logged,
-    and started again after a second.
+    """The coroutine functions that each node of a service runs. One that raises is logged, and started again after a
+    second.
     """
 
     def __init__(self) -> None:

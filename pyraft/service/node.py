@@ -105,6 +105,10 @@ class Node(AsyncParts):
         """The term that this node leads; 0 if it does not."""
         self._running: dict[asyncio.Task[None], None] = {}
         self._leading: list[asyncio.Task[None]] = []
+        self._started_count = 0
+        """How many of the `while_running` tasks have been started."""
+        self._context = copy_context()
+        """A task that is added later gets these context variables, and not those of the code that adds it."""
         self._changed = asyncio.Event()
         self.waiters = Waiters(lambda: self.state(PartsState))
         self._port: Port | None = None
@@ -489,9 +493,7 @@ class Node(AsyncParts):
             self._spawn(self._template.call_listed())
             self._spawn(self._template.look_for_refusals(self._check_calls_again))
             self._spawn(log_problems(self.host, lambda: self.why_not_ready))
-        for task in self.tasks.running_tasks:
-            self._spawn(_keep_running(task, self))
-        self._start_leading_tasks()
+        self._start_new_tasks()
 
     def _check_founders(self) -> None:
         """Refuse to go on alone beside founders that would elect a leader of their own, and take writes too."""
@@ -575,13 +577,25 @@ class Node(AsyncParts):
         for task in self._leading:
             if not task.cancelling():
                 task.cancel()
-        self._start_leading_tasks()
-
-    def _start_leading_tasks(self) -> None:
         self._leading = []
-        if self._term and self._is_serving:
+        self._start_new_tasks()
+
+    def _notice_new_tasks(self) -> None:
+        """Have the tasks started that were added to the service. Any thread may call this."""
+        if self._is_serving and not self._loop.is_closed():
+            self._loop.call_soon_threadsafe(self._start_new_tasks, context=self._context)
+
+    def _start_new_tasks(self) -> None:
+        """Start each task that has not been started on this node, or in the term that it leads."""
+        if not self._is_serving:
+            return
+        for task in self.tasks.running_tasks[self._started_count :]:
+            self._spawn(_keep_running(task, self))
+            self._started_count += 1
+        if self._term:
             tasks = [_begin_as_leader, _raise_floor_as_leader, *self.tasks.leading_tasks]
-            self._leading = [self._spawn(_keep_running(task, self, self._term)) for task in tasks]
+            for leading_task in tasks[len(self._leading) :]:
+                self._leading.append(self._spawn(_keep_running(leading_task, self, self._term)))
 
 
 async def _begin_as_leader(node: Node, term: int) -> None:

@@ -15,6 +15,7 @@ from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
 from typing import Concatenate, Final, NoReturn
+from weakref import WeakKeyDictionary
 
 from pyraft.host import (
     DataDirectoryError,
@@ -85,18 +86,31 @@ class Service(ServiceParts):
         cls = self.schema.classes[""]
         for warning in (*check_declarations(cls), *foreseen_losses(cls)):
             logger.warning("%s", warning)
-        self.settings = settings
+        self._settings = settings
+        self._attached: WeakKeyDictionary[Node, None] = WeakKeyDictionary()
+        """The nodes of this service, in the order of their starts. A test has several."""
         self._node: Node | None = None
         self._process = 0
         """The process that has started the node, or is starting it; 0 if none."""
         super().__init__()
+
+    @property
+    def settings(self) -> Settings | None:
+        """The settings for the next start, or `None` to read the environment. A running node keeps its own."""
+        return self._settings
+
+    @settings.setter
+    def settings(self, settings: Settings | None) -> None:
+        if self._node is not None and settings != self._settings:
+            logger.warning("the settings of a running service were replaced; they take effect at its next start")
+        self._settings = settings
 
     # -- tasks
 
     def while_running(self, task: RunningTask) -> RunningTask:
         """Decorate a background task that runs on every node, and is cancelled when the node stops or fails.
 
-        Register the task before the service starts. If it raises an exception, the exception is logged and the task
+        You can also add it to a running service. If it raises an exception, the exception is logged and the task
         restarts after a second.
 
         Args:
@@ -116,14 +130,14 @@ class Service(ServiceParts):
                     print(change.key, change.value)
             ```
         """
-        if self._node is not None:
-            logger.warning("a task was added after the start of the service, and does not run until the next start")
-        return super().while_running(task)
+        super().while_running(task)
+        self._tell_nodes_of_task()
+        return task
 
     def while_leading(self, task: LeadingTask) -> LeadingTask:
         """Decorate a background task that starts when a node becomes the leader, and is cancelled when it steps down.
 
-        Register the task before the service starts. If it raises an exception, the exception is logged and the task
+        You can also add it to a running service. If it raises an exception, the exception is logged and the task
         restarts after a second.
 
         A leader may learn only after a delay that it was replaced. Call commands with `node.call_in_term(term, ...)` if
@@ -145,11 +159,14 @@ class Service(ServiceParts):
                 await node.call_in_term(term, Shop.add, "tea", 1)
             ```
         """
-        if self._node is not None:
-            logger.warning(
-                "a task or job was added after the start of the service, and waits until this node is next elected"
-            )
-        return super().while_leading(task)
+        super().while_leading(task)
+        self._tell_nodes_of_task()
+        return task
+
+    def _tell_nodes_of_task(self) -> None:
+        for reference in self._attached.keyrefs():  # a copy, since any thread may add a task
+            if (node := reference()) is not None:
+                node._notice_new_tasks()
 
     # -- calls
 
@@ -311,6 +328,7 @@ class Service(ServiceParts):
             machine: An optional new state machine with this service's schema, for a test that inspects the state.
         """
         node = Node(machine or Machine(self.schema), self, host, settings)
+        self._attached[node] = None
         try:
             await node.open()
         except (Exception, asyncio.CancelledError) as error:

@@ -117,17 +117,53 @@ def test_a_task_or_job_that_could_never_run_is_refused():
 
 
 @pytest.mark.slow
-def test_a_task_or_job_that_comes_after_the_start_gets_a_warning(tmp_path, caplog):
+def test_a_running_service_takes_a_job_from_a_thread_and_warns_of_new_settings(tmp_path, caplog):
+    has_run = asyncio.Event()
+
     async def work(_):
-        pass
+        has_run.set()
 
     async def test():
         async with Service(settings=Settings(data_dir=tmp_path, listen="127.0.0.1:0")) as app:
-            app.while_running(work)
-            app.singleton(work)
+            await app.kv.set("elected", True)
+            await asyncio.to_thread(app.singleton, work)
+            await asyncio.wait_for(has_run.wait(), 30)
+            app.settings = None
 
     asyncio.run(test())
-    assert sum("added after the start" in one for one in caplog.messages) == 2
+    assert sum("at its next start" in one for one in caplog.messages) == 1
+
+
+def test_tasks_and_jobs_that_come_after_the_start_run_once_where_they_belong():
+    app, events = Service(), []
+
+    async def running(node):
+        events.append(("running", app.node.id))
+
+    async def leading(node, term):
+        try:
+            await asyncio.Event().wait()
+        finally:
+            events.append(("has led", node.id))
+
+    async def job(turn):
+        events.append(("job", app.node.id))
+
+    async def test():
+        nodes = await start_cluster(app, 3, replay=False)
+        first = await nodes.leader()
+        app.while_running(running)
+        app.while_leading(leading)
+        app.singleton(job)
+        await asyncio.sleep(2)
+        assert sorted(events) == [("job", first.id), ("running", 1), ("running", 2), ("running", 3)]
+        events.clear()
+        nodes.partition([first])
+        await asyncio.sleep(10)
+        nodes.heal()
+        assert sorted(events) == [("has led", first.id), ("job", (await nodes.leader()).id)]
+
+    run(test())
 
 
 @pytest.mark.parametrize(

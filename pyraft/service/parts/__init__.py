@@ -345,7 +345,7 @@ class ServiceParts(AsyncParts, Tasks):
     ) -> J | Callable[[J], J]:
         """Decorate a job that only the leader runs.
 
-        Register the job before the service starts. A run is cancelled if its node loses leadership, fails or stops.
+        You can also add a job to a running service. A run is cancelled if its node loses leadership, fails or stops.
 
         Args:
             job: An `async def` function that takes a `Turn`. You can use the decorator with or without parentheses.
