@@ -83,6 +83,17 @@ def numbers_in(value):
     return [value] if isinstance(value, int) and value >= FIRST_NUMBER else []
 
 
+def with_fax(value):
+    """Return a stored value with a field that both versions have removed, in each record that has names."""
+    if isinstance(value, list):
+        return [with_fax(one) for one in value]
+    if not isinstance(value, dict):
+        return value
+    # What is within an unknown field is kept as it is.
+    inner = {name: one if name.startswith("extra") else with_fax(one) for name, one in value.items()}
+    return inner | {"fax": ""} if value.keys() & {"record_id", "recordId"} else inner
+
+
 def touched(step, records):
     return [records[key] for key in (step.key, step.other) if key in records]
 
@@ -95,13 +106,16 @@ class Application:
         self.random = Random(seed)
         self.shape = draw_application(self.random)
         self.classes = {version: Classes(self.shape, version) for version in (OLD, NEW)}
+        keywords = Random(f"keywords {seed}")
+        self.keywords = {"strict": keywords.random() < 0.3, "removed": ["fax"] if keywords.random() < 0.3 else []}
+        self.planted = {}
         self.tables = {
-            version: {name: Table(f"{seed}/{name}/", classes.top) for name in ("open", "done")}
+            version: {name: Table(f"{seed}/{name}/", classes.top, **self.keywords) for name in ("open", "done")}
             for version, classes in self.classes.items()
         }
         self.may_be_unreadable = any(one.is_respelled or one.is_resized_tuple for one in self.shape.shared_shapes())
         self.records = {}
-        self.history = []
+        self.history = [self.keywords]
 
     async def play(self):
         try:
@@ -112,9 +126,18 @@ class Application:
                 else:
                     await self._take(step)
                 await self._check()
+                if self.keywords["removed"]:
+                    await self._plant_removed_field()
         except Exception as error:
             error.add_note("\n".join([f"seed {self.seed}", describe(self.shape), *map(str, self.history)]))
             raise
+
+    async def _plant_removed_field(self):
+        for key in await self.node.kv.items(f"{self.seed}/"):
+            item = await self.node.kv.find(key)
+            if item.revision != self.planted.get(key):
+                assert "fax" not in repr(item.value), "a write has kept a removed field"
+                self.planted[key] = await self.node.kv.set(key, with_fax(item.value))
 
     async def _draw_step(self, number):
         while True:
@@ -201,6 +224,9 @@ class Application:
             assert isinstance(refusal, UnknownFieldsError), "a record that fits is unreadable"
             states = [records for records in (seen, self.records) if self._meets_unknown(step, records)]
             assert states, "refused, though no record has an unknown field"
+            writes_copies = step.form != "read" or not all(one.is_mutable for one in self.shape.shared_shapes())
+            if self.keywords["strict"] and writes_copies and "strict" in refusal.problem:
+                return
             for records in states:
                 with suppress(NotApplicableError):
                     _, is_certain = await self._expect(step, records)

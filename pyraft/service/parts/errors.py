@@ -91,4 +91,7 @@ class UnknownFieldsError(Exception):
 
     def __str__(self) -> str:
         names = ", ".join(map(repr, self.fields))
-        return f"the key {self.key!r} is not written, because this program does not know {names}: {self.problem}"
+        return (
+            f"the key {self.key!r} is not written, because this program does not know {names}: {self.problem}. "
+            "If no program uses a field any more, name it in `Table(..., removed=[...])`"
+        )

@@ -29,7 +29,7 @@ class Field(NamedTuple):
 
 @lru_cache(maxsize=1024)
 def fields_of(kind: Any) -> tuple[Field, ...] | None:
-    """Return the fields of a struct, a dataclass, a pydantic model or a named tuple; None for any other class."""
+    """Return the fields of a struct, a dataclass, an attrs class, a pydantic model or a named tuple; else None."""
     if issubclass(kind, msgspec.Struct):
         pairs = zip(kind.__struct_fields__, kind.__struct_encode_fields__, strict=True)
         return tuple(Field.named(attribute, name) for attribute, name in pairs)
@@ -38,6 +38,8 @@ def fields_of(kind: Any) -> tuple[Field, ...] | None:
         return tuple(_pydantic_field(attribute, info) for attribute, info in declared.items())
     if dataclasses.is_dataclass(kind):
         return tuple(Field.named(field.name) for field in dataclasses.fields(kind))
+    if hasattr(kind, "__attrs_attrs__"):
+        return tuple(Field.named(field.name) for field in kind.__attrs_attrs__)
     if issubclass(kind, tuple) and hasattr(kind, "_fields"):
         return tuple(Field.named(attribute) for attribute in kind._fields)
     return () if is_model else None
@@ -57,3 +59,11 @@ def spelling(name: object) -> str:
 def has_model_validator(kind: Any) -> bool:
     """Return True if the class has code that may read a field from any stored name."""
     return bool(getattr(getattr(kind, "__pydantic_decorators__", None), "model_validators", None))
+
+
+def ignores_unknown(kind: Any) -> bool:
+    """Return False if the class forbids unknown fields, or makes them a part of its value."""
+    if issubclass(kind, msgspec.Struct):
+        return not kind.__struct_config__.forbid_unknown_fields
+    config = getattr(kind, "model_config", None) or getattr(kind, "__pydantic_config__", None)
+    return not isinstance(config, dict) or config.get("extra") in (None, "ignore")

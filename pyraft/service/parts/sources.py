@@ -3,7 +3,7 @@
     the written object                        its source
     was read                                  the record that it was read from, wherever that was
     is another, in the place of a record      that record; in a collection, one that is unchanged
-    is a copy, and its original is gone       the original
+    is a copy, and its original is gone       the original; this is a guess, which a strict table refuses
     is none of these                          none: it is new
 
 No library tells a copy from a new object. But a copy holds the very objects that were decoded for its original, such as
@@ -44,7 +44,10 @@ class Written:
     """The record that it was read from."""
     is_after_delete: bool
     """The key was deleted first: the program wants none of its fields, and no question about them."""
+    is_strict: bool
     sources: dict[Part, Stored] = field(default_factory=dict)
+    guessed_key: str | None = None
+    """Another key, from which it gets unknown fields because it resembles a record there."""
 
 
 class Sources:
@@ -90,10 +93,22 @@ class Sources:
         while self._without_place:
             write, part = self._without_place.popleft()
             original = self._original(write, part)
+            if original is not None and (carried := self._carried_from(original)):
+                if write.is_strict and write.is_after_delete:
+                    original = None
+                elif write.is_strict:
+                    raise _error(write, carried, f"a record resembles one at {original.key!r}, and the table is strict")
+                elif original.key != write.key:
+                    write.guessed_key = original.key
             self._continue(write, part, original)
             if original is None and not write.is_after_delete:
                 new.append((write, part))
         self._check_new(new)
+
+    def _carried_from(self, original: Stored) -> list[Stored]:
+        """Return the records in `original` whose unknown fields would go to a copy only because of the guess."""
+        inner = [one for one in original.walk()[1:] if one not in self._written_as_objects]
+        return [one for one in (original, *inner) if one.unknown]
 
     def _origin(self, write: Written, part: Part) -> Stored | None:
         origin = write.origin if part is write.root else self._origin_of(write.objects[part], write.key)
@@ -236,7 +251,7 @@ def _differ(records: list[Stored]) -> bool:
 def _check_no_doubt(write: Written, source: Stored) -> None:
     if source.doubt is not None:
         names, problem = source.doubt
-        way_out = f"Write it with the newer program, or {_DROP}"
+        way_out = f"Use a class that has them to write it, or to read it first in this transaction; or {_DROP}"
         raise UnknownFieldsError(write.key, tuple(map(str, names)), f"{problem}. {way_out}")
 
 

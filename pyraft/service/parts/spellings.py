@@ -11,10 +11,10 @@ from typing import Annotated, Any, Union
 from pyraft.service.parts.field_names import Field, fields_of, spelling
 
 
-def respelled(plain: Any, annotations: list[Any]) -> Any:
+def respelled(plain: Any, annotations: list[Any], removed: frozenset[str] = frozenset()) -> Any:
     """Return `plain`, a value of one of the `annotations`, with the fields of its records named as their classes read.
 
-    The keys of a dict are data, and stay as they are.
+    The keys of a dict are data, and stay as they are. Unknown fields whose spelling is in `removed` are left out.
     """
     if type(plain) not in (list, dict):
         return plain
@@ -24,14 +24,22 @@ def respelled(plain: Any, annotations: list[Any]) -> Any:
     fields = [(field, hint) for kind in kinds for field, hint in _fields_with_hints(kind)]
     if type(plain) is list:
         inner = arguments + [hint for _, hint in fields]
-        return [respelled(item, inner) for item in plain]
+        return [respelled(item, inner, removed) for item in plain]
     may_be_data = any(issubclass(kind, Mapping) and not hasattr(kind, "__required_keys__") for kind in kinds)
+    may_be_data = may_be_data or (bool(removed) and Any in members)
     result = {}
     for name, value in plain.items():
         new_name = name if may_be_data else _name_to_read(name, plain, [field for field, _ in fields])
         hints = [hint for field, hint in fields if new_name in field.names]
-        result[new_name] = respelled(value, hints + arguments)
+        if fields and not hints and not may_be_data and spelling(name) in removed:
+            continue
+        result[new_name] = respelled(value, hints + arguments, removed)
     return result
+
+
+def has_field(kind: Any, name: str) -> bool:
+    """Return True if the record class reads or writes a field under this name."""
+    return any(name in field.names for field, _ in _fields_with_hints(kind))
 
 
 def _name_to_read(name: Any, plain: dict[Any, Any], fields: list[Field]) -> Any:

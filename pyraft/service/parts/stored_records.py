@@ -8,16 +8,19 @@ from __future__ import annotations
 
 import json
 from collections.abc import Hashable
+from itertools import zip_longest
 from typing import Any
 
-from msgspec.msgpack import decode
+from msgspec import Raw
+from msgspec.msgpack import Decoder, decode
 
-from pyraft.service.parts.field_names import fields_of, has_model_validator, spelling
+from pyraft.service.parts.field_names import fields_of, has_model_validator, ignores_unknown, spelling
 from pyraft.service.parts.value_trees import Part, array_length
 
 Place = tuple[Hashable, ...]
 """The fields that lead to a part. An item of a collection has no name, so ITEM stands for any position."""
 ITEM = ...
+_decode_names = Decoder(dict[Any, Raw]).decode
 
 
 class Stored:
@@ -53,18 +56,39 @@ class Stored:
 class StoredValue:
     """A stored value and the objects that were decoded from it."""
 
-    def __init__(self, key: str, value: object, known: bytes, data: bytes, *, is_misfit: bool = False) -> None:
-        """`value` was decoded from `data`, and is encoded as `known`.
+    def __init__(
+        self, key: str, value: object, known: bytes, data: bytes, removed: frozenset[str], *, is_misfit: bool = False
+    ) -> None:
+        """`value` was decoded from `data`, and is encoded as `known`. Fields spelled as in `removed` do not count.
 
         `is_misfit`: `data` cannot be decoded, and `value` is the one that replaces it; only its shape counts.
         """
         self.objects: dict[Part, object] = {}
         self.is_misfit = is_misfit
+        self._removed = removed
         self.root = Stored(Part(value, decode(known), self.objects), key, ())
         self._compare(self.root, decode(data))
         self.parts = self.root.walk()
         self.is_regular = not any(one.unknown or one.names or one.doubt for one in self.parts)
         """True if a write of the object stores all of it, and under the same names."""
+
+    def migrate(self, unread: set[Any]) -> None:
+        """Lift the refusals of a misfit that the program has read with another class, except for the `unread` names.
+
+        The program has converted what it has read, so a record that would be refused keeps only the rest.
+        """
+        for stored in self.parts:
+            if stored.doubt is not None or not ignores_unknown(stored.part.kind):
+                stored.unknown = {name: inner for name, inner in stored.unknown.items() if name in unread}
+            if stored.doubt is not None and (stored.part.items is None or unread.isdisjoint(stored.doubt[0])):
+                stored.doubt = None
+
+    def _drop_removed(self, stored: Stored) -> None:
+        dropped = {name for name in stored.unknown if is_removed(name, self._removed)}
+        if dropped:
+            stored.unknown = {name: inner for name, inner in stored.unknown.items() if name not in dropped}
+            stored.names = {field: name for field, name in stored.names.items() if name not in dropped}
+            stored.twins = {field: name for field, name in stored.twins.items() if name not in dropped}
 
     def _compare(self, stored: Stored, plain: Any) -> None:
         part = stored.part
@@ -74,12 +98,17 @@ class StoredValue:
             self._compare_items(stored, plain)
         elif part.fields is not None and _has_same_tag(part, plain):
             names = _match_names(stored, plain) if type(plain) is dict else _match_positions(stored, plain)
+            self._drop_removed(stored)
             if self.is_misfit and stored.unknown and len(names) < len(part.fields):
                 stored.doubt = (list(stored.unknown), "the record lacks a field, and may have it under that name")
             if type(plain) is dict and not self.is_misfit:
                 stored.missing = [field for field in part.fields if field not in names]
             for field, inner in part.fields.items():
-                if field in names and not self.is_misfit and (lost := _names_in_json(plain[names[field]], inner.plain)):
+                if (
+                    field in names
+                    and not self.is_misfit
+                    and (lost := _names_in_json(plain[names[field]], inner.plain, self._removed))
+                ):
                     stored.doubt = (lost, f"they are within the JSON text of {field!r}")
                 if inner.fields is not None or inner.items is not None:
                     stored.fields[field] = Stored(inner, stored.key, (*stored.place, field))
@@ -107,7 +136,8 @@ class StoredValue:
                 closest = next(iter(left)) if is_only_one_changed else _closest(left, item.plain)
                 self._compare(stored.items[-1], None if closest is None else left.pop(closest))
         has_unmatched = len(plain) - len(left) < len(items)
-        if (has_unmatched or not is_filtered) and (names := _names_beyond(items, list(left.values()))):
+        names = [name for name in _names_beyond(items, list(left.values())) if not is_removed(name, self._removed)]
+        if (has_unmatched or not is_filtered) and names:
             stored.doubt = (names, "it cannot tell which items of a stored collection they belong to")
 
 
@@ -128,25 +158,61 @@ def _folded(plain: Any) -> Any:
     return plain.strip().casefold() if type(plain) is str else plain
 
 
-def differences(key: str, value: object, known: bytes, data: bytes) -> StoredValue | None:
+def is_removed(name: object, removed: frozenset[str]) -> bool:
+    """Return True if a stored name has one of the `removed` spellings. A position in an array is no name."""
+    return bool(removed) and type(name) is str and spelling(name) in removed
+
+
+def wider_layouts(data: bytes, known: bytes) -> set[Hashable]:
+    """Return the layouts of the records that have more in `data` than in `known`.
+
+    A layout is a pair: the stored names and which are known, or the two lengths of an array. A table has few.
+    """
+    if 0x80 < known[0] < data[0] <= 0x8F and data.startswith(known[1:], 1):
+        # Both are small maps, whose first byte has their size, and the stored one only has more entries at its end.
+        return {(tuple(_decode_names(data)), known[0])}
+    layouts: set[Hashable] = set()
+    pairs = [(decode(data), decode(known))]
+    for stored, encoded in pairs:  # the list grows meanwhile
+        if type(stored) is dict:
+            own = encoded if type(encoded) is dict else {}
+            if len(stored) > len(own) or not stored.keys() <= own.keys():
+                layouts.add((tuple(stored), tuple(own)))
+            if own and own.items() <= stored.items():
+                continue
+            for name, inner in stored.items():
+                if type(inner) in (dict, list) and inner != own.get(name):
+                    pairs.append((inner, own.get(name)))
+        elif type(stored) is list:
+            own = encoded if type(encoded) is list else []
+            if len(stored) > len(own):
+                layouts.add((len(stored), len(own)))
+            pairs += zip_longest(stored, own)
+    return layouts
+
+
+def differences(key: str, value: object, known: bytes, data: bytes, removed: frozenset[str]) -> StoredValue | None:
     """Return the stored value `data` if it has more than `known`, the encoding of the `value` decoded from it."""
     if known == data or not _has_more(decode(data), decode(known)):
         return None
-    return StoredValue(key, value, known, data)
+    return StoredValue(key, value, known, data, removed)
 
 
-def _has_more(stored: Any, known: Any) -> bool:
+def _has_more(stored: Any, known: Any, removed: frozenset[str] = frozenset()) -> bool:
     """Return False if all names of `stored` are in `known`, as with a record that only lacks a newer field."""
     if type(stored) is dict:
         return type(known) is not dict or any(
-            name not in known or _has_more(inner, known[name]) for name, inner in stored.items()
+            _has_more(inner, known[name], removed) if name in known else not is_removed(name, removed)
+            for name, inner in stored.items()
         )
     if type(stored) is list:
-        return type(known) is not list or len(stored) > len(known) or any(map(_has_more, stored, known))
-    return bool(type(stored) is str and stored != known and _names_in_json(stored, known))
+        if type(known) is not list or len(stored) > len(known):
+            return True
+        return any(_has_more(item, own, removed) for item, own in zip(stored, known, strict=False))
+    return bool(type(stored) is str and stored != known and _names_in_json(stored, known, removed))
 
 
-def _names_in_json(stored: Any, known: Any) -> list[Any]:
+def _names_in_json(stored: Any, known: Any, removed: frozenset[str]) -> list[Any]:
     """Return the unknown names in a record that is stored as JSON text, as with pydantic's `Json[Model]`."""
     if not (type(stored) is type(known) is str and stored.lstrip().startswith(("{", "["))):
         return []
@@ -154,9 +220,11 @@ def _names_in_json(stored: Any, known: Any) -> list[Any]:
         before, after = json.loads(stored), json.loads(known)
     except ValueError:
         return []
-    if not _has_more(before, after):
+    if not _has_more(before, after, removed):
         return []
-    return [name for name in before if type(before) is dict and name not in after] or ["..."]
+    return [
+        name for name in before if type(before) is dict and name not in after and not is_removed(name, removed)
+    ] or ["..."]
 
 
 def _has_same_tag(part: Part, plain: Any) -> bool:

@@ -9,6 +9,7 @@ from msgspec.msgpack import encode
 
 from pyraft.service.parts.errors import UnknownFieldsError
 from pyraft.service.parts.sources import Written
+from pyraft.service.parts.stored_records import Stored, is_removed
 from pyraft.service.parts.value_trees import Part
 from pyraft.service.parts.values import Codec, difference
 
@@ -68,15 +69,20 @@ def _changes(codec: Codec, write: Written, part: Part) -> Iterator[_Change]:
     for field, name in _stored_names(codec, write, part).items():
         yield _Change(part.kind, name, field)
     if (source := write.sources.get(part)) is not None:
-        for name in source.unknown:
+        for name in _unknown_names(codec, source):
             yield _Change(part.kind, name)
+
+
+def _unknown_names(codec: Codec, source: Stored) -> list[Any]:
+    """Return the unknown fields to keep. The source may be of another table, with other removed fields."""
+    return [name for name in source.unknown if not is_removed(name, codec.removed)]
 
 
 def _stored_names(codec: Codec, write: Written, part: Part) -> dict[Hashable, Any]:
     """Return the fields that are stored under another name than `part` has. A new record follows its table."""
     if (source := write.sources.get(part)) is not None:
         names = {**source.part.names, **source.names}
-        if source.unknown:
+        if _unknown_names(codec, source):
             # The record may be of a class that this program lacks, and which its defaults would make look like ours.
             for field in source.missing:
                 if part.signature_of(field) == source.part.signature_of(field):

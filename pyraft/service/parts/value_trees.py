@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Hashable, Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
+from functools import lru_cache
+from operator import attrgetter
 from typing import Any, Final
 
 from msgspec.msgpack import encode
@@ -62,6 +64,19 @@ class Part:
         for child in self.children():
             yield from child.records()
 
+    def pairs(self, other: Part) -> Iterator[tuple[Part, Part]]:
+        """Yield each part within this one, with the same part of `other`, which is an equal value."""
+        if self.fields is not None and other.fields is not None:
+            pairs = [(part, other.fields[name]) for name, part in self.fields.items() if name in other.fields]
+        elif issubclass(self.kind, set | frozenset):
+            others = {item.signature: item for item in other.children()}
+            pairs = [(item, others[item.signature]) for item in self.children() if item.signature in others]
+        else:
+            pairs = list(zip(self.items or (), other.items or (), strict=False))
+        for mine, same in pairs:
+            yield mine, same
+            yield from mine.pairs(same)
+
     def signature_of(self, field: Hashable) -> Hashable:
         """Return the signature of a field; None if the encoder has left it out."""
         inner = (self.fields or {}).get(field)
@@ -87,6 +102,43 @@ def containers_in(value: object) -> list[object]:
             inner = [getattr(one, field.attribute, None) for field in fields_of(kind) or ()]
         found += [part for part in inner if type(part) not in _SCALARS]
     return found
+
+
+def objects_in(value: object) -> tuple[list[object], list[object]] | None:
+    """Return all objects in `value`, and the records and dicts among them, in the same order for each decoding.
+
+    Return None if there is no such order: a set contains records, or a record lacks an attribute.
+    """
+    objects = [value]
+    records = []
+    for one in objects:  # the list grows meanwhile
+        kind: Any = type(one)
+        if kind in _SCALARS:
+            continue
+        if (get_fields := _getter_of(kind)) is not None:
+            records.append(one)
+            try:
+                objects += get_fields(one)
+            except AttributeError:
+                return None
+        elif isinstance(one, (list, tuple, deque)):
+            objects += one
+        elif isinstance(one, (set, frozenset)):
+            inner = objects_in(list(one))
+            if inner is None or inner[1]:
+                return None
+    return objects, records
+
+
+@lru_cache(maxsize=1024)
+def _getter_of(kind: Any) -> Callable[[Any], Iterable[object]] | None:
+    """Return a function that gives the values of a record or a dict; None for any other class."""
+    if issubclass(kind, dict):
+        return dict.values
+    if (fields := fields_of(kind)) is None:
+        return None
+    names = [field.attribute for field in fields]
+    return attrgetter(*names) if len(names) > 1 else lambda record: [getattr(record, name) for name in names]
 
 
 def _fields_in(value: object, plain: Any) -> list[tuple[Hashable, Any, object]] | None:

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import dataclasses
 import inspect
+import logging
 import typing
 import warnings
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
-from functools import lru_cache, partial
+from functools import cached_property, lru_cache, partial
 from importlib import import_module
 from typing import Any, Final
 
@@ -19,17 +20,20 @@ from msgspec import inspect as info
 from msgspec.msgpack import Decoder, Encoder, decode, encode
 
 from pyraft.service.parts.errors import StoredValueError
-from pyraft.service.parts.spellings import respelled
+from pyraft.service.parts.field_names import ignores_unknown, spelling
+from pyraft.service.parts.spellings import has_field, respelled
 from pyraft.service.value_types import check_depth, types_in
+
+logger = logging.getLogger(__name__)
 
 _PLAIN: Final = frozenset((type(None), bool, int, str, bytes))
 _PYDANTIC: Final = ("pydantic", "pydantic_core", "annotated_types")
 
 
 class Codec:
-    """Raises TypeError for a type that cannot be stored."""
+    """Raises TypeError for a type that cannot be stored; ValueError for a name that cannot be a removed field."""
 
-    def __init__(self, annotation: Any) -> None:
+    def __init__(self, annotation: Any, removed: Sequence[str] = (), *, is_strict: bool = False) -> None:
         self._name = annotation.__name__ if isinstance(annotation, type) else repr(annotation)
         self._annotation = annotation
         self._encoders: list[Callable[[Any], bytes]]
@@ -48,6 +52,23 @@ class Codec:
         self.has_inner_records = sum(map(_is_record, parts)) > _is_record(annotation)
         self.stored_names: dict[tuple[type, Hashable], Any] = {}
         """By class and attribute, a name that records of the table were seen to have instead of the encoder's."""
+        self.plain_layouts: set[Hashable] = set()
+        """The layouts (see `wider_layouts`) that were seen to have no known field under another name."""
+        for name in removed:
+            if all(has_field(kind, name) for kind in self.record_kinds):
+                raise ValueError(f"removed names {name!r}, but {self._name} has no record class without that field")
+        self.removed = frozenset(map(spelling, removed))
+        """The spellings of the fields that no program uses any more."""
+        self.hides_removed = bool(removed) and not all(map(ignores_unknown, self.record_kinds))
+        """True if a class would refuse or keep a removed field, so that it must not see one."""
+        self.is_strict = is_strict
+        self._warned: set[str] = set()
+
+    def warn_once(self, subject: str, message: str) -> None:
+        """Log a warning, unless this table has logged one about `subject`."""
+        if subject not in self._warned:
+            self._warned.add(subject)
+            logger.warning(message)
 
     def _use_msgspec(self, annotation: Any) -> None:
         for part in types_in(annotation):
@@ -78,7 +99,12 @@ class Codec:
                 data = encoder(value)
                 decode(data)  # as `kv` and the operators' tools do
                 check_depth(data)
-                if not (found := difference(value, self.load(data))):
+                lost: list[str] = []
+                if not (found := difference(value, self.load(data), lost)):
+                    for name in lost:
+                        self.warn_once(
+                            name, f"the attribute {name} is no field, so a read of {key!r} will not return it"
+                        )
                     return data
                 problem = problem or f"value{found}"
             except Exception as error:  # also of a validator
@@ -100,7 +126,9 @@ class Codec:
         """Return stored bytes with each field in the spelling that the class reads; `data` itself if it has that."""
         with suppress(Exception):  # `load` says what is wrong
             plain = decode(data)
-            if (changed := respelled(plain, [self._annotation])) != plain:
+            if (
+                changed := respelled(plain, [self._annotation], self.removed if self.hides_removed else frozenset())
+            ) != plain:
                 return encode(changed)
         return data
 
@@ -132,9 +160,9 @@ def _validator_without_clock(adapter: Any) -> Any:
         return adapter
 
 
-def difference(given: Any, back: Any) -> str:
+def difference(given: Any, back: Any, lost: list[str] | None = None) -> str:
     """Return the path at which a value has not come back equal and of its class, and how; empty if there is none. A
-    whole number may come back as an equal float.
+    whole number may come back as an equal float. `lost` gets the attributes that are no fields and have not come back.
     """
     kind: Any = type(given)
     if kind is not type(back) and (kind, type(back)) != (int, float):
@@ -146,24 +174,45 @@ def difference(given: Any, back: Any) -> str:
         return "" if given.astimezone(UTC) == back.astimezone(UTC) else " would come back as another moment"
     if isinstance(given, (list, tuple)) and len(given) == len(back):
         for index, one in enumerate(given):
-            if found := difference(one, back[index]):
+            if found := difference(one, back[index], lost):
                 return f"[{index}]{found}"
         return ""
     if (names := field_names(kind)) is not None:
         for name in names:
             one, other = getattr(given, name, UNSET), getattr(back, name, UNSET)
-            if one is not other and (found := difference(one, other)):
+            if one is not other and (found := difference(one, other, lost)):
                 return f".{name}{found}"
+        if lost is not None and hasattr(given, "__dict__"):
+            lost += _lost_attributes(given, back, names)
         return ""
+    if lost is not None and hasattr(kind, "__attrs_attrs__"):
+        names = tuple(field.name for field in kind.__attrs_attrs__)
+        lost += _lost_attributes(given, back, names)
+        for name in names:  # This only fills `lost`: the class's own `==` decides below.
+            difference(getattr(given, name, UNSET), getattr(back, name, UNSET), lost)
     if isinstance(given, dict | set | frozenset) and len(given) == len(back):
         keys = {key: key for key in back}
         for key in given:
             same = [keys[key]] if key in keys else [other for other in back if not difference(key, other)]
-            found = difference(key, same[0]) if same else " would not come back"
-            if found or (isinstance(given, dict) and (found := difference(given[key], back[same[0]]))):
+            found = difference(key, same[0], lost) if same else " would not come back"
+            if found or (isinstance(given, dict) and (found := difference(given[key], back[same[0]], lost))):
                 return f"[{key!r}]{found}"
         return ""
     return "" if given == back else " would come back as another value"
+
+
+def _lost_attributes(given: object, back: object, fields: tuple[str, ...]) -> list[str]:
+    """Return the attributes that are no fields, except for those that the class computes again."""
+    kind = type(given)
+    lost = []
+    for name, value in getattr(given, "__dict__", {}).items():
+        if name in fields or name.startswith("__") or isinstance(getattr(kind, name, None), cached_property):
+            continue
+        with suppress(Exception):  # The attribute may be absent, and its `==` may raise.
+            if getattr(back, name) == value:
+                continue
+        lost.append(f"{kind.__name__}.{name}")
+    return lost
 
 
 @lru_cache(maxsize=1024)
@@ -204,5 +253,12 @@ def _needs_pydantic(part: Any) -> bool:
 
 
 def _is_record(part: Any) -> bool:
-    marks = ("__struct_fields__", "__dataclass_fields__", "__pydantic_fields_set__", "__required_keys__", "_fields")
+    marks = (
+        "__struct_fields__",
+        "__dataclass_fields__",
+        "__pydantic_fields_set__",
+        "__attrs_attrs__",
+        "__required_keys__",
+        "_fields",
+    )
     return isinstance(part, type) and any(hasattr(part, mark) for mark in marks)

@@ -1,0 +1,218 @@
+"""Removed fields, strict tables, migrations and second reads, for each kind of record class."""
+
+from copy import copy
+from dataclasses import dataclass, make_dataclass
+from functools import cached_property
+
+import msgspec
+import pytest
+from test_unknown_fields import ANN, BOB, JAM, TEA, Order, outcome
+from typing_extensions import TypedDict
+
+from pyraft.service import Table, UnknownFieldsError
+
+attrs = pytest.importorskip("attrs")
+pydantic = pytest.importorskip("pydantic")
+
+
+def model(extra):
+    def define(**fields):
+        fields = {name: (kind, ...) for name, kind in fields.items()}
+        return pydantic.create_model("Record", __config__={"extra": extra}, **fields)
+
+    return define
+
+
+KINDS = {
+    "dataclass": lambda **fields: make_dataclass("Record", fields.items()),
+    "struct": lambda **fields: msgspec.defstruct("Record", fields.items()),
+    "attrs": lambda **fields: attrs.define(type("Record", (), {"__annotations__": fields}), slots=False),
+    "model": model("ignore"),
+    "pydantic dataclass": lambda **fields: pydantic.dataclasses.dataclass(make_dataclass("Record", fields.items())),
+    "typed dict": lambda **fields: TypedDict("Record", fields),
+}
+ALL_KINDS = KINDS | {
+    "closed struct": lambda **fields: msgspec.defstruct("Record", fields.items(), forbid_unknown_fields=True),
+    "closed model": model("forbid"),
+    "open model": model("allow"),
+}
+each_kind = pytest.mark.parametrize("define", KINDS.values(), ids=KINDS)
+
+
+def get(record, name):
+    return record[name] if isinstance(record, dict) else getattr(record, name)
+
+
+def put(record, **values):
+    for name, value in values.items():
+        if isinstance(record, dict):
+            record[name] = value
+        else:
+            setattr(record, name, value)
+
+
+@pytest.mark.parametrize(
+    ("kind", "keyword", "value", "error"),
+    [
+        (Order, "removed", "fax", TypeError),
+        (Order, "removed", None, TypeError),
+        (Order, "removed", [1], TypeError),
+        (Order, "removed", [""], ValueError),
+        (int, "removed", ["fax"], ValueError),
+        (KINDS["struct"](fax=str), "removed", ["fax"], ValueError),
+        (Order, "strict", "no", TypeError),
+    ],
+)
+def test_a_bad_keyword_is_refused(kind, keyword, value, error):
+    with pytest.raises(error, match=keyword):
+        Table("t/", kind, **{keyword: value})
+
+
+@pytest.mark.parametrize("is_read", [True, False])
+@pytest.mark.parametrize("define", ALL_KINDS.values(), ids=ALL_KINDS)
+def test_a_removed_field_is_dropped_only_from_the_records_whose_class_lacks_it(define, is_read):
+    line = define(item=str, count=int)
+    order = define(note=str, lines=list[line], counts=dict[str, int])
+    table = Table("t/", order, removed=["note", "fax_number"])
+    kept = {"note": "kept", "counts": {"note": 1}}
+
+    async def write(tx):
+        for key in "ab":
+            value = await tx.get(table, key) if is_read else order(lines=[], **kept)
+            put(value, lines=[line(item="tea", count=2)])
+            tx.set(table, key, value)
+
+    stored = dict.fromkeys("ab", kept | {"lines": [TEA], "faxNumber": ""})
+    assert outcome(write, stored) == dict.fromkeys("ab", kept | {"lines": [{"item": "tea", "count": 2}]})
+
+
+@pytest.mark.parametrize(("removed", "expected"), [([], {"fax": ""}), (["fax"], {"currency": "EUR"})])
+def test_a_default_is_stored_once_the_other_field_is_named_as_removed(removed, expected):
+    table = Table("t/", msgspec.defstruct("Account", [("currency", str, "EUR")]), removed=removed)
+
+    async def backfill(tx):
+        tx.set(table, "a", await tx.get(table, "a"))
+
+    assert outcome(backfill, {"a": {"fax": ""}}) == {"a": expected}
+
+
+@each_kind
+@pytest.mark.parametrize("strict", [True, False])
+def test_a_guess_is_refused_by_a_strict_table_and_logged_once_by_another(define, strict, caplog):
+    table = Table("t/", define(item=str, count=int), strict=strict)
+
+    async def move_copies(tx):
+        for key, line in (await tx.items(table)).items():
+            tx.delete(table, key)
+            tx.set(table, key.upper(), copy(line))
+
+    result = outcome(move_copies, {"a": TEA, "b": JAM})
+    assert "removed=" in str(result) if strict else result == {"A": TEA, "B": JAM}
+    assert caplog.text.count("resembles") == (0 if strict else 1)
+
+
+def test_a_strict_table_takes_the_ways_out_that_its_error_names():
+    table = Table("t/", Order, strict=True)
+
+    async def move_copies(tx):
+        both = await tx.items(table)
+        tx.set(table, "A", both["a"])
+        tx.delete(table, "B")
+        for key, value in both.items():
+            tx.delete(table, key)
+            tx.set(table, key.upper(), copy(value))
+
+    assert outcome(move_copies) == {"A": ANN, "B": {name: BOB[name] for name in BOB.keys() - {"address"}}}
+
+
+@each_kind
+@pytest.mark.parametrize("in_a_list", [True, False])
+@pytest.mark.parametrize("read_key", ["a", "b"])
+def test_a_migration_must_have_read_its_key_and_keeps_what_neither_class_knows(define, read_key, in_a_list):
+    old, new = define(id=int, name=str), define(id=int, first=str)
+
+    def wrap(record):
+        return [record] if in_a_list else record
+
+    async def migrate(tx):
+        await tx.get(Table("t/", list[old] if in_a_list else old), read_key)
+        tx.set(Table("t/", list[new] if in_a_list else new), "a", wrap(new(id=1, first="Ada")))
+
+    result = outcome(migrate, dict.fromkeys("ab", wrap({"id": 1, "name": "Ada L", "age": 36})))
+    if read_key == "a":
+        assert result["a"] == wrap({"id": 1, "first": "Ada", "age": 36})
+    else:
+        assert type(result) is UnknownFieldsError
+
+
+@each_kind
+def test_items_keep_their_fields_through_second_reads_and_changes_after_the_write(define):
+    table = Table("t/", define(lines=list[define(item=str, count=int)]), strict=True)
+
+    async def change_each(tx):
+        for key in "aabb":
+            order = await tx.get(table, key)
+            lines = get(order, "lines")
+            put(lines[0], item="oil", count=9)
+            lines.reverse()
+            tx.set(table, key, order)
+            lines.clear()
+
+    expected = {"lines": [line | {"item": "oil", "count": 9} for line in (TEA, JAM)]}
+    assert outcome(change_each, {key: {"lines": [TEA, JAM]} for key in "ab"}) == dict.fromkeys("ab", expected)
+
+
+@each_kind
+def test_listed_items_keep_their_fields_when_their_record_is_gone(define):
+    line = define(item=str, count=int)
+    table = Table("t/", define(lines=list[line]))
+
+    async def calls_collect(node):
+        lines = [get(order, "lines").pop() for order in (await node.table(table).items()).values()]
+        await node.table(Table("t/", list[line])).set("c", lines)
+
+    assert outcome(calls_collect, {"a": {"lines": [TEA, JAM]}, "b": {"lines": [JAM, TEA]}})["c"] == [JAM, TEA]
+
+
+def test_each_listed_record_is_read_in_another_spelling():
+    table = Table("t/", msgspec.defstruct("Show", [("id", int), ("seats_left", int, 0)], omit_defaults=True))
+
+    async def read(tx):
+        assert [show.seats_left for show in (await tx.items(table)).values()] == [0, 1, 2]
+
+    outcome(read, {"a": {"id": 1, "hall": 1}, "b": {"id": 1, "seatsLeft": 1}, "c": {"id": 1, "seatsLeft": 2}})
+
+
+@pytest.mark.parametrize("name", ["dataclass", "attrs", "pydantic dataclass"])
+def test_an_attribute_that_is_no_field_is_logged_once(name, caplog):
+    kind = KINDS[name](id=int)
+    table = Table("t/", list[kind])
+
+    async def write(tx):
+        user = kind(id=1)
+        user.visits = 1
+        tx.set(table, "a", [user, user])
+
+    assert [user["id"] for user in outcome(write, {})["a"]] == [1, 1]
+    assert caplog.text.count("Record.visits") == 1
+
+
+def test_an_attribute_that_the_class_computes_is_not_logged(caplog):
+    @dataclass
+    class Square:
+        side: int = 2
+
+        def __post_init__(self):
+            self.around = 4 * self.side
+
+        @cached_property
+        def area(self):
+            return self.side**2
+
+    async def write(tx):
+        square = Square()
+        assert square.area == 4
+        tx.set(Table("t/", Square), "a", square)
+
+    assert outcome(write, {}) == {"a": {"side": 2}}
+    assert "no field" not in caplog.text
