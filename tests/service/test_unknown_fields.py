@@ -489,7 +489,7 @@ def test_objects_that_nobody_has_are_forgotten(kind):
 def test_records_that_were_held_at_once_leave_no_references_behind():
     def count_references():
         gc.collect()
-        return sum(type(one) is weakref.ref and one() is None for one in gc.get_objects())
+        return sum(issubclass(type(one), weakref.ref) and one() is None for one in gc.get_objects())
 
     async def calls_list(node):
         before = count_references()

@@ -9,6 +9,8 @@ import sys
 import weakref
 from typing import Any, Final, NamedTuple
 
+from msgspec import Struct
+
 from pyraft.service.parts.errors import StoredValueError, UnknownFieldsError
 from pyraft.service.parts.stored_records import Stored, StoredValue, differences, wider_layouts
 from pyraft.service.parts.value_trees import containers_in, objects_in
@@ -18,19 +20,17 @@ _FEW: Final = 64
 _MOST_LAYOUTS: Final = 1024
 
 
-class Postponed:
+class Postponed(Struct, gc=False):
     """A comparison of a stored value that waits for a write. It refers to none of the program's objects."""
 
-    __slots__ = ("_codec", "_count", "_data", "_key", "_known", "_records")
-
-    def __init__(self, codec: Codec, key: str, data: bytes, known: bytes, count: int) -> None:
-        """The value of `data` had `count` objects, and was encoded as `known`."""
-        self._codec = codec
-        self._key = key
-        self._data = data
-        self._known = known
-        self._count = count
-        self._records: list[Stored | None] | None = None
+    _codec: Codec
+    _key: str
+    _data: bytes
+    _known: bytes
+    """What the value was encoded as when it was read."""
+    _count: int
+    """How many objects it had then."""
+    _records: list[Stored | None] | None = None
 
     def __getitem__(self, position: int) -> Stored | None:
         """Return the origin of a record, by its position in `objects_in`. Raises UnknownFieldsError."""
@@ -100,7 +100,8 @@ class Origins:
             note.origins = origins
             note.position = position
             self._stored[number] = note
-        self._sweep_if_due()
+        if self._strong:
+            self._sweep_if_due()
 
     def get(self, value: object) -> Stored | None:
         """Return what `value` was decoded from, if that was noted."""

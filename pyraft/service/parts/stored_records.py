@@ -184,10 +184,10 @@ def wider_layouts(data: bytes, known: bytes) -> set[Hashable]:
                 if type(inner) in (dict, list) and inner != own.get(name):
                     pairs.append((inner, own.get(name)))
         elif type(stored) is list:
-            own = encoded if type(encoded) is list else []
-            if len(stored) > len(own):
-                layouts.add((len(stored), len(own)))
-            pairs += zip_longest(stored, own)
+            items = encoded if type(encoded) is list else []
+            if len(stored) > len(items):
+                layouts.add((len(stored), len(items)))
+            pairs += zip_longest(stored, items)
     return layouts
 
 
