@@ -19,8 +19,8 @@ from typing import Final, NamedTuple, cast
 from pyraft.host.membership import Members
 from pyraft.host.snapshots.store import snapshots_in
 from pyraft.service import Service
-from pyraft.service.machine import Machine
-from pyraft.service.parts.state import PartsState
+from pyraft.service.statemachine.machine import Machine
+from pyraft.service.store.state import PartsState
 from raftpb import SnapshotMetadata
 
 _TARGET: Final = 1.25

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from types import ModuleType
-from typing import Final
+from typing import Any, Final
 
 _MOVES: Final = {
     # (from, to): the modules, with all paths below `pyraft`. A package comes before its modules.
@@ -40,7 +40,68 @@ _MOVES: Final = {
     ("host.replica.snapshots", "host.replica.machine"): "capture",
     ("host.snapshots", "host.replica.machine"): "capture",
     ("host.snapshots", "host.replica.snapshots"): "begun loading making",
+    ("service", "service.calls"): "callers",
+    ("service", "service.config"): "credentials settings",
+    ("service", "service.encoding"): "argument_types fingerprint value_types",
+    ("service", "service.server"): "node",
+    ("service", "service.statemachine"): "assignments machine method schema snapshot_file snapshots",
+    ("service.parts", "service.kv"): "blocking keys",
+    ("service.parts", "service.locks"): "blocking_turn holders jobs keyed_lock",
+    ("service.parts", "service.records"): "field_names origins stored_records unknown_fields value_trees",
+    ("service.parts", "service.store"): "commits errors key_queries state token_floor waiters",
+    ("service.parts", "service.tables"): "attempt contention hot_locks prefixes table table_keys transactions",
 }
+
+_RENAMES: Final = {
+    # from: to, for modules whose own name has changed too. A package comes before its modules.
+    "serve_command": "__main__",
+    "service.declarations": "service.statemachine.class_checks",
+    "service.displaced": "service.cluster.displaced_members",
+    "service.first_level": "service.statemachine.protocol_v1",
+    "service.foreign_list": "service.cluster.foreign_cluster",
+    "service.foreseen": "service.statemachine.snapshot_warnings",
+    "service.gate": "service.statemachine.version_gate",
+    "service.harm": "service.encoding.round_trip",
+    "service.joining": "service.cluster.join",
+    "service.levels": "service.statemachine.protocol_versions",
+    "service.lost_fields": "service.encoding.dropped_fields",
+    "service.parts": "service.api",
+    "service.parts.feeds": "service.store.watch_feeds",
+    "service.parts.lock_holder": "service.tables.hot_lock_task",
+    "service.parts.locks": "service.locks.lock",
+    "service.parts.notes": "service.store.lock_metadata",
+    "service.parts.noting": "service.locks.commands",
+    "service.parts.ranges": "service.tables.read_ranges",
+    "service.parts.records": "service.records.tracking",
+    "service.parts.saved": "service.store.snapshot",
+    "service.parts.sources": "service.records.matching",
+    "service.parts.spellings": "service.records.aliases",
+    "service.parts.timing": "service.calls.lease_time",
+    "service.parts.values": "service.records.codec",
+    "service.parts.waiting": "service.calls.long_poll",
+    "service.port": "service.server.client_port",
+    "service.programs": "service.statemachine.capabilities",
+    "service.raised": "service.encoding.exceptions",
+    "service.shown": "service.server",
+    "service.shown.metrics": "service.server.admin_metrics",
+    "service.shown.rows": "service.server.admin_rows",
+    "service.shown.values": "service.server.admin_json",
+    "service.stray_settings": "service.config.unknown_variables",
+    "service.streamed": "service.encoding.msgpack_stream",
+    "service.surroundings": "service.calls.environment",
+    "service.template": "service.cluster.bootstrap",
+    "service.threads": "service.calls.gevent_threads",
+    "service.tokens": "service.server.token_floor",
+    "service.waiting": "service.cluster.readiness",
+    "service.wrong_statement": "service.calls.usage_errors",
+    # `from pyraft.service.shown import rows` looks for the module under the package's new name.
+    "service.server.metrics": "service.server.admin_metrics",
+    "service.server.rows": "service.server.admin_rows",
+    "service.server.values": "service.server.admin_json",
+}
+
+_SPLIT_OFF: Final = [("pyraft.service.parts.blocking", "BlockingHold", "pyraft.service.locks.blocking")]
+"""Definitions that did not move with the rest of their module: the old path, the name, and the new path."""
 
 
 def _path(package: str, name: str) -> str:
@@ -48,9 +109,9 @@ def _path(package: str, name: str) -> str:
 
 
 NEW_PATHS: Final = {
+    **{f"pyraft.{old}": f"pyraft.{new}" for old, new in _RENAMES.items()},
     **{_path(old, name): _path(new, name) for (old, new), names in _MOVES.items() for name in names.split()},
     "pyraft.host.moved": "pyraft.moved",
-    "pyraft.serve_command": "pyraft.__main__",
 }
 """Today's path of each module, by its old one."""
 
@@ -83,3 +144,27 @@ def keep_old_paths() -> None:
         if new in sys.modules and parent in sys.modules:
             sys.modules[old] = sys.modules[new]
             setattr(sys.modules[parent], name, sys.modules[new])
+    for old, name, new in _SPLIT_OFF:
+        if old in sys.modules:
+            setattr(sys.modules[old], name, getattr(sys.modules[new], name))
+
+
+def keep_old_class_paths(package: str) -> None:
+    """Set `__module__` to the old path for the classes of a package's loaded modules. Call it after `keep_old_paths`.
+
+    A pickle names a class by that path, and during a rolling upgrade the previous release has to load it.
+    """
+    for old, new in NEW_PATHS.items():
+        if not old.startswith(f"{package}.") or old not in sys.modules:
+            continue
+        for value in vars(sys.modules[old]).values():
+            if isinstance(value, type) and value.__module__ == new:
+                _set_module(value, old)
+
+
+def _set_module(cls: Any, path: str) -> None:
+    # From Python 3.13 on, `inspect.getsource` needs this line number, and assigning `__module__` deletes it.
+    first_line = vars(cls).get("__firstlineno__")
+    cls.__module__ = path
+    if first_line is not None:
+        cls.__firstlineno__ = first_line

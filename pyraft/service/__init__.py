@@ -35,6 +35,7 @@ from pyraft.host import (
     TermChangedError,
     VersionError,
 )
+from pyraft.moved import keep_old_class_paths, keep_old_paths
 from pyraft.user_input import escape_logs
 
 try:
@@ -43,9 +44,14 @@ except ModuleNotFoundError as error:
     raise ModuleNotFoundError(f"pyraft.service {what_is_missing(error)}", name=error.name) from None
 
 from pyraft.service.clients import AsyncClient, BlockingClient, connect
+from pyraft.service.config.settings import Settings
 from pyraft.service.errors import ArgumentError, CommandError, ResultError, SettingsError
-from pyraft.service.node import Node
-from pyraft.service.parts.errors import (
+from pyraft.service.kv.keys import Change, Item, Items, Keys, TooManyItemsError, Watch
+from pyraft.service.locks.jobs import Turn
+from pyraft.service.server.node import Node
+from pyraft.service.service import Service
+from pyraft.service.state import State, command, migration, query
+from pyraft.service.store.errors import (
     ConflictError,
     ContentionError,
     KeysFullError,
@@ -55,15 +61,12 @@ from pyraft.service.parts.errors import (
     TransactionTooLargeError,
     UnknownFieldsError,
 )
-from pyraft.service.parts.jobs import Turn
-from pyraft.service.parts.keys import Change, Item, Items, Keys, TooManyItemsError, Watch
-from pyraft.service.parts.table import Table
-from pyraft.service.parts.table_keys import TableKeys
-from pyraft.service.parts.transactions import BlockingTransaction, Transaction
-from pyraft.service.service import Service
-from pyraft.service.settings import Settings
-from pyraft.service.state import State, command, migration, query
+from pyraft.service.tables.table import Table
+from pyraft.service.tables.table_keys import TableKeys
+from pyraft.service.tables.transactions import BlockingTransaction, Transaction
 
+keep_old_paths()
+keep_old_class_paths(__name__)
 escape_logs(__name__)
 
 __all__ = [

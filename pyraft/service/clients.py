@@ -17,17 +17,17 @@ from random import random
 from typing import Any, Concatenate, Final
 
 from pyraft.host import Client, NotServedError, TlsFiles, VersionError
-from pyraft.service.callers import P, R, S
-from pyraft.service.credentials import SharedTls, client_tls_from_env
-from pyraft.service.method import Method
-from pyraft.service.parts import STATES, AsyncParts, BlockingParts
-from pyraft.service.parts.contention import Queues
-from pyraft.service.port import NOT_SERVING, error_of
-from pyraft.service.schema import GROUP, Schema
-from pyraft.service.settings import addresses_from_env
+from pyraft.service.api import STATES, AsyncParts, BlockingParts
+from pyraft.service.calls.callers import P, R, S
+from pyraft.service.calls.gevent_threads import Signal, new_selector, real_ident, real_lock, start_thread
+from pyraft.service.calls.usage_errors import NeedsAsyncWith, NeedsWith
+from pyraft.service.config.credentials import SharedTls, client_tls_from_env
+from pyraft.service.config.settings import addresses_from_env
+from pyraft.service.server.client_port import NOT_SERVING, error_of
 from pyraft.service.state import State
-from pyraft.service.threads import Signal, new_selector, real_ident, real_lock, start_thread
-from pyraft.service.wrong_statement import NeedsAsyncWith, NeedsWith
+from pyraft.service.statemachine.method import Method
+from pyraft.service.statemachine.schema import GROUP, Schema
+from pyraft.service.tables.contention import Queues
 
 _ASK_AGAIN_SECONDS: Final = 0.05
 _CLOSED: Final = "the client is closed"

@@ -27,16 +27,16 @@ from pyraft.host import (
     NotServedError,
 )
 from pyraft.host.support import has_log, open_store
-from pyraft.service.callers import LeadingTask, P, R, RunningTask, S
-from pyraft.service.declarations import check_declarations
+from pyraft.service.api import STATES, ServiceParts
+from pyraft.service.calls.callers import LeadingTask, P, R, RunningTask, S
+from pyraft.service.config.settings import Settings
 from pyraft.service.errors import SettingsError
-from pyraft.service.foreseen import foreseen_losses
-from pyraft.service.machine import Machine
-from pyraft.service.node import CURRENT, FORKED, ONE_PROCESS, Node
-from pyraft.service.parts import STATES, ServiceParts
-from pyraft.service.schema import Schema
-from pyraft.service.settings import Settings
+from pyraft.service.server.node import CURRENT, FORKED, ONE_PROCESS, Node
 from pyraft.service.state import State
+from pyraft.service.statemachine.class_checks import check_declarations
+from pyraft.service.statemachine.machine import Machine
+from pyraft.service.statemachine.schema import Schema
+from pyraft.service.statemachine.snapshot_warnings import foreseen_losses
 
 logger = logging.getLogger(__name__)
 

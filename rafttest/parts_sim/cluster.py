@@ -18,11 +18,12 @@ from pyraft.host import GroupOptions, LogStore, MemoryLog, SnapshotStore, backup
 from pyraft.host.log.interface import Record, Write
 from pyraft.host.snapshots import new_directory
 from pyraft.host.snapshots.files import Files
-from pyraft.service import Service, Settings, snapshots
-from pyraft.service.machine import Machine
-from pyraft.service.parts import saved
-from pyraft.service.parts.state import PartsState
-from pyraft.service.schema import Schema
+from pyraft.service import Service, Settings
+from pyraft.service.statemachine import snapshots
+from pyraft.service.statemachine.machine import Machine
+from pyraft.service.statemachine.schema import Schema
+from pyraft.service.store import snapshot
+from pyraft.service.store.state import PartsState
 from rafttest.host_sim.system.disk import VirtualDisk
 from rafttest.parts_sim.laws import Judge
 from rafttest.parts_sim.options import Options
@@ -194,7 +195,7 @@ class SimulatedCluster(Cluster):
 
     def _note_thresholds(self, loaded: Machine) -> None:
         pairs = _parts_of(loaded).keys.pairs
-        if len(pairs) > 1 and sum(len(key) + len(pair[0]) for key, pair in pairs.items()) > saved._PIECE_BYTES:
+        if len(pairs) > 1 and sum(len(key) + len(pair[0]) for key, pair in pairs.items()) > snapshot._PIECE_BYTES:
             self._judge.note("pieces", "snapshots with keys in several pieces")
         if any(isinstance(field, list) and len(field) > snapshots._SLICE for field in astuple(loaded.states[""])):
             self._judge.note("slices", "snapshots with a field in slices")

@@ -15,8 +15,8 @@ from typing import Any, Final
 
 from pyraft.host import GroupOptions
 from pyraft.service import CommandError, HostError, Service, State, command, query
-from pyraft.service.levels import LEVELS
-from pyraft.service.parts import AsyncParts
+from pyraft.service.api import AsyncParts
+from pyraft.service.statemachine.protocol_versions import LEVELS
 from rafttest.parts_sim.laws import Judge, virtual_loop
 from rafttest.parts_sim.options import Options
 from rafttest.service.cluster import Cluster, ClusterNode, _Loop

@@ -11,8 +11,8 @@ from typing import Final
 import msgspec
 
 from pyraft.service import ChangeRefusedError, HostError, Node
-from pyraft.service.levels import LEVELS
-from pyraft.service.parts.state import PartsState
+from pyraft.service.statemachine.protocol_versions import LEVELS
+from pyraft.service.store.state import PartsState
 from rafttest.host_sim.fault_loop import COMMON_FAULTS
 from rafttest.host_sim.system.machine import VirtualMachine
 from rafttest.host_sim.system.process import Process

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from pyraft.service import Change, Held, Node, Turn
-from pyraft.service.parts.state import PartsState
+from pyraft.service.store.state import PartsState
 from rafttest.host_sim.system.process import Process
 from rafttest.parts_sim.cluster import SimulatedCluster
 from rafttest.parts_sim.laws import Judge, running_process, virtual_loop

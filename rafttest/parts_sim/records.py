@@ -10,9 +10,9 @@ import msgspec
 
 from pyraft.blocks import Event
 from pyraft.host import Request
-from pyraft.service.machine import Machine
-from pyraft.service.parts.state import PartsState
-from pyraft.service.schema import Schema
+from pyraft.service.statemachine.machine import Machine
+from pyraft.service.statemachine.schema import Schema
+from pyraft.service.store.state import PartsState
 from rafttest.parts_sim.laws import TABLES
 
 FENCE: Final = "fence"

@@ -14,7 +14,7 @@ from typing import Final, cast
 
 from pyraft.host import GroupOptions
 from pyraft.service import ContentionError, Service, Table, Transaction
-from pyraft.service.parts import AsyncParts
+from pyraft.service.api import AsyncParts
 from rafttest.parts_sim.laws import Judge, virtual_loop
 from rafttest.parts_sim.pages import read_pages
 from rafttest.service.cluster import _Loop, start_cluster

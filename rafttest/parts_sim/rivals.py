@@ -13,8 +13,9 @@ from random import Random
 from typing import Final
 
 from pyraft.service import HistoryLostError, Service, Table, Transaction
-from pyraft.service.parts import AsyncParts, key_queries
-from pyraft.service.parts.state import PartsState
+from pyraft.service.api import AsyncParts
+from pyraft.service.store import key_queries
+from pyraft.service.store.state import PartsState
 from rafttest.parts_sim.laws import Judge
 from rafttest.service.cluster import Cluster, start_cluster
 

@@ -13,7 +13,7 @@ from typing import Any, Final
 from unittest.mock import AsyncMock, patch
 
 from pyraft.service import HostError, LockLostError, NewerVersionError
-from pyraft.service.levels import LEVELS
+from pyraft.service.statemachine.protocol_versions import LEVELS
 from rafttest.host_sim.thresholds import lowered
 from rafttest.parts_sim.cluster import SimulatedCluster
 from rafttest.parts_sim.failing import play_failing
@@ -97,7 +97,7 @@ def simulate_rivals(one: PartsRun, keeps_all: bool = False) -> Result:
 
 def _simulate(one: PartsRun, judge: Judge, play: Callable[[], Coroutine[Any, Any, None]], keeps_all: bool) -> Result:
     options = one.options()
-    stays_at_level_1 = patch("pyraft.service.node.raise_at_founding", AsyncMock(return_value=True))
+    stays_at_level_1 = patch("pyraft.service.server.node.raise_at_founding", AsyncMock(return_value=True))
     with stays_at_level_1 if "level" in options.faults else nullcontext():
         return run_judged(play, judge, options, law_of=_law_of, keeps_all=keeps_all, seed=one.seed)
 

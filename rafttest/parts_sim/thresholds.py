@@ -11,28 +11,28 @@ from random import Random
 from typing import Final
 
 _SMALL: Final[Mapping[str, tuple[int, ...]]] = {
-    "pyraft.service.fingerprint._WINDOW": (1, 3),
-    "pyraft.service.fingerprint._WINDOW_COLUMNS": (1, 2),
-    "pyraft.service.machine._ENTRIES_A_WINDOW": (1, 16),
-    "pyraft.service.node._LARGE_BYTES": (20,),
-    "pyraft.service.snapshots._SLICE": (1, 3, 16),
-    "pyraft.service.streamed._SKIPPED_AT_ONCE": (50,),
-    "pyraft.service.parts.attempt._FEW": (0, 2),
-    "pyraft.service.parts.commits._MOST_CHANGED": (1, 4),
-    "pyraft.service.parts.commits.PAGE_BYTES": (1, 80),
-    "pyraft.service.parts.contention._MOST_KEYS": (0, 1),
-    "pyraft.service.parts.contention._MOST_NAMES": (1, 2),
-    "pyraft.service.parts.feeds.MAX_FEED_BYTES": (1200, 5000),
-    "pyraft.service.parts.key_queries._CHANGES_AT_ONCE": (2, 5),
-    "pyraft.service.parts.key_queries.PAGE_BYTES": (30, 200),
-    "pyraft.service.parts.keys._DECODED_AT_ONCE": (1, 3),
-    "pyraft.service.parts.saved._PIECE_BYTES": (1, 300),
-    "pyraft.service.parts.state.AT_ONCE": (1, 3),
+    "pyraft.service.encoding.fingerprint._WINDOW": (1, 3),
+    "pyraft.service.encoding.fingerprint._WINDOW_COLUMNS": (1, 2),
+    "pyraft.service.statemachine.machine._ENTRIES_A_WINDOW": (1, 16),
+    "pyraft.service.server.node._LARGE_BYTES": (20,),
+    "pyraft.service.statemachine.snapshots._SLICE": (1, 3, 16),
+    "pyraft.service.encoding.msgpack_stream._SKIPPED_AT_ONCE": (50,),
+    "pyraft.service.tables.attempt._FEW": (0, 2),
+    "pyraft.service.store.commits._MOST_CHANGED": (1, 4),
+    "pyraft.service.store.commits.PAGE_BYTES": (1, 80),
+    "pyraft.service.tables.contention._MOST_KEYS": (0, 1),
+    "pyraft.service.tables.contention._MOST_NAMES": (1, 2),
+    "pyraft.service.store.watch_feeds.MAX_FEED_BYTES": (1200, 5000),
+    "pyraft.service.store.key_queries._CHANGES_AT_ONCE": (2, 5),
+    "pyraft.service.store.key_queries.PAGE_BYTES": (30, 200),
+    "pyraft.service.kv.keys._DECODED_AT_ONCE": (1, 3),
+    "pyraft.service.store.snapshot._PIECE_BYTES": (1, 300),
+    "pyraft.service.store.state.AT_ONCE": (1, 3),
 }
 _SHORT_HISTORY: Final[Mapping[str, tuple[int, ...]]] = {
     "pyraft.blocks.history.MAX_EVENTS": (4, 12),
     "pyraft.blocks.history.MAX_BYTES": (60, 200),
-    "pyraft.service.parts.feeds.MAX_FORGOTTEN_BYTES": (0, 70_000),
+    "pyraft.service.store.watch_feeds.MAX_FORGOTTEN_BYTES": (0, 70_000),
 }
 _SHARE: Final = 0.7
 """The others keep their usual values, because one small value can hide the code behind another."""

@@ -24,7 +24,7 @@ from pyraft.service import (
     Transaction,
     VersionError,
 )
-from pyraft.service.parts import AsyncParts
+from pyraft.service.api import AsyncParts
 from rafttest.host_sim.system.machine import VirtualMachine
 from rafttest.parts_sim.cluster import SimulatedCluster
 from rafttest.parts_sim.laws import TABLES, Judge, running_process, virtual_loop

@@ -27,7 +27,7 @@ from pyraft.service import (
     command,
     migration,
 )
-from pyraft.service.parts import AsyncParts
+from pyraft.service.api import AsyncParts
 from rafttest.parts_sim.lateness import Deadlines
 from rafttest.parts_sim.laws import Judge, Watched, running_process
 from rafttest.parts_sim.options import Options

@@ -13,11 +13,11 @@ from typing import Any, Concatenate, Final, cast
 
 from pyraft.host import GroupOptions, Host, NotServedError
 from pyraft.service import AsyncClient, Node, Service, Settings
-from pyraft.service.callers import P, R, S
-from pyraft.service.levels import LEVELS
-from pyraft.service.node import CURRENT
-from pyraft.service.parts import AsyncParts
-from pyraft.service.surroundings import CLIENT_NAME, WALL_CLOCK
+from pyraft.service.api import AsyncParts
+from pyraft.service.calls.callers import P, R, S
+from pyraft.service.calls.environment import CLIENT_NAME, WALL_CLOCK
+from pyraft.service.server.node import CURRENT
+from pyraft.service.statemachine.protocol_versions import LEVELS
 from rafttest.host_sim.system.host_machine import HostMachine, make_disk
 from rafttest.host_sim.system.loop import VirtualLoop
 from rafttest.host_sim.system.network import VirtualNetwork

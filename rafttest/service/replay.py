@@ -10,12 +10,12 @@ from functools import partial
 from pyraft.host import NewerVersionError, Request
 from pyraft.host.support import FailedRequestError
 from pyraft.service import State
-from pyraft.service.levels import LEVELS
-from pyraft.service.machine import BEGIN, Machine
-from pyraft.service.parts import STATES
-from pyraft.service.programs import PROGRAM
-from pyraft.service.schema import Schema
-from pyraft.service.snapshots import Encoded, UnfitError
+from pyraft.service.api import STATES
+from pyraft.service.statemachine.capabilities import PROGRAM
+from pyraft.service.statemachine.machine import BEGIN, Machine
+from pyraft.service.statemachine.protocol_versions import LEVELS
+from pyraft.service.statemachine.schema import Schema
+from pyraft.service.statemachine.snapshots import Encoded, UnfitError
 from rafttest.determinism import check_replay
 
 

@@ -26,10 +26,10 @@ from pyraft.admin.state import describe
 from pyraft.admin.status import summarize
 from pyraft.processes import free_ports
 from pyraft.service import AsyncClient, Service, Settings, connect
-from pyraft.service.parts.state import PartsState
-from pyraft.service.shown.metrics import PartsMetrics
-from pyraft.service.shown.rows import Rows
-from pyraft.service.shown.values import json_form
+from pyraft.service.server.admin_json import json_form
+from pyraft.service.server.admin_metrics import PartsMetrics
+from pyraft.service.server.admin_rows import Rows
+from pyraft.service.store.state import PartsState
 
 HOSTILE = "\x1b[2J\x9b\u202e<img src=x>"
 READER, ADMINISTRATOR = "r" * 20, "a" * 20

@@ -5,7 +5,7 @@ from unittest.mock import MagicMock
 from examples.raftexample.operation.metrics import NodeCollector
 from examples.shardkv.figures import Figures
 from pyraft.admin.metrics import _SUMS, Metrics
-from pyraft.service.shown.metrics import PartsMetrics
+from pyraft.service.server.admin_metrics import PartsMetrics
 
 
 def table(families):

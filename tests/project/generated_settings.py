@@ -6,8 +6,8 @@ from dataclasses import fields
 from itertools import pairwise
 
 from pyraft.service import Settings
-from pyraft.service.credentials import VARIABLES
-from pyraft.service.settings import _READERS
+from pyraft.service.config.credentials import VARIABLES
+from pyraft.service.config.settings import _READERS
 
 
 def _docstrings():

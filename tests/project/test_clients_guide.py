@@ -10,7 +10,7 @@ from waiting import blocking_until
 
 from pyraft.processes import Child, Supervisor, free_ports
 from pyraft.service import connect
-from pyraft.service.settings import LOCAL_CLIENTS
+from pyraft.service.config.settings import LOCAL_CLIENTS
 
 
 @pytest.mark.long

@@ -42,8 +42,9 @@ def errors():
             if found.name.endswith("__main__") or found.name.startswith("pyraft.examples"):
                 continue
             with suppress(ModuleNotFoundError):  # an extra
-                for kind in vars(importlib.import_module(found.name)).values():
-                    if isinstance(kind, type) and issubclass(kind, BaseException) and kind.__module__ == found.name:
+                module = importlib.import_module(found.name)
+                for kind in vars(module).values():
+                    if isinstance(kind, type) and issubclass(kind, BaseException) and inspect.getmodule(kind) is module:
                         yield kind
 
 

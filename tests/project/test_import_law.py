@@ -68,7 +68,7 @@ EXTRAS: Final = {
     "pyraft.host.log.rocksdb": {"rocksdict"},
     "pyraft.host.durable_rocksdb": {"rocksdict"},
     "pyraft.service": {"msgspec"},
-    "pyraft.service.shown.metrics": {"prometheus_client"},
+    "pyraft.service.server.admin_metrics": {"prometheus_client"},
 }
 """Modules that an extra is for, and what it installs. Nothing loads them before they are asked for."""
 

@@ -13,8 +13,8 @@ import pytest
 from pyraft.host import Request
 from pyraft.processes import free_ports
 from pyraft.service import ArgumentError, ResultError, Service, Settings, SettingsError, State, command, query
-from pyraft.service.levels import LEVELS
-from pyraft.service.machine import Machine, begin
+from pyraft.service.statemachine.machine import Machine, begin
+from pyraft.service.statemachine.protocol_versions import LEVELS
 
 
 @dataclass

@@ -1,13 +1,16 @@
 """Modules that have moved since a release keep their old import paths and logger names, and old pickles load."""
 
 import importlib
+import inspect
 import subprocess
 import sys
+import typing
 
 import pytest
 from interpreted import INTERPRETED_PYTHON
-from released_code import FOURTH, run, source_of
+from released_code import FIFTH, FOURTH, TODAY, run, source_of
 
+from pyraft import service
 from pyraft.moved import NEW_PATHS
 
 MAKE_VALUES = """
@@ -35,15 +38,37 @@ assert (type(error), error.args) == (type(new_error), new_error.args)
 assert RawNode.from_state(Config(id=1, storage=MemoryStorage(), random=random.Random(1)), state).status() == status
 """
 
+MAKE_SERVICE_VALUES = """
+import pickle, sys
+from pyraft import service
+from pyraft.service import Change, ConflictError, Held, Item, Items, Settings, Turn
+
+item = Item("tea", 3)
+values = [item, Items({"key": item}), Change("key", 1, 2), Turn(1, Held("job", 2, 3.0, slept=0.0)), Settings(node=2)]
+values += [ConflictError("key", 1, 2), {name: getattr(service, name) for name in sys.argv[2:]}]
+"""
+
+COMPARE_SERVICE_VALUES = """
+with open(sys.argv[1], "rb") as file:
+    loaded = pickle.load(file)
+assert [(type(value), repr(value)) for value in loaded] == [(type(value), repr(value)) for value in values]
+"""
+
+PRINT_SERVICE_LOGGERS = """
+import logging, pyraft.service.serving
+print(*(name for name in logging.root.manager.loggerDict if name.startswith("pyraft.service.")))
+"""
+
 
 def test_each_old_path_is_the_same_module():
     assert [old for old, new in NEW_PATHS.items() if importlib.import_module(old) is not sys.modules[new]] == []
 
 
 @pytest.mark.slow
-def test_each_module_of_0_4_can_be_imported():
+@pytest.mark.parametrize("release", [FOURTH, FIFTH])
+def test_each_module_of_0_4_can_be_imported(release):
     """Also the internal ones. Of the earlier releases, `api.py` checks the public ones."""
-    source = source_of(FOURTH)
+    source = source_of(release)
     paths = [path.relative_to(source).with_suffix("") for path in (source / "pyraft").rglob("*.py")]
     lacking = []
     for name in sorted(".".join(path.parts).removesuffix(".__init__") for path in paths):
@@ -53,7 +78,7 @@ def test_each_module_of_0_4_can_be_imported():
             if error.name != "rocksdict":  # it has no wheel for the newest Python
                 lacking.append(name)
     assert len(paths) > 40
-    assert lacking == []
+    assert set(lacking) <= {"pyraft.service.parts.with_blocks"}  # internal, and deleted rather than moved
 
 
 @pytest.mark.slow
@@ -64,6 +89,10 @@ def test_each_module_of_0_4_can_be_imported():
         ("from pyraft.tracker.progress import Progress; import pyraft; print(Progress is pyraft.Progress)", "True"),
         ("import pyraft; print(pyraft.core.election.__name__)", "pyraft.core.rules.election"),
         ("from pyraft import signatures; print(signatures.__name__)", "pyraft.util.signatures"),
+        ("from pyraft.service.parts.blocking import BlockingHold as C; print(C.__name__)", "BlockingHold"),
+        ("import pyraft.service as s; print(s.parts.keys.Item is s.Item, s.node.Node is s.Node)", "True True"),
+        ("from pyraft.service.shown import rows; print(rows.__name__)", "pyraft.service.server.admin_rows"),
+        ("import pyraft.service.shown.metrics as m; print(m.__name__)", "pyraft.service.server.admin_metrics"),
     ],
 )
 def test_an_old_path_may_be_the_first_import(program, said):
@@ -77,3 +106,28 @@ def test_pickles_of_0_4_load(tmp_path):
     assert b"pyraft.core_state" in (tmp_path / "old").read_bytes()
     (tmp_path / "compare.py").write_text(MAKE_VALUES + COMPARE_VALUES)
     subprocess.run([*INTERPRETED_PYTHON, "compare", "old"], cwd=tmp_path, check=True)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("writer", "reader"), [(FIFTH, TODAY), (TODAY, FIFTH)])
+def test_pickles_of_the_service_load_in_both_directions(tmp_path, writer, reader):
+    names = run(FIFTH, "-c", "import pyraft.service; print(*pyraft.service.__all__)").split()
+    run(writer, "-c", MAKE_SERVICE_VALUES + DUMP_VALUES, tmp_path / "values", *names)
+    run(reader, "-c", MAKE_SERVICE_VALUES + COMPARE_SERVICE_VALUES, tmp_path / "values", *names)
+
+
+@pytest.mark.slow
+def test_the_service_keeps_its_logger_names():
+    released = set(run(FIFTH, "-c", PRINT_SERVICE_LOGGERS).split())
+    assert "pyraft.service.parts.locks" in released
+    assert released <= set(run(TODAY, "-c", PRINT_SERVICE_LOGGERS).split())
+
+
+@pytest.mark.slow
+def test_classes_with_an_old_path_have_their_source_and_type_hints():
+    public = [getattr(service, name) for name in service.__all__]
+    moved = [cls for cls in public if cls.__module__ in NEW_PATHS]
+    assert service.Item in moved
+    for cls in moved:
+        assert f"class {cls.__name__}" in inspect.getsource(cls)
+        assert typing.get_type_hints(cls).keys() >= inspect.get_annotations(cls).keys()

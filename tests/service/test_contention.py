@@ -9,8 +9,8 @@ from itertools import count
 import pytest
 
 from pyraft.service import ContentionError, Service, Table
-from pyraft.service.parts.attempt import HotName
-from pyraft.service.parts.state import PartsState
+from pyraft.service.store.state import PartsState
+from pyraft.service.tables.attempt import HotName
 from rafttest.service import run, start_cluster
 
 pytestmark = pytest.mark.slow

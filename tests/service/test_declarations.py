@@ -10,9 +10,9 @@ import pytest
 
 from pyraft.host import Request
 from pyraft.service import Service, Settings, State, Table, VersionError, command, migration, query
-from pyraft.service.machine import Machine
-from pyraft.service.parts import prefixes, table
-from pyraft.service.port import Port
+from pyraft.service.server.client_port import Port
+from pyraft.service.statemachine.machine import Machine
+from pyraft.service.tables import prefixes, table
 from rafttest.service import run, start_cluster
 
 

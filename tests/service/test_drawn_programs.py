@@ -15,8 +15,8 @@ from hypothesis import HealthCheck, given, reject, settings
 
 from pyraft.host import Request
 from pyraft.service import ArgumentError, ResultError, Service
-from pyraft.service.levels import LEVELS
-from pyraft.service.machine import Machine, begin
+from pyraft.service.statemachine.machine import Machine, begin
+from pyraft.service.statemachine.protocol_versions import LEVELS
 
 sys.path.append(str(Path(__file__).parents[1] / "releases"))
 from released_code import start
@@ -127,7 +127,7 @@ JUDGE = """
 import hashlib, json, logging, sys, types
 from pyraft.host import Request
 from pyraft.service import Service
-from pyraft.service.machine import Machine, begin
+from pyraft.service.statemachine.machine import Machine, begin
 logging.disable()
 def judge(text):
     module = sys.modules["drawn"] = types.ModuleType("drawn")

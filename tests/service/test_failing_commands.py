@@ -8,8 +8,8 @@ import pytest
 
 from pyraft.host import ChangeRefusedError, GroupOptions
 from pyraft.service import CommandError, NotServedError, Service, State, command, query
-from pyraft.service.machine import Machine
-from pyraft.service.snapshot_file import CapturedFile
+from pyraft.service.statemachine.machine import Machine
+from pyraft.service.statemachine.snapshot_file import CapturedFile
 from rafttest.service import run, start_cluster
 
 BAD = 13

@@ -8,7 +8,7 @@ from pyraft.host.replica.machine.state import ReplicaState
 from pyraft.host.replica.skipping.rules import Rules
 from pyraft.host.replica.skipping.skipper import Skipper
 from pyraft.host.snapshots.marks import Marks
-from pyraft.service.machine import Machine
+from pyraft.service.statemachine.machine import Machine
 from rafttest.parts_sim.laws import Judge
 from rafttest.parts_sim.run import PartsRun, simulate_failing
 

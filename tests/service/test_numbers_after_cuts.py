@@ -9,11 +9,11 @@ from pyraft.host import Group, Request
 from pyraft.host.backup import restore, save
 from pyraft.processes import free_ports
 from pyraft.service import Service, Settings
-from pyraft.service.levels import LEVELS
-from pyraft.service.machine import Machine, begin
-from pyraft.service.parts.state import PartsState
-from pyraft.service.surroundings import WALL_CLOCK
-from pyraft.service.tokens import raise_floor
+from pyraft.service.calls.environment import WALL_CLOCK
+from pyraft.service.server.token_floor import raise_floor
+from pyraft.service.statemachine.machine import Machine, begin
+from pyraft.service.statemachine.protocol_versions import LEVELS
+from pyraft.service.store.state import PartsState
 from rafttest.service import cluster as virtual
 from rafttest.service import run, start_cluster
 from rafttest.service.replicas import Replicas
@@ -109,7 +109,7 @@ def test_nobody_gets_a_token_before_the_floor_of_the_term(clock, monkeypatch, as
         await nodes[1].restart()
         assert await token(nodes.client() if asks == "client" else nodes[1]) > (TODAY + 10) * 10**6
 
-    monkeypatch.setattr("pyraft.service.node.raise_floor", raise_floor_late)
+    monkeypatch.setattr("pyraft.service.server.node.raise_floor", raise_floor_late)
     run(main())
 
 
@@ -138,7 +138,7 @@ def test_a_call_that_outlives_its_leader_waits_for_the_floor_of_the_next_term(cl
         assert await token(follower) > (TODAY + 10) * 10**6
         assert not leader.is_up
 
-    monkeypatch.setattr("pyraft.service.node.raise_floor", raise_floor_late)
+    monkeypatch.setattr("pyraft.service.server.node.raise_floor", raise_floor_late)
     run(main())
 
 
@@ -162,8 +162,8 @@ def test_a_call_waits_for_another_floor_if_the_term_ends_just_after_its_own(cloc
             await asyncio.sleep(3)
             await raise_floor(*arguments)
 
-        monkeypatch.setattr("pyraft.service.node.raise_floor", raise_floor_late)
-        monkeypatch.setattr("pyraft.service.tokens.raise_floor", raise_floor_and_lose_leader)
+        monkeypatch.setattr("pyraft.service.server.node.raise_floor", raise_floor_late)
+        monkeypatch.setattr("pyraft.service.server.token_floor.raise_floor", raise_floor_and_lose_leader)
         assert await token(follower) > (TODAY + 10) * 10**6
 
     run(main())

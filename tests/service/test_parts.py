@@ -18,7 +18,7 @@ from pyraft.service import (
     LockTimeoutError,
     Service,
 )
-from pyraft.service.parts import state
+from pyraft.service.store import state
 from rafttest.service import run, start_cluster
 
 

@@ -12,20 +12,26 @@ import test_failing_laws
 import virtual_time
 
 from pyraft.blocks import History, Keyspace, Leases, now
-from pyraft.service import NotServedError, snapshots
-from pyraft.service.machine import Machine
-from pyraft.service.parts import contention, jobs, keys, locks, saved, timing
-from pyraft.service.parts.attempt import Attempt, HotName
-from pyraft.service.parts.feeds import Feeds
-from pyraft.service.parts.state import PartsState
-from pyraft.service.parts.timing import milliseconds
-from pyraft.service.snapshot_file import CapturedFile
+from pyraft.service import NotServedError
+from pyraft.service.calls import lease_time
+from pyraft.service.calls.lease_time import milliseconds
+from pyraft.service.kv import keys
+from pyraft.service.locks import jobs
+from pyraft.service.locks import lock as lock_module
+from pyraft.service.statemachine import snapshots
+from pyraft.service.statemachine.machine import Machine
+from pyraft.service.statemachine.snapshot_file import CapturedFile
+from pyraft.service.store import snapshot
+from pyraft.service.store.state import PartsState
+from pyraft.service.store.watch_feeds import Feeds
+from pyraft.service.tables import contention
+from pyraft.service.tables.attempt import Attempt, HotName
 from rafttest.parts_sim.laws import LAWS, Judge
 from rafttest.parts_sim.run import PartsRun, simulate, simulate_parts, simulate_reports, simulate_rivals
 
 
 def holder_relies_on_more_than_its_lease(patch):
-    patch.setattr(locks, "RELIED_ON", 4.0)
+    patch.setattr(lock_module, "RELIED_ON", 4.0)
 
 
 def newest_waiter_is_served_first(patch):
@@ -72,7 +78,7 @@ def new_program_migrates_when_it_loads(patch):
 
 
 def holder_is_not_interrupted(patch):
-    patch.setattr(locks, "_interrupted", lambda *_: nullcontext())
+    patch.setattr(lock_module, "_interrupted", lambda *_: nullcontext())
 
 
 def leader_counts_no_time(patch):
@@ -80,11 +86,11 @@ def leader_counts_no_time(patch):
 
 
 def lock_raises_another_error(patch):
-    patch.setattr(locks, "LockTimeoutError", KeyError)
+    patch.setattr(lock_module, "LockTimeoutError", KeyError)
 
 
 def renewal_counts_from_its_answer(patch):
-    keep_renewed = locks.keep_renewed
+    keep_renewed = lock_module.keep_renewed
 
     def renewing(held, renew, seconds, no_answer):
         def extend():
@@ -98,7 +104,7 @@ def renewal_counts_from_its_answer(patch):
 
         return keep_renewed(held, answered, seconds, no_answer)
 
-    patch.setattr(locks, "keep_renewed", renewing)
+    patch.setattr(lock_module, "keep_renewed", renewing)
 
 
 def commits_of_steps_count_for_nothing(patch):
@@ -106,12 +112,12 @@ def commits_of_steps_count_for_nothing(patch):
 
 
 def stop_time_while(patch, condition):
-    step = timing._step
+    step = lease_time._step
 
     async def stepping(node, term):
         return not condition(node) and await step(node, term)
 
-    patch.setattr(timing, "_step", stepping)
+    patch.setattr(lease_time, "_step", stepping)
 
 
 def nothing_expires_while_a_member_is_away(patch):
@@ -132,8 +138,8 @@ def watch_of_a_prefix_stalls(patch):
 
 
 def snapshot_has_only_the_first_piece_of_the_keys(patch):
-    encode_rows = saved._encode_rows
-    patch.setattr(saved, "_encode_rows", lambda pairs: islice(encode_rows(pairs), 1))
+    encode_rows = snapshot._encode_rows
+    patch.setattr(snapshot, "_encode_rows", lambda pairs: islice(encode_rows(pairs), 1))
 
 
 def snapshot_has_its_slices_in_reverse(patch):
@@ -146,7 +152,7 @@ def pause_of_a_job_is_too_long(patch):
 
 
 def lease_of_a_lock_is_too_long(patch):
-    patch.setattr(locks, "milliseconds", lambda *arguments: 4 * milliseconds(*arguments))
+    patch.setattr(lock_module, "milliseconds", lambda *arguments: 4 * milliseconds(*arguments))
 
 
 def restore_skips_no_tokens(patch):
@@ -536,7 +542,7 @@ def test_a_question_for_the_time_that_has_waited_for_a_quorum_does_not_lengthen_
     )
 
     async def seconds_of_asking():
-        await timing._ask(node)
+        await lease_time._ask(node)
         return asyncio.get_running_loop().time()
 
     assert virtual_time.run(seconds_of_asking()) - outage == pytest.approx(0.1 + 2 * round_trip)

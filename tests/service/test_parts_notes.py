@@ -8,13 +8,13 @@ import pytest
 
 from pyraft.admin.paging import Wanted
 from pyraft.service import AsyncClient, LockLostError, Service
-from pyraft.service import node as node_module
-from pyraft.service.levels import LEVELS
-from pyraft.service.parts import state as state_module
-from pyraft.service.parts.notes import Ending
-from pyraft.service.parts.noting import Outcome
-from pyraft.service.parts.state import PartsState
-from pyraft.service.shown.rows import Rows
+from pyraft.service.locks.commands import Outcome
+from pyraft.service.server import node as node_module
+from pyraft.service.server.admin_rows import Rows
+from pyraft.service.statemachine.protocol_versions import LEVELS
+from pyraft.service.store import state as state_module
+from pyraft.service.store.lock_metadata import Ending
+from pyraft.service.store.state import PartsState
 from rafttest.service import run, start_cluster
 
 

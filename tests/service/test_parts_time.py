@@ -9,10 +9,10 @@ import pytest
 from pyraft.blocks import Leases
 from pyraft.host import GroupOptions
 from pyraft.service import Service
-from pyraft.service.parts import state
-from pyraft.service.parts.errors import LocksFullError
-from pyraft.service.parts.state import PartsState, Place
-from pyraft.service.parts.timing import share_time
+from pyraft.service.calls.lease_time import share_time
+from pyraft.service.store import state
+from pyraft.service.store.errors import LocksFullError
+from pyraft.service.store.state import PartsState, Place
 from rafttest.service import run, start_cluster
 
 

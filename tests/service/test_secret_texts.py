@@ -16,7 +16,7 @@ from pyraft import pem_files
 from pyraft.__main__ import main
 from pyraft.host import Client, Credential, HostOptions, Secret, TlsFiles
 from pyraft.service import SettingsError
-from pyraft.service.credentials import client_tls_from_env, secret_from_env
+from pyraft.service.config.credentials import client_tls_from_env, secret_from_env
 
 ONE = "702833b66f23955a637dd655554832ff3464f66a291ffdf3577001eddffc8c47"
 TWO = Secret.generate()

@@ -10,7 +10,7 @@ from shops import Order, Shop, SoldOutError
 
 from pyraft.host import Client, NotServedError, UnknownGroupError
 from pyraft.service import ArgumentError, ConflictError, LockLostError, LockTimeoutError, Service, Table
-from pyraft.service.schema import GROUP
+from pyraft.service.statemachine.schema import GROUP
 from rafttest.service import run, start_cluster
 
 ORDERS = Table("orders", Order)

@@ -24,9 +24,9 @@ from pyraft.service import (
     command,
     query,
 )
-from pyraft.service import node as node_module
-from pyraft.service.levels import LEVELS
-from pyraft.service.machine import Machine, begin
+from pyraft.service.server import node as node_module
+from pyraft.service.statemachine.machine import Machine, begin
+from pyraft.service.statemachine.protocol_versions import LEVELS
 from rafttest.service import DeterminismError, run, start_cluster
 
 pytest_plugins = ["pytest_pyraft"]

@@ -310,10 +310,10 @@ def test_a_failed_node_ends_uvicorn_with_an_error_and_a_forked_child_is_told(tmp
 
 STUBBORN = """
 import asyncio, contextlib
-import pyraft.service.node
+import pyraft.service.server.node
 from pyraft.service import Service
 
-pyraft.service.node._CANCEL_SECONDS = 0.1
+pyraft.service.server.node._CANCEL_SECONDS = 0.1
 app = Service()
 
 @app.while_running

@@ -26,9 +26,9 @@ from pyraft.service import (
     migration,
     query,
 )
-from pyraft.service.machine import Machine, begin
-from pyraft.service.schema import Schema
-from pyraft.service.snapshot_file import MAGIC
+from pyraft.service.statemachine.machine import Machine, begin
+from pyraft.service.statemachine.schema import Schema
+from pyraft.service.statemachine.snapshot_file import MAGIC
 
 
 def machine_of(cls):

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 from pyraft.host.membership import Members
 from pyraft.host.snapshots.store import snapshots_in
 from pyraft.service import Service
-from pyraft.service.machine import Machine
-from pyraft.service.parts.saved import SavedParts
-from pyraft.service.snapshot_file import MAGIC
+from pyraft.service.statemachine.machine import Machine
+from pyraft.service.statemachine.snapshot_file import MAGIC
+from pyraft.service.store.snapshot import SavedParts
 from raftpb import SnapshotMetadata
 
 

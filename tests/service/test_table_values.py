@@ -17,8 +17,8 @@ import pytest
 from msgspec.msgpack import decode, encode
 
 from pyraft.service import StoredValueError, Table
-from pyraft.service.parts.records import Records
-from pyraft.service.parts.values import Codec
+from pyraft.service.records.codec import Codec
+from pyraft.service.records.tracking import Records
 
 pydantic = pytest.importorskip("pydantic")
 BaseModel, Field = pydantic.BaseModel, pydantic.Field

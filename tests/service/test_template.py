@@ -13,7 +13,7 @@ from shops import Shop
 from pyraft.host import GroupOptions
 from pyraft.host.log.interface import Admission
 from pyraft.service import NotServedError, RemovedError, Service, Table
-from pyraft.service.levels import LEVELS
+from pyraft.service.statemachine.protocol_versions import LEVELS
 from rafttest.service import run
 from rafttest.service.replicas import Replicas
 

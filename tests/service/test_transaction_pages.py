@@ -6,7 +6,7 @@ from itertools import permutations, product
 import pytest
 
 from pyraft.service import Service, Table, TransactionTooLargeError
-from pyraft.service.parts import commits
+from pyraft.service.store import commits
 from rafttest.service import run, start_cluster
 
 numbers = Table("n/", int)

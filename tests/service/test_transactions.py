@@ -21,11 +21,11 @@ from pyraft.service import (
     TransactionTooLargeError,
     VersionError,
 )
-from pyraft.service import node as node_module
-from pyraft.service.levels import LEVELS
-from pyraft.service.parts import commits, state
-from pyraft.service.parts.commits import Outcome
-from pyraft.service.parts.state import PartsState
+from pyraft.service.server import node as node_module
+from pyraft.service.statemachine.protocol_versions import LEVELS
+from pyraft.service.store import commits, state
+from pyraft.service.store.commits import Outcome
+from pyraft.service.store.state import PartsState
 from rafttest.service import cluster, run, start_cluster
 
 

@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from pyraft.service import Service, StoredValueError, Table, UnknownFieldsError
-from pyraft.service.parts.origins import ORIGINS
+from pyraft.service.records.origins import ORIGINS
 from rafttest.service import run, start_cluster
 
 pydantic = pytest.importorskip("pydantic")

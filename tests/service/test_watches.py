@@ -7,10 +7,11 @@ import pytest
 
 from pyraft.blocks import history
 from pyraft.host import GroupOptions, NotServedError, VersionError
-from pyraft.service import HistoryLostError, LockLostError, LockTimeoutError, Service, TooManyItemsError, port
-from pyraft.service.machine import Machine
-from pyraft.service.parts import feeds, key_queries
-from pyraft.service.parts.state import PartsState
+from pyraft.service import HistoryLostError, LockLostError, LockTimeoutError, Service, TooManyItemsError
+from pyraft.service.server import client_port
+from pyraft.service.statemachine.machine import Machine
+from pyraft.service.store import key_queries, watch_feeds
+from pyraft.service.store.state import PartsState
 from rafttest.service import run, start_cluster
 
 either = pytest.mark.parametrize(
@@ -137,7 +138,7 @@ def test_a_watch_goes_on_at_another_node_unless_its_own_change_is_forgotten(has_
 
 @pytest.mark.parametrize("how", ["transfer", "pause"])
 def test_a_waiting_client_follows_the_leader(how, monkeypatch):
-    monkeypatch.setattr(port, "_HOLD_SECONDS", 25)
+    monkeypatch.setattr(client_port, "_HOLD_SECONDS", 25)
 
     async def test(nodes):
         waiting = asyncio.create_task(anext(await begun(nodes.client().kv, "mine")))
@@ -168,7 +169,7 @@ def test_a_waiting_client_gets_a_change_without_a_pause():
 
 
 def test_a_deposed_leader_lets_its_waiting_clients_go(monkeypatch):
-    monkeypatch.setattr(port, "_HOLD_SECONDS", 25)
+    monkeypatch.setattr(client_port, "_HOLD_SECONDS", 25)
 
     async def test(nodes):
         waiting = asyncio.create_task(anext(await begun(nodes.client().kv, "mine")))
@@ -211,7 +212,7 @@ def test_a_watch_on_a_node_goes_on_after_a_snapshot(monkeypatch):
 
 def test_a_slow_watch_is_bounded_and_takes_nothing_from_a_quiet_one(monkeypatch):
     monkeypatch.setattr(history, "MAX_EVENTS", 10)
-    monkeypatch.setattr(feeds, "MAX_FEED_BYTES", 20_000)
+    monkeypatch.setattr(watch_feeds, "MAX_FEED_BYTES", 20_000)
 
     async def test(nodes):
         kv = nodes[1].node.kv
@@ -240,13 +241,13 @@ def test_a_client_polls_a_node_that_holds_no_reads_and_cuts_pages_itself(monkeyp
     def refuse(*_):
         raise ValueError("expected a request that this node knows")
 
-    def query(self, request, query=port.Port.query):
+    def query(self, request, query=client_port.Port.query):
         if b"parts.page" in request:
             raise ValueError("version: node 1 does not know the call")
         return query(self, request)
 
-    monkeypatch.setattr(port.Port, "hold", refuse)
-    monkeypatch.setattr(port.Port, "query", query)
+    monkeypatch.setattr(client_port.Port, "hold", refuse)
+    monkeypatch.setattr(client_port.Port, "query", query)
 
     async def test(nodes):
         client = nodes.client()
@@ -286,7 +287,7 @@ def test_pages_have_each_key_once_and_end_at_their_limit_or_size(pick, monkeypat
 
 
 def test_too_many_items_for_a_client_are_refused_before_they_are_built(monkeypatch):
-    monkeypatch.setattr(port, "MAX_ANSWER_BYTES", 4000)
+    monkeypatch.setattr(client_port, "MAX_ANSWER_BYTES", 4000)
     answers = count_calls(monkeypatch, Machine, "answer")
 
     async def test(nodes):

@@ -7,10 +7,10 @@ import pytest
 
 from pyraft.admin import state, status
 from pyraft.host import Host, NotServedError
-from pyraft.service import tokens
-from pyraft.service.machine import Machine
-from pyraft.service.node import Node
-from pyraft.service.template import Template
+from pyraft.service.cluster.bootstrap import Template
+from pyraft.service.server import token_floor
+from pyraft.service.server.node import Node
+from pyraft.service.statemachine.machine import Machine
 from rafttest.__main__ import main
 from rafttest.replica_sim.laws import LAWS, Exemption
 from rafttest.replica_sim.options import FAULTS
@@ -66,7 +66,7 @@ def the_check_asks_only_whether_nodes_answer(patch):
 
 
 def tokens_have_no_floor(patch):
-    patch.setattr(tokens, "FLOOR_LEVEL", 99)
+    patch.setattr(token_floor, "FLOOR_LEVEL", 99)
 
 
 def the_check_ignores_the_list(patch):

@@ -1,0 +1,145 @@
+"""Timing: the steps of time, and durations as the log has them.
+
+The leader proposes a step when a lease begins or ends, and when it stops. In between, the pauses grow from a second to
+a minute. So a crash of all nodes loses no more than a second, or the time for which the leader had led before its last
+step. A node that starts asks the others for a step, so a rolling restart loses none. At level 1, a step with which a
+lease begins does not count the time of its own commit.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from contextlib import suppress
+from typing import Final
+
+from pyraft.blocks import now
+from pyraft.host import HostError
+from pyraft.service.calls.callers import LocalNode
+from pyraft.service.store.state import ASK, MAX_SECONDS, PartsState
+
+_SHORTEST_STEP: Final = 100
+_LONGEST_FIRST_STEP: Final = 1000
+_LONGEST_STEP: Final = 60_000
+"""Milliseconds between steps while there is a lease. A crash of all nodes forgets the time since the last step, so a
+new leader begins with short ones."""
+_POLL_SECONDS: Final = 0.02
+_RETRY_SECONDS: Final = 0.1
+"""After a step or a question has failed. It is short, because nothing expires while the leader has to ask."""
+_ANSWER_SECONDS: Final = 1.0
+"""The longest that a node that has started waits for the step of another, and a leader that stops for its own."""
+_NO_STEP: Final = ASK - 1
+"""No step has this number, so one that follows it changes nothing."""
+
+
+def milliseconds(name: str, seconds: float, least: float = 0.001) -> int:
+    """Return the argument `name` as the log has it, rounded up. Raises TypeError, ValueError."""
+    if isinstance(seconds, bool) or not isinstance(seconds, int | float):
+        raise TypeError(f"expected {name} as a number of seconds, got {type(seconds).__name__}")
+    if not least <= seconds <= MAX_SECONDS:
+        raise ValueError(f"expected {name} from {least} seconds to 100 years, got {seconds}")
+    return math.ceil(seconds * 1000)
+
+
+async def keep_time(node: LocalNode, term: int) -> None:
+    """On the leader: propose a step whenever a lease is to begin or to end, and a last one when the node stops.
+    Without a lease nothing is proposed.
+
+    A step counts from the one before, which this node has applied as leader or not, so an election loses no time.
+    """
+    began = now()
+    try:
+        while True:
+            state = node.state(PartsState)
+            left = _until_step(state, int((state.clock.stepped_at - began) * 1000))
+            if state.clock.is_asking:
+                await asyncio.sleep(_POLL_SECONDS)
+            elif left is None or left > 0:
+                await _wait_for_change(node, None if left is None else (left + 1) / 1000)
+            elif not await _step(node, term):
+                await asyncio.sleep(_RETRY_SECONDS)
+    except asyncio.CancelledError:
+        if node.group.leader == node.id and node.state(PartsState).next_step() is not None:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_ANSWER_SECONDS):
+                    await _step(node, term)
+        raise
+
+
+def _until_step(state: PartsState, led: int) -> int | None:
+    """Return the milliseconds until the next step; None if there is no lease. `led`: those of this node as leader."""
+    if (due := state.next_step()) is None:
+        return None
+    if state.leases.is_behind() or state.holds.is_behind():
+        return 0
+    elapsed, uncounted = state.clock.measure()
+    longest = min(max(led, _LONGEST_FIRST_STEP), _LONGEST_STEP)
+    return min(max(due - max(0, uncounted - _SHORTEST_STEP), _SHORTEST_STEP), longest) - elapsed
+
+
+async def share_time(node: LocalNode) -> None:
+    """On every node: ask for a step after the start and after a snapshot, and propose one when another node asks.
+
+    A node that has loaded the last step cannot know how long ago that was. As leader it would lose that time.
+    """
+    known = None
+    while True:
+        clock = node.state(PartsState).clock
+        if clock is not known:
+            clock.is_asking = True
+            try:
+                await _ask(node)
+                known = clock
+            except HostError:
+                await asyncio.sleep(_RETRY_SECONDS)
+            finally:
+                clock.is_asking = False
+        elif not clock.is_asked:
+            await _wait_for_change(node, None)
+        elif not await _step(node, 0):
+            await asyncio.sleep(_RETRY_SECONDS)
+
+
+async def _ask(node: LocalNode) -> None:
+    """Ask the other nodes for a step, and wait a little for it. Raises HostError."""
+    await node.group.read()
+    if node.state(PartsState).next_step() is None or node.group.members.ids == {node.id}:
+        return
+    seconds = await _answer_seconds(node, ASK)
+    asked_at = asyncio.get_running_loop().time()
+    with suppress(TimeoutError):  # nobody answers if all have just started
+        async with asyncio.timeout(seconds):
+            if seconds > _ANSWER_SECONDS / 2:  # the question may have waited for a quorum: measure again
+                seconds = await _answer_seconds(node, _NO_STEP)
+            async with asyncio.timeout_at(asked_at + seconds):
+                while node.state(PartsState).clock.is_asked:
+                    await node.changed()
+
+
+async def _answer_seconds(node: LocalNode, after: int) -> float:
+    """Propose a step that counts no time. Return how long to wait for that of another node, judging by this one."""
+    began = now()
+    await node.call(PartsState.step, after, 0)
+    return min(_SHORTEST_STEP / 1000 + 2 * (now() - began), _ANSWER_SECONDS)
+
+
+async def _step(node: LocalNode, term: int) -> bool:
+    """Propose the time that this node has measured, in `term` unless that is 0. Return False if there is no answer."""
+    state = node.state(PartsState)
+    after, (elapsed, uncounted) = state.leases.steps, state.clock.measure()
+    state.clock.offered.append((after, elapsed + uncounted))
+    try:
+        if state.level > 1:
+            await node.call_in_term(term, PartsState.full_step, after, elapsed, uncounted)
+        else:
+            await node.call_in_term(term, PartsState.step, after, elapsed + uncounted)
+    except HostError:
+        return False
+    return True
+
+
+async def _wait_for_change(node: LocalNode, seconds: float | None) -> None:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            await node.changed()
+            await asyncio.sleep(_POLL_SECONDS)  # a busy group does not wake this task for each request

@@ -1,0 +1,65 @@
+"""Waiting for the state to change."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, Concatenate, Final, ParamSpec, TypeVar
+
+from pyraft.host import NotServedError
+from pyraft.service.calls.callers import Caller, LocalNode
+from pyraft.service.store.state import PartsState
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+_FIRST_POLL_SECONDS: Final = 0.02
+_LAST_POLL_SECONDS: Final = 0.25
+_QUIET_SECONDS: Final = 5.0
+"""After so long without a change, a node that waits checks that it has a leader."""
+
+
+async def wait_for(
+    caller: Caller,
+    is_wanted: Callable[[T], bool],
+    method: Callable[Concatenate[PartsState, P], T],
+    *args: P.args,
+    **kwargs: P.kwargs,
+) -> T:
+    """Return the first answer to a query that `is_wanted`. Raises as `call`.
+
+    The query is one that `Waiters` knows, with its arguments by position. A node looks at its own state, which may be
+    behind the leader's. A client has the leader hold the query, and asks again and again only if that does not.
+    """
+    if (node := caller.local) is not None:
+        while not is_wanted(answer := method(node.state(PartsState), *args, **kwargs)):
+            await _wait_here(node, method.__name__, args)
+        return answer
+    pause = _FIRST_POLL_SECONDS
+    while True:
+        if held := await caller.call_held(method, *args, **kwargs):
+            answer = held[0]
+        else:
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, _LAST_POLL_SECONDS)
+            answer = await caller.call(method, *args, **kwargs)
+        if is_wanted(answer):
+            return answer
+
+
+async def _wait_here(node: LocalNode, query: str, arguments: tuple[Any, ...]) -> None:
+    """Return when the query may have the answer that is waited for. Raises NotServedError, RemovedError."""
+    woken = asyncio.Event()
+    if not node.group.closed:
+        remove = node.waiters.add(query, arguments, woken.set)
+        try:
+            async with asyncio.timeout(_QUIET_SECONDS):
+                await (node.changed() if remove is None else woken.wait())
+        except TimeoutError:
+            if not node.group.leader or node.group.is_removed:
+                await node.group.read()
+        finally:
+            if remove is not None:
+                remove()
+    if node.group.closed:
+        raise NotServedError(node.group.closed, may_still_happen=False)

@@ -1,0 +1,212 @@
+"""Template: replicas that all have the same settings, with a list of addresses in place of ids.
+
+An id belongs to a directory, so a replica with an empty one is a new node. It starts as a joiner.
+
+    founding     the first listed replica founds alone, once every other listed one has answered that it waits too,
+                 and unless a replica with data is calling it
+    roles        listed replicas vote; others stay learners, as do those whose list is foreign (`foreign_list`)
+    serving      the state begins only when a majority of the list votes
+    refusals     with fewer voters than that, nobody is served or added while a listed replica is of another cluster
+    replacing    a joiner at the address of a member that is not connected takes its place, in one change
+    moving       so does a member that moves there, once the other cannot be on the move too (`displaced`)
+
+So whatever is acknowledged is in the directory of a listed replica, and while that replica has data, or is silent, no
+second cluster is founded. Nothing is deleted, and nobody is removed by time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from pyraft.host import ChangeRefusedError, Group, Host, Members, NotServedError, RemovedError
+from pyraft.service.cluster.displaced_members import displaced_for_good, displaced_voters
+from pyraft.service.cluster.foreign_cluster import announce_list, why_foreign
+from pyraft.service.cluster.readiness import Standing, why_not_ready
+from pyraft.service.config.settings import Settings
+from pyraft.service.statemachine.machine import Machine
+from pyraft.service.statemachine.protocol_versions import raise_at_founding
+
+logger = logging.getLogger("pyraft.service.template")
+
+_ASK_TICKS: Final = 5
+_PAUSE_TICKS: Final = 2
+_CHECK_TICKS: Final = 10
+_LISTEN_TICKS: Final = 2 * _ASK_TICKS
+"""The founder listens for so long first: a replica that has data and is not listed calls it twice in that time."""
+
+
+class Template:
+    """How one replica enters the cluster, and lets others in."""
+
+    def __init__(self, host: Host, group: Group, machine: Machine, settings: Settings) -> None:
+        self._host = host
+        self._group = group
+        self._machine = machine
+        self._listed = settings.listed
+        self._may_found = settings.new_cluster
+        self._answers: dict[str, str] | None = None
+        """The listed replicas that did not say in the last round that they wait too; None before the first."""
+        self._refusals: dict[str, str] | None = None
+        """The listed replicas that have refused this volume in the last round; None before the first."""
+        self._has_role = False
+        """This replica has had its role, with no change under way, since the start. It does not become False again: one
+        replacement that stalls must not take all replicas out of service."""
+        announce_list(group, self._listed)
+
+    @property
+    def has_majority(self) -> bool:
+        """True if as many members vote as are a majority of the list."""
+        return 2 * len(self._group.members.conf_state.voters) > len(self._listed)
+
+    def may_serve(self, has_begun: bool) -> bool:
+        """Return True if calls may be served, and the state may begin. A cluster that has begun goes on with fewer
+        voters than a majority of the list, as when the list was lengthened, unless another one is among the listed.
+        """
+        if self._why_foreign():
+            return False
+        return self.has_majority or (has_begun and self._refusals == {})
+
+    def _why_foreign(self) -> str:
+        return why_foreign(self._host, self._group, self._listed)
+
+    async def allow_serving(self, has_begun: Callable[[], bool]) -> None:
+        """Return when `may_serve` holds. Raises NotServedError after the time of a request."""
+        await self.raise_first_level()
+        clock = asyncio.get_running_loop().time
+        end = clock() + self._group.options.request_seconds
+        while not self.may_serve(has_begun()):
+            if clock() >= end or self._group.closed:
+                raise NotServedError(self._group.closed or self.problem(has_begun()), may_still_happen=False)
+            await asyncio.sleep(self._host.options.tick_seconds)
+
+    async def enter(self) -> None:
+        """Found the cluster or be let in, and take this replica's role and keep it, until cancelled or removed."""
+        host, tick = self._host, self._host.options.tick_seconds
+        clock = asyncio.get_running_loop().time
+        earliest = clock() + _LISTEN_TICKS * tick
+        while not host.cluster_id:
+            self._answers = await host.ask_to_join()
+            is_founder = self._may_found and host.address == self._listed[0]
+            if not self._answers and is_founder and clock() >= earliest and await host.found():
+                logger.info("all listed replicas are empty: this one has bootstrapped a new cluster")
+            elif not host.cluster_id:
+                await asyncio.sleep(_ASK_TICKS * tick)
+        while True:
+            try:
+                # A request to add its successor may have been under way when this volume came back.
+                if not self._has_role or self._is_leaving() or self._displaced():
+                    await self._group.read()
+                    self._has_role |= await self._take_role()
+            except RemovedError:
+                return
+            except (NotServedError, ChangeRefusedError) as error:
+                logger.debug("this replica has to wait for its role: %s", error)
+            await asyncio.sleep((_CHECK_TICKS if self._has_role else _PAUSE_TICKS) * tick)
+
+    def _is_leaving(self) -> bool:
+        goal = self._group.members.goal
+        return goal is not None and self._host.node not in goal.voters | goal.learners
+
+    def _displaced(self) -> frozenset[int]:
+        return displaced_for_good(self._host, self._group.members, self._listed)
+
+    async def look_for_refusals(self, on_refusal: Callable[[], None]) -> None:
+        """Ask the listed replicas whether they accept this volume while it knows of too few voters, until cancelled."""
+        while True:
+            if self.has_majority:
+                self._refusals = {}
+            elif self._host.cluster_id:
+                self._refusals = await self._host.find_refusals()
+                if self._refusals:
+                    on_refusal()
+            await asyncio.sleep((1 if self._refusals is None else _CHECK_TICKS) * self._host.options.tick_seconds)
+
+    async def call_listed(self) -> None:
+        """On a replica beyond the list: call the listed ones while none is connected, until cancelled. If they are
+        all empty, they learn by this that data is left, and found no cluster.
+        """
+        host = self._host
+        while host.address not in self._listed and not self._group.is_removed:
+            reachable = host.reachable()
+            if self._group.members.ids and not any(host.addresses_of(id).address in self._listed for id in reachable):
+                await host.find_refusals()
+            await asyncio.sleep(_ASK_TICKS * host.options.tick_seconds)
+
+    async def _take_role(self) -> bool:
+        """Return True if this replica has its role; otherwise ask for the change that is missing, if any."""
+        me, members = self._host.node, self._group.members
+        if me not in members.ids or self._why_foreign():
+            return False
+        is_listed, goal = self._host.address in self._listed, members.goal
+        change = partial(self._group.change, version=members.version, wait=False)
+        if goal is None or me in goal.voters | goal.learners:
+            if is_listed and me in (members.learners if goal is None else goal.learners):
+                # It has a predecessor only if it has joined under another address.
+                before = self._others_at(self._host.address, me, members) - self._host.reachable()
+                # Or a voter has left this address for that of a lost one, which would stay as a dead voter.
+                before = before or frozenset(sorted(displaced_voters(self._host, members))[:1])
+                await change(add={me: ""}, remove=before)
+                return False
+            if displaced := self._displaced():
+                await change(remove=displaced)
+                logger.info(
+                    "other members have taken the addresses of the nodes %s: they are removed", sorted(displaced)
+                )
+                return False
+        elif successors := self._others_at(self._host.address, me, members) & (goal.voters | goal.learners):
+            # The old volume is back before its successor has taken over, which would be awaited for ever.
+            votes = me in members.voters
+            await change(add={me: ""} if votes else {}, learners={} if votes else {me: ""}, remove=successors)
+            return False
+        return not is_listed or (goal is None and not members.is_joint)
+
+    async def add(self, id: int, address: str, version: int) -> None:
+        """On a member: add a joiner, in place of whoever was at its address. Raises as `Group.change`.
+
+        `version`: of the members when it asked. An older request could remove the joiner's own successor.
+        """
+        await self.raise_first_level()
+        if not self.may_serve(has_begun=True):  # with it, whichever cluster is quicker would be the one that serves
+            raise NotServedError(self.problem(has_begun=True), may_still_happen=False)
+        members = self._group.members
+        before = self._others_at(address, id, members)
+        if connected := before & self._host.reachable():
+            raise ChangeRefusedError(
+                f"node {min(connected)} is connected at that address: give each replica its own PYRAFT_ADVERTISE"
+            )
+        votes = bool(before & (members.voters if members.goal is None else members.goal.voters))
+        joiner = {id: address}
+        await self._group.change(
+            add=joiner if votes else {}, learners={} if votes else joiner, remove=before, version=version, wait=False
+        )
+
+    async def raise_first_level(self) -> None:
+        """Put the newest level into force while the founder of a new cluster is alone. Raises as `Group.propose`."""
+        if self._group.members.ids == {self._host.node} and not self._machine.cluster:
+            await raise_at_founding(self._group)
+
+    def _others_at(self, address: str, id: int, members: Members) -> frozenset[int]:
+        """Return the members, and those that are being added, that are at `address` besides node `id`."""
+        goal = members.goal
+        ids = members.ids if goal is None else members.ids | goal.voters | goal.learners
+        return frozenset(one for one in ids - {id} if self._host.addresses_of(one).address == address)
+
+    def standing(self, has_begun: bool) -> Standing:
+        """Return how far this replica has come."""
+        return Standing(
+            listed=self._listed,
+            may_found=self._may_found,
+            answers=self._answers,
+            refusals=self._refusals,
+            has_role=self._has_role,
+            has_begun=has_begun,
+            may_serve=self.may_serve(has_begun),
+        )
+
+    def problem(self, has_begun: bool) -> str:
+        """Return why this replica is not ready, for whom it waits, and what the operator can do; empty if it is."""
+        return why_not_ready(self._host, self._group, self.standing(has_begun))

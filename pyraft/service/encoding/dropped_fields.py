@@ -1,0 +1,77 @@
+"""The fields of a snapshot or of arguments that this program's classes lack. Decoding skips them without an error."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
+
+from msgspec import UNSET, DecodeError, Raw
+from msgspec import inspect as info
+from msgspec.msgpack import Decoder, encode
+
+from pyraft.service.encoding.value_types import records_in, types_in
+
+_one_level: Final = Decoder(dict[Any, Raw] | list[Raw]).decode
+
+
+class Loss(NamedTuple):
+    """How the saved form of a class differs from the class."""
+
+    name: str
+    dropped: tuple[str, ...]
+    """Fields that only the saved form has; at least one."""
+    added: tuple[str, ...] = ()
+    """Fields that only the class has. If there is one, a field may have been renamed."""
+    has_other_values: bool = True
+    """False if each dropped value is also the default of an added field: then a renaming has changed nothing."""
+
+
+class LostFields:
+    """Finds what was skipped when values of a type were decoded."""
+
+    def __init__(self, annotation: Any) -> None:
+        self._records = records_in(annotation)
+        self._has_typed_dicts = any(isinstance(kind, info.TypedDictType) for kind in types_in(annotation))
+        self.can_lose = bool(self._records) or self._has_typed_dicts
+
+    def find(self, value: object, data: bytes) -> list[Loss]:
+        """Return what was skipped, at any depth, when `value` was decoded from `data`."""
+        return [] if encode(value) == data else list(dict.fromkeys(self._walk(value, data)))
+
+    def _walk(self, value: Any, saved: bytes | Raw) -> Iterator[Loss]:
+        record = self._records.get(type(value))
+        if not (record or isinstance(value, dict | list | tuple)) or encode(value) == bytes(saved):
+            return
+        try:
+            inner = _one_level(saved)
+        except (DecodeError, TypeError):  # a dict with records as keys
+            return
+        if record is not None:
+            yield from self._walk_record(record, value, inner)
+        elif self._has_typed_dicts and isinstance(value, dict) and isinstance(inner, dict) and value.keys() <= {*inner}:
+            if dropped := tuple(str(key) for key in inner if key not in value):
+                yield Loss("TypedDict", dropped)
+            for key, one in value.items():
+                yield from self._walk(one, inner[key])
+        elif len(value) == len(inner):
+            for pair in zip(_values(value), _values(inner), strict=True):
+                yield from self._walk(*pair)
+
+    def _walk_record(
+        self, record: info.StructType | info.DataclassType, value: object, inner: dict[Any, Raw] | list[Raw]
+    ) -> Iterator[Loss]:
+        fields = {field.encode_name: getattr(value, field.name) for field in record.fields}
+        tag = record.tag_field if isinstance(record, info.StructType) else None
+        if isinstance(inner, list):  # array_like
+            inner = dict(zip(fields, inner[tag is not None :], strict=False))
+        if dropped := tuple(key for key in inner if key not in fields and key != tag):
+            added = tuple(key for key in fields if key not in inner and fields[key] is not UNSET)
+            defaults = {encode(fields[key]) for key in added}
+            yield Loss(type(value).__name__, dropped, added, any(bytes(inner[key]) not in defaults for key in dropped))
+        for key, field_value in fields.items():
+            if key in inner:
+                yield from self._walk(field_value, inner[key])
+
+
+def _values(collection: Any) -> Any:
+    return collection.values() if isinstance(collection, dict) else collection

@@ -1,0 +1,124 @@
+"""Which types can be replicated."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+import msgspec
+from msgspec import inspect as info
+
+NOT_ENCODED: Final = (TypeError, ValueError, ArithmeticError, RecursionError, msgspec.MsgspecError)
+"""What msgspec raises for a value that it cannot encode, or for bytes that are not of a type; and `Decimal` for a
+comparison with a signalling NaN."""
+
+_RECORDS: Final = (info.StructType, info.DataclassType)
+_OF_ANY_DEPTH: Final = (info.AnyType, info.RawType, info.TypedDictType, info.NamedTupleType, *_RECORDS)
+"""A record may contain itself, and fields that it does not know are skipped."""
+
+_MOST_DEPTH: Final = 100
+_NO_CONTAINER: Final = bytes(byte for byte in range(256) if not (0x80 <= byte <= 0x9F or 0xDC <= byte <= 0xDF))
+"""The bytes that no array or map of MessagePack begins with."""
+
+
+def check_type(annotation: object, what: str, *, may_have_sets: bool = False) -> None:
+    """Raise TypeError unless a value of this type is the same on every node after it was encoded and decoded."""
+    try:
+        parts = types_in(annotation)
+        msgspec.msgpack.Decoder(annotation)
+    except (TypeError, NameError) as error:
+        raise TypeError(f"{what} cannot be encoded: {error}") from None
+    except RecursionError:
+        raise TypeError(
+            f"{what} has a type alias that contains itself, which cannot be decoded; let a dataclass or a "
+            "msgspec.Struct contain itself, or use Any"
+        ) from None
+    for part in parts:
+        if isinstance(part, info.SetType | info.FrozenSetType) and not may_have_sets:
+            raise TypeError(f"{what} has a set, whose order differs between processes; use a list, or dict[T, None]")
+        if isinstance(part, info.CustomType):
+            raise TypeError(
+                f"{what} has the type {part.cls.__name__}, which cannot be encoded; use built-in types, dataclasses, "
+                "msgspec.Struct and the others that msgspec supports"
+            )
+
+
+def has_floats(annotation: object) -> bool:
+    """Return True if there is a float within the type. An int may stand in its place until it is decoded."""
+    return any(isinstance(part, info.FloatType) for part in types_in(annotation))
+
+
+def has_any_depth(annotation: object) -> bool:
+    """Return True if the type does not limit how deep its values are nested."""
+    return any(isinstance(part, _OF_ANY_DEPTH) for part in types_in(annotation))
+
+
+def has_varying_defaults(annotation: object) -> bool:
+    """Return True if decoding may call a factory that has another result on each node, such as `uuid4`."""
+    records = (part for part in types_in(annotation) if isinstance(part, _RECORDS))
+    optional = (field for record in records for field in record.fields if not field.required)
+    return any(default_of(field) is msgspec.NODEFAULT for field in optional)
+
+
+def check_depth(data: bytes) -> None:
+    """Raise ValueError or RecursionError if MessagePack is nested too deep. Whether that can be decoded depends on the
+    depth of the stack: the caller might succeed, and every node fail.
+    """
+    if len(data) <= _MOST_DEPTH or len(data.translate(None, _NO_CONTAINER)) <= _MOST_DEPTH:
+        return
+    try:
+        level = [msgspec.msgpack.decode(data)]
+    except (TypeError, msgspec.DecodeError):  # a record may be a key; then it must leave much of the stack to spare
+        msgspec.msgpack.decode(b"\x91" * 5 * _MOST_DEPTH + data, type=msgspec.Raw)
+        return
+    for _ in range(_MOST_DEPTH + 1):
+        containers = [value for value in level if type(value) in (list, tuple, dict)]
+        if not containers:
+            return
+        level = [inner for one in containers for inner in ((*one, *one.values()) if type(one) is dict else one)]
+    raise ValueError(f"a value is nested more than {_MOST_DEPTH} levels deep")
+
+
+def types_in(annotation: object) -> list[info.Type]:
+    """Return a type and all types within it, the outermost first."""
+    return list(_parts(info.type_info(annotation), set()))
+
+
+def records_in(annotation: object) -> dict[type, info.StructType | info.DataclassType]:
+    """Return the structs and dataclasses within a type, by class, the outermost first."""
+    parts = types_in(annotation)
+    return {getattr(part.cls, "__origin__", part.cls): part for part in parts if isinstance(part, _RECORDS)}
+
+
+def _parts(kind: info.Type, seen: set[int]) -> Iterator[info.Type]:
+    """Yield a type and all types within it."""
+    if id(kind) in seen:
+        return
+    seen.add(id(kind))
+    yield kind
+    for value in msgspec.structs.astuple(kind):
+        for one in value if isinstance(value, tuple) else (value,):
+            inner = one.type if isinstance(one, info.Field) else one
+            if isinstance(inner, info.Type):
+                yield from _parts(inner, seen)
+
+
+def default_of(field: info.Field) -> object:
+    """Return the default of a field, if it is the same on every node: a factory may look at a clock."""
+    factory: Any = field.default_factory
+    return factory() if factory in (list, dict, tuple, bytearray) or _is_fixed_record(factory) else field.default
+
+
+def _is_fixed_record(factory: Any) -> bool:
+    if not isinstance(factory, type) or not isinstance(record := info.type_info(factory), _RECORDS):
+        return False
+    return all(default_of(field) is not msgspec.NODEFAULT for field in record.fields)
+
+
+def checked_text(what: str, text: str) -> str:
+    """Return `text`. Raises TypeError; ValueError if UTF-8 cannot hold it."""
+    if not isinstance(text, str):
+        raise TypeError(f"expected {what} as str, got {type(text).__name__}")
+    if not text.isascii():
+        text.encode()
+    return text

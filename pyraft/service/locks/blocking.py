@@ -1,0 +1,156 @@
+"""Keys, locks and turns for blocking code. The client's thread does the work, and renews the locks."""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import os
+import sys
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, suppress
+from types import TracebackType
+from typing import Any, Final, Generic, TypeVar, cast
+
+from pyraft.blocks import Held, LockLostError
+from pyraft.host import HostError
+from pyraft.service.calls.callers import BlockingCaller
+from pyraft.service.calls.gevent_threads import real_lock
+from pyraft.service.calls.usage_errors import NeedsWith, OneBlock
+from pyraft.service.locks.holders import LOOK_AGAIN_SECONDS, Holder, ThreadHolder
+from pyraft.service.locks.jobs import Turn
+from pyraft.service.locks.lock import MAY_BE_APPLIED, warn_not_interrupted
+
+T = TypeVar("T")
+
+_CLOSED: Final = f"the client was closed, and renews the lock no more; {MAY_BE_APPLIED}"
+_NOT_BEGUN: Final = "the lock was lost before its block began"
+
+
+class BlockingHold(NeedsWith, OneBlock, Generic[T]):
+    """A `with` block for which a task in the client's thread is in an `async with` block. To be used once."""
+
+    _held: Held
+
+    def __init__(
+        self, client: BlockingCaller, open: Callable[[Any, Holder], AbstractAsyncContextManager[T]], interrupt: bool
+    ) -> None:
+        """`open` takes the asyncio client and the holder."""
+        self._client = client
+        self._open = open
+        self._interrupts = interrupt
+        self._process = 0
+        self._task: asyncio.Task[None] | None = None
+        self._is_over = asyncio.Event()
+        self._mutex = real_lock()
+        """Guards what follows, so that a thread is interrupted only within its block."""
+        self._holder: ThreadHolder | None = None
+        """Set while the block is open."""
+        self._has_left = False
+        self._loss = ""
+
+    def __enter__(self) -> T:
+        if self._process:
+            raise RuntimeError("this has been used in a `with` before; call lock() or turn() for each block")
+        self._process = os.getpid()
+        holder = ThreadHolder(sys._getframe())
+        try:
+            value = self._client.run(lambda client: self._begin(client, holder))
+            with self._mutex:
+                if self._loss:
+                    raise LockLostError(_NOT_BEGUN, may_still_happen=False)
+                self._holder = holder
+        except BaseException:  # also KeyboardInterrupt: nothing may go on renewing
+            self._leave(asyncio.Task.cancel)
+            holder.forget()
+            raise
+        return value
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if os.getpid() != self._process:  # the lock is the parent's
+            return
+        self._leave(lambda _: self._is_over.set())
+        with suppress(HostError):  # the client is closed
+            self._client.run(lambda _: self._wait_ended())
+        if self._loss and isinstance(error, LockLostError) and not error.args:
+            error.args = (self._loss,)
+        elif error is None and self._loss:
+            raise LockLostError(self._loss)
+
+    def _leave(self, end: Callable[[asyncio.Task[None]], object]) -> None:
+        """Be interrupted no more, and have the client's thread `end` the task."""
+        with self._mutex:
+            if self._holder is not None:
+                self._holder.forget()
+            self._holder = None
+            self._has_left = True
+            task = self._task
+        if task is not None:
+            with suppress(RuntimeError):  # its loop is closed
+                task.get_loop().call_soon_threadsafe(end, task)
+
+    # -- in the client's thread
+
+    async def _begin(self, client: Any, holder: Holder) -> T:
+        entered: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        with self._mutex:
+            if self._has_left:
+                raise asyncio.CancelledError
+            self._task = asyncio.create_task(self._hold(client, self._open(client, holder), entered))
+        self._task.add_done_callback(lambda _, entered=entered: entered.cancel())  # type: ignore[misc]
+        try:
+            return await entered
+        finally:
+            del entered  # It may have an error whose traceback has this frame, which would be a cycle.
+
+    async def _hold(self, client: Any, block: AbstractAsyncContextManager[T], entered: asyncio.Future[T]) -> None:
+        try:
+            async with block as value:
+                self._held = value.lock if isinstance(value, Turn) else cast(Held, value)
+                entered.set_result(value)
+                try:
+                    await self._is_over.wait()
+                except asyncio.CancelledError:
+                    if client._locks.is_closed and self._holder:  # no release while the thread is in its block
+                        self._lose(_CLOSED)
+                        await self._is_over.wait()
+                    raise
+        except asyncio.CancelledError:
+            self._lose(_CLOSED)
+            raise
+        except Exception as error:
+            if entered.done():
+                self._lose(str(error))
+            else:
+                entered.set_exception(error)
+                del entered  # As in `_begin`.
+
+    async def _wait_ended(self) -> None:
+        if self._task is not None:
+            await asyncio.wait([self._task])
+
+    def _lose(self, reason: str) -> None:
+        """Note the loss, and interrupt the holder."""
+        with self._mutex:
+            if self._loss:
+                return
+            self._loss = reason
+            if self._holder is None:
+                return
+        if not (self._interrupts and self._interrupt()):
+            warn_not_interrupted(self._held)
+
+    def _interrupt(self) -> bool:
+        """Raise LockLostError in the holder's thread when that is inside the block. Return True if it is now."""
+        with self._mutex:
+            holder = self._holder
+            if holder is None or not holder.can_be_interrupted:
+                return False
+            thread = ctypes.c_ulong(holder.thread)
+            raise_in_thread = ctypes.pythonapi.PyThreadState_SetAsyncExc
+            if holder.is_inside():
+                raise_in_thread(thread, ctypes.py_object(LockLostError))
+                return True
+            asyncio.get_running_loop().call_later(LOOK_AGAIN_SECONDS, self._interrupt)
+            return False

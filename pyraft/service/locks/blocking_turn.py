@@ -1,0 +1,31 @@
+"""BlockingTurn: the `with` block of a turn, which tells the client's thread how it has ended."""
+
+from __future__ import annotations
+
+from types import TracebackType
+
+from pyraft.service.calls.callers import BlockingCaller
+from pyraft.service.locks.blocking import BlockingHold
+from pyraft.service.locks.commands import Outcome
+from pyraft.service.locks.jobs import Turn, take_turn
+
+
+class BlockingTurn(BlockingHold[Turn]):
+    """See `BlockingParts.turn`."""
+
+    def __init__(self, client: BlockingCaller, name: str, every: float | None, ttl: float, interrupt: bool) -> None:
+        self._outcome = outcome = Outcome()
+        super().__init__(
+            client,
+            lambda inner, holder: take_turn(inner._locks, name, every, ttl, owner=holder, outcome=outcome),
+            interrupt,
+        )
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        try:
+            if error is not None:
+                self._outcome.tell(error)
+        finally:
+            super().__exit__(kind, error, trace)

@@ -1,0 +1,116 @@
+"""Noting: the caller's side of `pyraft.service.store.lock_metadata`.
+
+A client does not know the level. So it tries the command of level 2, which a leader at level 1 refuses before the log,
+and then keeps to the commands of level 1 for a pause that grows.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
+
+from pyraft.blocks import now
+from pyraft.host import VersionError
+from pyraft.service.calls.callers import Caller
+from pyraft.service.calls.environment import CLIENT_NAME, WALL_CLOCK
+from pyraft.service.store.lock_metadata import ERROR_CHARACTERS, Ending
+from pyraft.service.store.state import PartsState, Place
+from pyraft.user_input import printable
+
+T = TypeVar("T")
+
+_FIRST_PAUSE: Final = 10.0
+_LONGEST_PAUSE: Final = 600.0
+
+
+class Outcome:
+    """How a turn has ended. What is told first counts."""
+
+    def __init__(self) -> None:
+        self.ending = Ending.UNTOLD
+        self.error = ""
+
+    def tell(self, error: BaseException | None) -> None:
+        """Take note of what has ended the block of the turn."""
+        if self.ending is not Ending.UNTOLD:
+            return
+        if isinstance(error, Exception):
+            self.ending, self.error = Ending.FAILED, _text_of(error)
+        else:
+            self.ending = Ending.DONE if error is None else Ending.CANCELLED
+
+
+def _text_of(error: Exception) -> str:
+    try:
+        text = str(error)
+    except Exception:  # the lock is to be released all the same
+        text = ""
+    return printable(type(error).__name__ + (text and f": {text}"), ERROR_CHARACTERS)
+
+
+def _time_of_day() -> int:
+    return max(0, int(WALL_CLOCK.get()() * 1000))
+
+
+class NotingCalls:
+    """The commands of locks and jobs, with notes if the level has them. Each raises as `Caller.call`."""
+
+    def __init__(self, caller: Caller) -> None:
+        self._caller = caller
+        self._try_at = -math.inf
+        self._pause = _FIRST_PAUSE
+
+    async def enqueue(self, name: str, ttl: int, waits: bool) -> tuple[int, Place]:
+        """See `PartsState.enqueue`."""
+        call, who = self._caller.call, self._who()
+        return await self._either(
+            lambda: call(PartsState.enqueue_as, name, ttl, waits, who),
+            lambda: call(PartsState.enqueue, name, ttl, waits),
+        )
+
+    async def claim(self, name: str, token: int, every: int, term: int) -> int:
+        """See `PartsState.claim`. `term`: on a node, claim only in that term, unless it is 0."""
+        call, node = self._caller.call, self._caller.local
+        if term and node is not None:
+            return await self._either(
+                lambda: node.call_in_term(term, PartsState.claim_at, name, token, every, _time_of_day()),
+                lambda: node.call_in_term(term, PartsState.claim, name, token, every),
+            )
+        return await self._either(
+            lambda: call(PartsState.claim_at, name, token, every, _time_of_day()),
+            lambda: call(PartsState.claim, name, token, every),
+        )
+
+    async def release(self, name: str, token: int, outcome: Outcome | None) -> None:
+        """See `PartsState.release`. `outcome`: that of the turn which the token may have had."""
+        call = self._caller.call
+        if outcome is None or outcome.ending is Ending.UNTOLD:
+            await call(PartsState.release, name, token)
+        else:
+            await self._either(
+                lambda: call(PartsState.end_turn, name, token, _time_of_day(), outcome.ending, outcome.error),
+                lambda: call(PartsState.release, name, token),
+                may_try=False,
+            )
+
+    def _who(self) -> str:
+        if (node := self._caller.local) is not None:
+            return f"node {node.id}"
+        return CLIENT_NAME.get()()
+
+    async def _either(
+        self, noted: Callable[[], Awaitable[T]], plain: Callable[[], Awaitable[T]], *, may_try: bool = True
+    ) -> T:
+        node = self._caller.local
+        is_expected = self._try_at == -math.inf or (node is not None and node.level > 1)
+        if is_expected or (may_try and now() >= self._try_at):
+            try:
+                result = await noted()
+            except VersionError:
+                if now() >= self._try_at:  # calls that were refused together count once
+                    self._try_at, self._pause = now() + self._pause, min(2 * self._pause, _LONGEST_PAUSE)
+            else:
+                self._try_at, self._pause = -math.inf, _FIRST_PAUSE
+                return result
+        return await plain()

@@ -1,0 +1,143 @@
+"""Jobs: work that one process does at a time, in turns that the log hands out.
+
+A turn is claimed under a lock of the job's name. The claim starts a lease of `every`, and the next turn is due when
+that has ended. So turns do not overlap, each is claimed once, and missed turns are not made up for.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from typing import Final
+
+from pyraft.blocks import Held, LockLostError
+from pyraft.host import HostError
+from pyraft.service.calls.callers import LocalNode
+from pyraft.service.calls.lease_time import milliseconds
+from pyraft.service.calls.long_poll import wait_for
+from pyraft.service.encoding.value_types import checked_text
+from pyraft.service.locks.commands import Outcome
+from pyraft.service.locks.holders import Holder
+from pyraft.service.locks.lock import LEAST_TTL, MAY_BE_APPLIED, Locks
+from pyraft.service.store.state import PartsState
+from pyraft.util.signatures import signature_of
+
+logger = logging.getLogger("pyraft.service.parts.jobs")
+
+_RETRY_SECONDS: Final = 1.0
+_LOST: Final = f"the lock could not be renewed in time; {MAY_BE_APPLIED}"
+
+
+@dataclass(frozen=True, slots=True)
+class Turn:
+    """One run of a job.
+
+    Attributes:
+        number: The number of the run, counted from 1 across the whole cluster.
+        lock: The lock that is held during the run. You can pass it to `tx.fence`.
+    """
+
+    number: int
+    lock: Held
+
+    @property
+    def token(self) -> int:
+        """The fencing token of the run. Unlike `number`, it keeps rising after a backup is restored."""
+        return self.lock.token
+
+
+Job = Callable[[Turn], Awaitable[object]]
+
+
+class _NotClaimedError(Exception):
+    """Another has taken the turn, or the answer came after the lock was lost."""
+
+
+def name_job(job: Job, name: str) -> str:
+    """Return the name of a job, by default its function's. Raises TypeError for what is no job; ValueError."""
+    if not inspect.iscoroutinefunction(job):
+        raise TypeError(f"expected a job as `async def`, which can be cancelled; got {job!r}")
+    try:
+        signature_of(job).bind(None)
+    except TypeError:
+        raise TypeError(f"expected a job with one parameter, the turn; got {job!r}") from None
+    name = name or getattr(job, "__name__", "")
+    if not (isinstance(name, str) and name):
+        raise TypeError(f"expected name= as text for the job {job!r}")
+    return checked_text("the name of a job", name)
+
+
+@asynccontextmanager
+async def take_turn(
+    locks: Locks,
+    name: str,
+    every: float | None,
+    ttl: float,
+    *,
+    term: int = 0,
+    owner: Holder | None = None,
+    outcome: Outcome | None = None,
+) -> AsyncIterator[Turn]:
+    """Wait for a turn of a job, and have it for a block. `term`: claim it only while this node leads that term.
+    `outcome`: for a block in another thread, which tells it what it has raised.
+    """
+    if not isinstance(name, str):
+        raise TypeError(f"expected the name of a job as str, got {type(name).__name__}")
+    caller, name = locks.caller, f"job:{name}"
+    pause = 0 if every is None else milliseconds("every", every)
+    milliseconds("ttl", ttl, LEAST_TTL)
+    outcome = outcome or Outcome()
+    while True:
+        await wait_for(caller, bool, PartsState.is_due, name, pause)
+        turn = None
+        try:
+            async with locks.hold(name, ttl, None, owner, outcome) as held:
+                turn = Turn(await _claim(locks, held, pause, term), held)
+                try:
+                    yield turn
+                except BaseException as error:
+                    is_lost = isinstance(error, asyncio.CancelledError) and not (held.is_held or locks.is_closed)
+                    outcome.tell(LockLostError(_LOST) if is_lost else error)
+                    raise
+                outcome.tell(None if held.is_held else LockLostError(_LOST))
+        except (_NotClaimedError, LockLostError):
+            if turn is not None:
+                raise
+        else:
+            return
+
+
+async def _claim(locks: Locks, held: Held, pause: int, term: int) -> int:
+    """Return the number of the turn. Raises _NotClaimedError."""
+    number = await locks.calls.claim(held.name, held.token, pause, term)
+    if not number or not held.is_held:
+        raise _NotClaimedError
+    return number
+
+
+async def run_job(
+    job: Job, locks: Locks, node: LocalNode, term: int, name: str, every: float | None, ttl: float
+) -> None:
+    """Run the turns of a job while this node leads `term`. Without `every`, end when a run returns."""
+    this = asyncio.current_task()
+    while node.group.term == term and node.group.leader == node.id:  # a job may swallow its cancellation
+        turn = None
+        try:
+            async with take_turn(locks, name, every, ttl, term=term) as turn:
+                await job(turn)
+        except (Exception, asyncio.CancelledError) as error:
+            if isinstance(error, asyncio.CancelledError) and this is not None and this.cancelling():
+                raise
+            if turn is not None:
+                logger.exception("turn %d of the job %s has failed", turn.number, name)
+            elif not isinstance(error, HostError):
+                raise
+            if turn is None or every is None:
+                await asyncio.sleep(_RETRY_SECONDS)
+        else:
+            if every is None:
+                return

@@ -1,0 +1,333 @@
+"""Locks that renew themselves, and interrupt a holder that has lost them.
+
+Callers in one process wait for each other first, so a process has at most one token in the queue of a lock.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import dataclass
+from typing import Any, Final, Generic, TypeVar
+
+from pyraft.blocks import Held, LockLostError, keep_renewed, now, suspended
+from pyraft.host import HostError, NotServedError
+from pyraft.service.calls.callers import Caller
+from pyraft.service.calls.lease_time import milliseconds
+from pyraft.service.calls.long_poll import wait_for
+from pyraft.service.calls.usage_errors import NeedsAsyncWith, OneBlock
+from pyraft.service.locks.commands import NotingCalls, Outcome
+from pyraft.service.locks.holders import LOOK_AGAIN_SECONDS, Holder, OwnTask, TaskHolder
+from pyraft.service.locks.keyed_lock import KeyedLock
+from pyraft.service.store.errors import LockTimeoutError
+from pyraft.service.store.state import PartsState, Place
+
+T = TypeVar("T")
+
+logger = logging.getLogger("pyraft.service.parts.locks")
+
+RELIED_ON: Final = 0.8
+"""The share of `ttl` that a holder relies on. The rest allows each clock to run 10 % too fast or too slow."""
+LEAST_TTL: Final = 0.1
+MAY_BE_APPLIED: Final = "what its block has sent may have been applied"
+_RELEASE_SECONDS: Final = 1.0
+"""How long the end of a block, or a waiter that gives up, waits for the release. It goes on afterwards."""
+_CLOSE_SECONDS: Final = 2.0
+_CLOSED: Final = "the client is closed, or the node is stopping"
+
+
+@dataclass(slots=True)
+class _Use:
+    """A task that waits for a lock, or holds it. `interrupt` makes it give up."""
+
+    task: asyncio.Task[Any] | None
+    interrupt: Callable[[], object]
+
+
+class AsyncWithBlock(NeedsAsyncWith, OneBlock, Generic[T]):
+    """A lock or turn for one `async with`. It explains a second one, which an `asyncio.Lock` would allow."""
+
+    _holder: TaskHolder
+    _block: AbstractAsyncContextManager[T]
+
+    def __init__(self, open: Callable[[Holder], AbstractAsyncContextManager[T]]) -> None:
+        self._open = open
+        self._is_used = False
+
+    async def __aenter__(self) -> T:
+        if self._is_used:
+            raise RuntimeError("this has been used in an `async with` before; call lock() or turn() for each block")
+        self._is_used = True
+        self._holder = TaskHolder(sys._getframe())
+        self._block = self._open(self._holder)
+        try:
+            return await self._block.__aenter__()
+        except BaseException:
+            self._holder.forget()
+            raise
+
+    async def __aexit__(self, *exception: Any) -> bool | None:
+        self._holder.forget()
+        return await self._block.__aexit__(*exception)
+
+
+class Locks:
+    """The locks of one node or client."""
+
+    def __init__(self, caller: Caller) -> None:
+        self.caller = caller
+        self.calls = NotingCalls(caller)
+        self._gates = KeyedLock()
+        self._holders: dict[tuple[asyncio.AbstractEventLoop, str], Holder] = {}
+        """Who has passed the gate of each lock."""
+        self._tasks: set[asyncio.Task[Any]] = set()
+        self._unfinished: dict[asyncio.Future[Any], _Use | None] = {}
+        """What closing waits for: the end of each use, and the tasks that release tokens."""
+        self.is_closed = False
+
+    async def close(self, caller: asyncio.Task[Any] | None) -> None:
+        """Interrupt the waiters and holders of this loop, and `settle`. A lock is released only when its block has
+        ended, so one that the task `caller` holds is left to its lease.
+        """
+        self.is_closed = True
+        for use in self._unfinished_here().values():
+            if use is not None and use.task is not caller:
+                use.interrupt()
+        await self.settle(lambda task: task is not caller)
+
+    async def settle(self, is_ending: Callable[[asyncio.Task[Any]], object] = asyncio.Task.cancelling) -> None:
+        """Wait, for a short time at most, until the tokens of those that have given up or are ending are released."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_CLOSE_SECONDS):
+                while ends := [
+                    end
+                    for end, use in self._unfinished_here().items()
+                    if use is None or (use.task is not None and is_ending(use.task))
+                ]:
+                    await asyncio.wait(ends)
+
+    def _unfinished_here(self) -> dict[asyncio.Future[Any], _Use | None]:
+        loop = asyncio.get_running_loop()
+        return {end: use for end, use in self._unfinished.copy().items() if end.get_loop() is loop and not end.done()}
+
+    @asynccontextmanager
+    async def hold(
+        self, name: str, ttl: float, timeout: float | None, owner: Holder | None = None, outcome: Outcome | None = None
+    ) -> AsyncIterator[Held]:
+        """Hold a lock for a block; see `AsyncParts.lock`. `owner`: who asks, if the block is the application's.
+        `outcome`: that of a turn, which is logged with the release.
+        """
+        milliseconds("ttl", ttl, LEAST_TTL)
+        if timeout is not None:
+            milliseconds("timeout", timeout, 0)
+        if not isinstance(name, str):
+            raise TypeError(f"expected the name of a lock as str, got {type(name).__name__}")
+        if self.is_closed:
+            raise NotServedError(_CLOSED, may_still_happen=False)
+        async with AsyncExitStack() as stack:
+            try:
+                async with asyncio.timeout(timeout or None) as limit:
+                    use = _Use(asyncio.current_task(), lambda: None if limit.expired() else limit.reschedule(0))
+                    stack.callback(self._end_use, end := asyncio.get_running_loop().create_future())
+                    self._unfinished[end] = use
+                    await stack.enter_async_context(self._pass_gate(name, owner or OwnTask(), timeout != 0))
+                    held, renewal = await self._acquire(name, ttl, timeout != 0)
+            except TimeoutError:
+                if self.is_closed:
+                    raise NotServedError(_CLOSED, may_still_happen=False) from None
+                raise LockTimeoutError(f"the lock {name!r} was not acquired within {timeout} s") from None
+            use.interrupt = renewal.cancel
+            if self.is_closed:
+                renewal.cancel()
+            try:
+                async with _interrupted(held, renewal, owner):
+                    yield held
+            finally:
+                await self._leave(held, renewal, outcome)
+
+    @asynccontextmanager
+    async def join(self, name: str, ttl: float) -> AsyncIterator[None]:
+        """Have a token in the queue of a lock for a block, without waiting until the token is first."""
+        if self.is_closed:
+            raise NotServedError(_CLOSED, may_still_happen=False)
+        slept, asked_at = suspended(), now()
+        token, _ = await self._enqueue(name, ttl, True)
+        held = Held(name, token, asked_at + RELIED_ON * ttl, slept=slept)
+        renewal = self._start(self._renew(held, ttl))
+        try:
+            yield
+        finally:
+            if not renewal.get_loop().is_closed():
+                self._give_up(held, renewal)
+
+    def _end_use(self, end: asyncio.Future[None]) -> None:
+        del self._unfinished[end]
+        if not end.get_loop().is_closed():
+            end.set_result(None)
+
+    async def _leave(self, held: Held, renewal: asyncio.Task[None], outcome: Outcome | None) -> None:
+        """Release the lock at the end of its block. A holder that has lost it does not wait for the answer."""
+        if renewal.get_loop().is_closed():  # the block's coroutine is being destroyed
+            return
+        patience = _RELEASE_SECONDS if renewal.cancelled() else min(_RELEASE_SECONDS, held.seconds_left)
+        release = self._give_up(held, renewal, outcome)
+        if patience > 0:
+            await asyncio.wait([release], timeout=patience)
+
+    @asynccontextmanager
+    async def _pass_gate(self, name: str, owner: Holder, waits: bool) -> AsyncIterator[None]:
+        """Keep the other callers of this process away from the lock. Raises TimeoutError unless it `waits`."""
+        if self._gates.users(name) and not waits:
+            raise TimeoutError
+        key = (asyncio.get_running_loop(), name)
+        if key in self._holders and self._holders[key].would_block(owner):
+            raise RuntimeError(f"this caller has the lock {name!r} already, and would wait for itself")
+        async with self._gates.hold(name, owner):
+            self._holders[key] = owner
+            try:
+                yield
+            finally:
+                del self._holders[key]
+
+    async def _acquire(self, name: str, ttl: float, waits: bool) -> tuple[Held, asyncio.Task[None]]:
+        """Return the lock, and the task that renews it. Raises TimeoutError unless it `waits`."""
+        has_warned = False
+        while True:
+            slept, asked_at = suspended(), now()
+            token, place = await self._enqueue(name, ttl, waits)
+            if place is Place.GONE:
+                raise TimeoutError
+            held = Held(name, token, asked_at + RELIED_ON * ttl, slept=slept)
+            renewal = self._start(self._renew(held, ttl))
+            try:
+                if await self._becomes_first(held, place):
+                    return held, renewal
+            except (Exception, asyncio.CancelledError):
+                await asyncio.wait([self._give_up(held, renewal)], timeout=_RELEASE_SECONDS)
+                raise
+            await asyncio.wait([self._give_up(held, renewal)])
+            if not has_warned:
+                logger.warning("lock %r: no answer within its ttl of %s s; trying again. Is ttl too short?", name, ttl)
+                has_warned = True
+
+    async def _enqueue(self, name: str, ttl: float, waits: bool) -> tuple[int, Place]:
+        """Ask for a token. If the caller is cancelled meanwhile, the token is released when it comes."""
+        asking = self._start(self.calls.enqueue(name, milliseconds("ttl", ttl), waits))
+        try:
+            return await asyncio.shield(asking)
+        except asyncio.CancelledError:
+            await asyncio.wait([self._start_release(self._release_unwanted(name, asking))], timeout=_RELEASE_SECONDS)
+            raise
+
+    async def _becomes_first(self, held: Held, place: Place) -> bool:
+        """Wait in the queue; return False if the token's lease ends first."""
+        while place is Place.WAITING and held.is_held:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(held.seconds_left):
+                    place = await wait_for(self.caller, Place.WAITING.__ne__, PartsState.place, held.name, held.token)
+        return place is Place.FIRST and held.is_held
+
+    async def _renew(self, held: Held, ttl: float) -> None:
+        def renew() -> Awaitable[bool]:
+            return self.caller.call(PartsState.renew, held.name, held.token, milliseconds("ttl", ttl))
+
+        await keep_renewed(held, renew, RELIED_ON * ttl, (HostError,))
+
+    def _give_up(self, held: Held, renewal: asyncio.Task[None], outcome: Outcome | None = None) -> asyncio.Task[None]:
+        """Stop renewing; return the task that releases the token."""
+        renewal.cancel()
+        held.until = 0.0
+        return self._start_release(self._release(held.name, held.token, outcome))
+
+    async def _release(self, name: str, token: int, outcome: Outcome | None = None) -> None:
+        with suppress(HostError):  # then its lease ends it
+            await self.calls.release(name, token, outcome)
+
+    async def _release_unwanted(self, name: str, asking: asyncio.Task[tuple[int, Place]]) -> None:
+        with suppress(HostError):
+            await self._release(name, (await asking)[0])
+
+    def _start_release(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = asyncio.create_task(work)
+        self._unfinished[task] = None
+        task.add_done_callback(self._unfinished.pop)
+        return task
+
+    def _start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """Run something that may outlive its caller. It ends at the latest when the node or the client is closed."""
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+
+def warn_not_interrupted(held: Held) -> None:
+    """Log that the holder of a lost lock goes on."""
+    logger.warning(
+        "the lock %r with token %d is lost, and its holder was not interrupted: it may work on beside the next "
+        "holder, until it calls lock.check() or its block ends",
+        held.name,
+        held.token,
+    )
+
+
+class _Interruption:
+    """Cancels the running task, but only while it waits inside the block of its lock."""
+
+    def __init__(self, held: Held, owner: Holder | None) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        self._task = task
+        self._held = held
+        self._owner = owner
+        self._earlier_cancellations = task.cancelling()
+        self._has_cancelled = False
+        self._is_over = False
+
+    def interrupt(self, _: object = None) -> None:
+        """Mark the lock as lost, and cancel the task now, or when it is back in the block."""
+        if self._is_over:
+            return
+        self._held.until = 0.0
+        self._cancel_inside()
+        if not self._has_cancelled:
+            warn_not_interrupted(self._held)
+
+    def _cancel_inside(self) -> None:
+        if self._is_over:
+            return
+        if not isinstance(self._owner, TaskHolder) or self._owner.is_inside():
+            self._has_cancelled = self._task.cancel()
+        elif not self._task.done():
+            self._task.get_loop().call_later(LOOK_AGAIN_SECONDS, self._cancel_inside)
+
+    def end(self) -> bool:
+        """Take the cancellation back. Return True if there was one, and nobody else has cancelled the task."""
+        self._is_over = True
+        return self._has_cancelled and self._task.uncancel() <= self._earlier_cancellations
+
+
+@asynccontextmanager
+async def _interrupted(held: Held, renewal: asyncio.Task[None], owner: Holder | None) -> AsyncIterator[None]:
+    """Cancel the block when `renewal` ends, and raise LockLostError in its place, as `asyncio.timeout` does."""
+
+    def lost() -> LockLostError:
+        why = f"is renewed no more: {_CLOSED}" if renewal.cancelled() else "could not be renewed in time"
+        return LockLostError(
+            f"the lock {held.name!r} with token {held.token} {why}; another may have it now, and {MAY_BE_APPLIED}"
+        )
+
+    interruption = _Interruption(held, owner)
+    renewal.add_done_callback(interruption.interrupt)
+    try:
+        yield
+    except BaseException as error:
+        if interruption.end() and isinstance(error, asyncio.CancelledError):
+            raise lost() from error
+        raise
+    interruption.end()
+    if not held.is_held:
+        raise lost()

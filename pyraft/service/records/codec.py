@@ -1,0 +1,264 @@
+"""Codec: the values of a table as plain MessagePack, through msgspec or, if the type needs it, pydantic."""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+import logging
+import typing
+import warnings
+from collections.abc import Callable, Hashable, Iterator, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime
+from functools import cached_property, lru_cache, partial
+from importlib import import_module
+from typing import Any, Final
+
+import msgspec
+from msgspec import UNSET
+from msgspec import inspect as info
+from msgspec.msgpack import Decoder, Encoder, decode, encode
+
+from pyraft.service.encoding.value_types import check_depth, types_in
+from pyraft.service.records.aliases import has_field, respelled
+from pyraft.service.records.field_names import ignores_unknown, spelling
+from pyraft.service.store.errors import StoredValueError
+
+logger = logging.getLogger(__name__)
+
+_PLAIN: Final = frozenset((type(None), bool, int, str, bytes))
+_PYDANTIC: Final = ("pydantic", "pydantic_core", "annotated_types")
+
+
+class Codec:
+    """Raises TypeError for a type that cannot be stored; ValueError for a name that cannot be a removed field."""
+
+    def __init__(self, annotation: Any, removed: Sequence[str] = (), *, is_strict: bool = False) -> None:
+        self._name = annotation.__name__ if isinstance(annotation, type) else repr(annotation)
+        self._annotation = annotation
+        self._encoders: list[Callable[[Any], bytes]]
+        self.load: Callable[[bytes], Any]
+        try:
+            parts = list(_parts(annotation, set()))
+            if any(map(_needs_pydantic, parts)):
+                self._use_pydantic(annotation)
+            else:
+                self._use_msgspec(annotation)
+        except Exception as error:
+            raise TypeError(f"a table cannot have values of the type {self._name}: {error}") from None
+        self.record_kinds = frozenset(filter(_is_record, parts))
+        self.has_records = bool(self.record_kinds)
+        """True if a stored value may have fields that the type lacks."""
+        self.has_inner_records = sum(map(_is_record, parts)) > _is_record(annotation)
+        self.stored_names: dict[tuple[type, Hashable], Any] = {}
+        """By class and attribute, a name that records of the table were seen to have instead of the encoder's."""
+        self.plain_layouts: set[Hashable] = set()
+        """The layouts (see `wider_layouts`) that were seen to have no known field under another name."""
+        for name in removed:
+            if all(has_field(kind, name) for kind in self.record_kinds):
+                raise ValueError(f"removed names {name!r}, but {self._name} has no record class without that field")
+        self.removed = frozenset(map(spelling, removed))
+        """The spellings of the fields that no program uses any more."""
+        self.hides_removed = bool(removed) and not all(map(ignores_unknown, self.record_kinds))
+        """True if a class would refuse or keep a removed field, so that it must not see one."""
+        self.is_strict = is_strict
+        self._warned: set[str] = set()
+
+    def warn_once(self, subject: str, message: str) -> None:
+        """Log a warning, unless this table has logged one about `subject`."""
+        if subject not in self._warned:
+            self._warned.add(subject)
+            logger.warning(message)
+
+    def _use_msgspec(self, annotation: Any) -> None:
+        for part in types_in(annotation):
+            if isinstance(part, info.CustomType) and part.cls is not object:
+                raise TypeError(f"{part.cls!r} is no built-in type, dataclass, msgspec.Struct or pydantic model")
+        self._encoders, self.load = [Encoder().encode], Decoder(annotation).decode
+
+    def _use_pydantic(self, annotation: Any) -> None:
+        adapter = import_module("pydantic").TypeAdapter(annotation)
+        encoder = Encoder(enc_hook=import_module("pydantic_core").to_jsonable_python).encode
+        validate = _validator_without_clock(adapter).validate_python
+        options = {"strict": False}  # a set comes as a list, and a Decimal as text
+        if "by_name" in inspect.signature(adapter.validate_python).parameters:
+            options |= {"by_name": True, "by_alias": True}
+
+        def dump(mode: str, by_alias: bool, value: Any) -> bytes:
+            return encoder(adapter.dump_python(value, mode=mode, by_alias=by_alias, round_trip=True, warnings=False))
+
+        # An alias may be for output alone; and only the mode "json" can write a set of models.
+        self._encoders = [partial(dump, mode, by_alias) for mode in ("python", "json") for by_alias in (True, False)]
+        self.load = lambda data: validate(decode(data), **options)
+
+    def encode(self, key: str, value: object) -> bytes:
+        """Return the bytes of a value. Raises TypeError unless they decode to the same."""
+        problem = ""
+        for encoder in self._encoders:
+            try:
+                data = encoder(value)
+                decode(data)  # as `kv` and the operators' tools do
+                check_depth(data)
+                lost: list[str] = []
+                if not (found := difference(value, self.load(data), lost)):
+                    for name in lost:
+                        self.warn_once(
+                            name, f"the attribute {name} is no field, so a read of {key!r} will not return it"
+                        )
+                    return data
+                problem = problem or f"value{found}"
+            except Exception as error:  # also of a validator
+                problem = problem or str(error)
+        if inspect.iscoroutine(value):
+            problem = "it is a coroutine; an `await` is missing"
+        raise TypeError(f"the value for the key {key!r} cannot be stored as {self._name}: {problem}")
+
+    def dump(self, value: object) -> bytes | None:
+        """Return the bytes of a value without any check; None if it has none."""
+        for encoder in self._encoders:
+            try:
+                return encoder(value)
+            except Exception:
+                continue
+        return None
+
+    def readable(self, data: bytes) -> bytes:
+        """Return stored bytes with each field in the spelling that the class reads; `data` itself if it has that."""
+        with suppress(Exception):  # `load` says what is wrong
+            plain = decode(data)
+            if (
+                changed := respelled(plain, [self._annotation], self.removed if self.hides_removed else frozenset())
+            ) != plain:
+                return encode(changed)
+        return data
+
+    def decode(self, key: str, data: bytes) -> Any:
+        """Return the value of stored bytes. Raises StoredValueError."""
+        try:
+            return self.load(data)
+        except Exception as error:
+            raise StoredValueError(key, f"expected {self._name}: {error}") from error
+
+
+def _validator_without_clock(adapter: Any) -> Any:
+    """Return what validates for `adapter`, but takes any time for a `FutureDatetime`: a stored one will pass."""
+
+    def relaxed(schema: Any) -> Any:
+        if type(schema) is dict:
+            is_time = schema.get("type") in ("date", "datetime")
+            return {name: relaxed(inner) for name, inner in schema.items() if not (is_time and name == "now_op")}
+        return type(schema)(map(relaxed, schema)) if type(schema) in (list, tuple) else schema
+
+    if "'now_op'" not in repr(adapter.core_schema):
+        return adapter
+    validator = import_module("pydantic_core").SchemaValidator
+    try:
+        return validator(relaxed(adapter.core_schema), _use_prebuilt=False)  # a model's own has the constraint
+    except TypeError:
+        message = "with this version of pydantic, a stored FutureDatetime cannot be read once its time has passed"
+        warnings.warn(message, stacklevel=5)
+        return adapter
+
+
+def difference(given: Any, back: Any, lost: list[str] | None = None) -> str:
+    """Return the path at which a value has not come back equal and of its class, and how; empty if there is none. A
+    whole number may come back as an equal float. `lost` gets the attributes that are no fields and have not come back.
+    """
+    kind: Any = type(given)
+    if kind is not type(back) and (kind, type(back)) != (int, float):
+        return f" is a {kind.__name__}, and would come back as a {type(back).__name__}"
+    if kind in _PLAIN:
+        return "" if given == back else " would come back as another value"
+    if isinstance(given, datetime) and given.utcoffset() is not None and back.utcoffset() is not None:
+        # `==` is False between two zones for a time that the clocks repeat or skip (PEP 495).
+        return "" if given.astimezone(UTC) == back.astimezone(UTC) else " would come back as another moment"
+    if isinstance(given, (list, tuple)) and len(given) == len(back):
+        for index, one in enumerate(given):
+            if found := difference(one, back[index], lost):
+                return f"[{index}]{found}"
+        return ""
+    if (names := field_names(kind)) is not None:
+        for name in names:
+            one, other = getattr(given, name, UNSET), getattr(back, name, UNSET)
+            if one is not other and (found := difference(one, other, lost)):
+                return f".{name}{found}"
+        if lost is not None and hasattr(given, "__dict__"):
+            lost += _lost_attributes(given, back, names)
+        return ""
+    if lost is not None and hasattr(kind, "__attrs_attrs__"):
+        names = tuple(field.name for field in kind.__attrs_attrs__)
+        lost += _lost_attributes(given, back, names)
+        for name in names:  # This only fills `lost`: the class's own `==` decides below.
+            difference(getattr(given, name, UNSET), getattr(back, name, UNSET), lost)
+    if isinstance(given, dict | set | frozenset) and len(given) == len(back):
+        keys = {key: key for key in back}
+        for key in given:
+            same = [keys[key]] if key in keys else [other for other in back if not difference(key, other)]
+            found = difference(key, same[0], lost) if same else " would not come back"
+            if found or (isinstance(given, dict) and (found := difference(given[key], back[same[0]], lost))):
+                return f"[{key!r}]{found}"
+        return ""
+    return "" if given == back else " would come back as another value"
+
+
+def _lost_attributes(given: object, back: object, fields: tuple[str, ...]) -> list[str]:
+    """Return the attributes that are no fields, except for those that the class computes again."""
+    kind = type(given)
+    lost = []
+    for name, value in getattr(given, "__dict__", {}).items():
+        if name in fields or name.startswith("__") or isinstance(getattr(kind, name, None), cached_property):
+            continue
+        with suppress(Exception):  # The attribute may be absent, and its `==` may raise.
+            if getattr(back, name) == value:
+                continue
+        lost.append(f"{kind.__name__}.{name}")
+    return lost
+
+
+@lru_cache(maxsize=1024)
+def field_names(kind: Any) -> tuple[str, ...] | None:
+    """Return the attributes that make up a struct, a dataclass or a model; None for any other class."""
+    if issubclass(kind, msgspec.Struct):
+        return tuple(kind.__struct_fields__)
+    if dataclasses.is_dataclass(kind):
+        return tuple(field.name for field in dataclasses.fields(kind))
+    if hasattr(kind, "__pydantic_fields_set__"):
+        return (*kind.model_fields, "__pydantic_extra__", "__pydantic_private__")
+    return None
+
+
+def _parts(annotation: Any, seen: set[int]) -> Iterator[Any]:
+    """Yield an annotation and all within it."""
+    yield annotation
+    origin = typing.get_origin(annotation)
+    inner = [*typing.get_args(annotation), *([origin] if origin else [])]
+    if not origin and id(annotation) not in seen and not _needs_pydantic(annotation):
+        seen.add(id(annotation))
+        inner += [getattr(annotation, name) for name in ("__value__", "__supertype__") if hasattr(annotation, name)]
+        if _is_record(annotation):
+            with suppress(NameError):  # the encoder says which
+                inner += typing.get_type_hints(annotation, include_extras=True).values()
+    elif not origin and id(annotation) not in seen and _is_record(annotation):
+        seen.add(id(annotation))
+        fields = getattr(annotation, "__pydantic_fields__", None) or getattr(annotation, "model_fields", {})
+        inner += [field.annotation for field in fields.values()]
+    for one in inner:
+        yield from _parts(one, seen)
+
+
+def _needs_pydantic(part: Any) -> bool:
+    kind = part if isinstance(part, type) else type(part)
+    marks = ("__get_pydantic_core_schema__", "__pydantic_validator__")
+    return kind.__module__.partition(".")[0] in _PYDANTIC or any(hasattr(kind, mark) for mark in marks)
+
+
+def _is_record(part: Any) -> bool:
+    marks = (
+        "__struct_fields__",
+        "__dataclass_fields__",
+        "__pydantic_fields_set__",
+        "__attrs_attrs__",
+        "__required_keys__",
+        "_fields",
+    )
+    return isinstance(part, type) and any(hasattr(part, mark) for mark in marks)

@@ -1,0 +1,233 @@
+"""Where the objects with unknown fields were read, so that these fields go with them into any later write.
+
+A read only notes its objects and its bytes. They are compared field by field when something is written.
+"""
+
+from __future__ import annotations
+
+import sys
+import weakref
+from typing import Any, Final, NamedTuple
+
+from msgspec import Struct
+
+from pyraft.service.records.codec import Codec
+from pyraft.service.records.stored_records import Stored, StoredValue, differences, wider_layouts
+from pyraft.service.records.value_trees import containers_in, objects_in
+from pyraft.service.store.errors import StoredValueError, UnknownFieldsError
+
+_FEW: Final = 64
+_MOST_LAYOUTS: Final = 1024
+
+
+class Postponed(Struct, gc=False):
+    """A comparison of a stored value that waits for a write. It refers to none of the program's objects."""
+
+    _codec: Codec
+    _key: str
+    _data: bytes
+    _known: bytes
+    """What the value was encoded as when it was read."""
+    _count: int
+    """How many objects it had then."""
+    _records: list[Stored | None] | None = None
+
+    def __getitem__(self, position: int) -> Stored | None:
+        """Return the origin of a record, by its position in `objects_in`. Raises UnknownFieldsError."""
+        if self._records is None:
+            found, _, records = self._compare()
+            origins = {id(found.objects[stored.part]): stored for stored in _records_to_note(found)}
+            self._records = [origins.get(id(record)) for record in records]
+        return self._records[position]
+
+    def compare(self, objects: list[object]) -> StoredValue:
+        """Return the comparison for the `objects` that were read. Raises UnknownFieldsError."""
+        found, stand_ins, _ = self._compare()
+        as_read = dict(zip(map(id, stand_ins), objects, strict=True))
+        found.objects = {part: as_read.get(id(one), one) for part, one in found.objects.items()}
+        return found
+
+    def _compare(self) -> tuple[StoredValue, list[object], list[object]]:
+        """The program may have changed its objects since, so fresh ones stand for them."""
+        fresh = self._codec.decode(self._key, self._data)
+        found = StoredValue(self._key, fresh, self._known, self._data, self._codec.removed)
+        objects, records = objects_in(fresh) or ([], [])
+        if len(objects) != self._count:
+            names = tuple(str(name) for stored in found.parts for name in stored.unknown)
+            problem = "the class decodes the record to other items than when it was read. Read it again"
+            raise UnknownFieldsError(self._key, names or ("...",), problem)
+        return found, objects, records
+
+
+class _WeakNote(weakref.ref[Any]):
+    """Says that the object with the identity `number` was decoded from `origins[position]`, and reports its end."""
+
+    __slots__ = ("number", "origins", "position")
+    number: int
+    origins: Postponed | list[Stored]
+    position: int
+
+
+class _Note:
+    """The same for an object that has no weak references."""
+
+    __slots__ = ("origins", "position")
+    origins: Postponed | list[Stored]
+    position: int
+
+
+class Origins:
+    """Maps objects, by their identity, to what they were decoded from. It forgets an object that nobody else has."""
+
+    def __init__(self) -> None:
+        self._stored: dict[int, _WeakNote | _Note] = {}
+        self._strong: dict[int, object] = {}
+        """Structs, tuples and dicts have no weak references. They are kept until a sweep finds them unused."""
+        self._sweep_at = _FEW
+        self._on_end = lambda note: self._stored.pop(note.number, None)
+
+    def add(self, records: list[object], origins: Postponed | list[Stored]) -> None:
+        """Note that each of the `records` was decoded from the origin at its position."""
+        for position, record in enumerate(records):
+            number = id(record)
+            note: _WeakNote | _Note
+            if type(record).__weakrefoffset__:
+                note = _WeakNote(record, self._on_end)
+                note.number = number
+            else:
+                note = _Note()
+                self._strong[number] = record
+            note.origins = origins
+            note.position = position
+            self._stored[number] = note
+        if self._strong:
+            self._sweep_if_due()
+
+    def get(self, value: object) -> Stored | None:
+        """Return what `value` was decoded from, if that was noted."""
+        note = self._stored.get(id(value))
+        return None if note is None else note.origins[note.position]
+
+    def has_part_of(self, value: object) -> bool:
+        """Return True if `value` or an object within it is noted."""
+        return bool(self._stored) and any(id(one) in self._stored for one in containers_in(value))
+
+    def is_empty(self) -> bool:
+        """Return True if no object is noted, as it is outside of a deploy."""
+        if self._strong:
+            self._sweep_at -= _FEW  # so a sweep comes even if nothing is added any more
+            self._sweep_if_due()
+        return not self._stored
+
+    def _sweep_if_due(self) -> None:
+        if len(self._strong) < self._sweep_at:
+            return
+        probe = {0: object()}
+        unused = sys.getrefcount(probe.get(0))  # the count of an object that only a dict has
+        for number in list(self._strong):
+            if sys.getrefcount(self._strong.get(number)) <= unused:
+                self._forget(number)
+        self._sweep_at = max(_FEW, 2 * len(self._strong))
+
+    def _forget(self, number: int) -> None:
+        self._stored.pop(number, None)
+        self._strong.pop(number, None)
+
+
+ORIGINS: Final = Origins()
+
+
+class Read(NamedTuple):
+    """The `value` that was decoded from the `data` at `key`."""
+
+    codec: Codec
+    key: str
+    data: bytes
+    value: Any
+    readable: bytes
+    """`data` with the names that the class reads."""
+    known: bytes
+    """What `value` was encoded as at that time."""
+    found: StoredValue | None
+    """None if `data` has no unknown fields and no other names, or if the comparison is postponed."""
+    postponed: tuple[Postponed, list[object]] | None = None
+    """The comparison, and the objects that `value` had when it was read."""
+
+    def compared(self) -> Read:
+        """Return this read with its comparison made."""
+        if self.postponed is None:
+            return self
+        comparison, objects = self.postponed
+        return self._replace(found=comparison.compare(objects), postponed=None)
+
+
+def examine(codec: Codec, key: str, data: bytes) -> Read:
+    """Decode a record, and compare it with what is stored. Raises StoredValueError."""
+    if codec.hides_removed:
+        return _examine(codec, key, data, codec.readable(data))
+    try:
+        first = _examine(codec, key, data, data)
+    except StoredValueError:
+        if (readable := codec.readable(data)) is data:
+            raise
+    else:
+        if first.found is None or (readable := codec.readable(data)) is data:
+            return first
+    return _examine(codec, key, data, readable)
+
+
+def _examine(codec: Codec, key: str, data: bytes, readable: bytes) -> Read:
+    value = codec.decode(key, readable)
+    known = codec.dump(value) or readable
+    return Read(codec, key, data, value, readable, known, differences(key, value, known, data, codec.removed))
+
+
+def read(codec: Codec, key: str, data: bytes) -> Read:
+    """Decode a record for the program, and note where its objects come from. Raises StoredValueError."""
+    try:
+        value = codec.decode(key, data)
+    except StoredValueError:
+        return _read_and_compare(codec, key, data)
+    if codec.hides_removed and codec.readable(data) is not data:
+        return _read_and_compare(codec, key, data)
+    known = codec.dump(value) or data
+    if known == data:
+        return Read(codec, key, data, value, data, known, None)
+    layouts = wider_layouts(data, known)
+    if not layouts and differences(key, value, known, data, codec.removed) is None:
+        return Read(codec, key, data, value, data, known, None)
+    if layouts and layouts <= codec.plain_layouts and (contents := objects_in(value)) is not None:
+        objects, records = contents
+        comparison = Postponed(codec, key, data, known, len(objects))
+        ORIGINS.add(records, comparison)
+        return Read(codec, key, data, value, data, known, None, (comparison, objects))
+    # A name that seems unknown may be another one for a known field. The first record of each layout tells.
+    result = _read_and_compare(codec, key, data)
+    has_other_names = result.found is not None and any(stored.names for stored in result.found.parts)
+    if result.readable is data and not has_other_names and len(codec.plain_layouts) < _MOST_LAYOUTS:
+        codec.plain_layouts |= layouts
+    return result
+
+
+def _read_and_compare(codec: Codec, key: str, data: bytes) -> Read:
+    result = examine(codec, key, data)
+    found = result.found
+    if found is None:
+        return result
+    for stored in found.parts:
+        codec.stored_names.update({(stored.part.kind, field): name for field, name in stored.names.items()})
+    records = _records_to_note(found)
+    ORIGINS.add([found.objects[stored.part] for stored in records], records)
+    return result
+
+
+def _records_to_note(found: StoredValue) -> list[Stored]:
+    """Return all records of a value that has unknown fields anywhere."""
+    if any(stored.unknown or stored.doubt for stored in found.parts):
+        return [stored for stored in found.parts if stored.part.fields is not None]
+    return []
+
+
+def read_value(codec: Codec, key: str, data: bytes) -> Any:
+    """Return the value of stored bytes, outside a transaction. Raises StoredValueError."""
+    return read(codec, key, data).value if codec.has_records else codec.decode(key, data)

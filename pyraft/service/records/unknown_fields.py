@@ -1,0 +1,127 @@
+"""Encodes a written value with the unknown fields and the stored names of its sources (`sources`)."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Hashable, Iterator
+from typing import Any, NamedTuple
+
+from msgspec.msgpack import encode
+
+from pyraft.service.records.codec import Codec, difference
+from pyraft.service.records.matching import Written
+from pyraft.service.records.stored_records import Stored, is_removed
+from pyraft.service.records.value_trees import Part
+from pyraft.service.store.errors import UnknownFieldsError
+
+
+class _Change(NamedTuple):
+    """In the records of a class: keep the unknown field `name`, or write `field` under it (None: leave it out)."""
+
+    kind: type
+    name: Any
+    field: Hashable = None
+
+
+def keep_unknown(codec: Codec, write: Written, data: bytes) -> bytes:
+    """Return `data` with what `write` takes over. This program decodes it to the same value as before.
+
+    Raises UnknownFieldsError if the class refuses a field that must be kept.
+    """
+    changes = list(dict.fromkeys(change for part in write.root.records() for change in _changes(codec, write, part)))
+    if not changes:
+        return data
+    value = codec.load(data)
+
+    def attempt(chosen: list[_Change]) -> bytes | None:
+        """Return the value with these changes; None if it would be another. Raises what the class raises."""
+        changed = encode(_plain(codec, write, write.root, set(chosen)))
+        return None if difference(value, codec.load(codec.readable(changed))) else changed
+
+    try:
+        if (changed := attempt(changes)) is not None:
+            return changed
+    except Exception:
+        pass
+    # A validator may read what seems unknown, and a class cannot read each name that its fields may have.
+    accepted: list[_Change] = []
+    for change in changes:
+        try:
+            changed = attempt([*accepted, change])
+        except Exception as error:
+            if change.field is None and change.kind is not dict:
+                raise _refused(write.key, change) from error
+            continue
+        if changed is not None:
+            accepted.append(change)
+            data = changed
+        elif change.field is None and _holds_more_than_a_field(write, change):
+            raise _refused(write.key, change)
+    return data
+
+
+def _holds_more_than_a_field(write: Written, change: _Change) -> bool:
+    """Return False if the class has read all that the unknown name holds, so that it can go."""
+    values = [one.unknown.get(change.name) for one in write.sources.values() if one.part.kind is change.kind]
+    return type(change.name) is int or any(type(value) is dict and len(value) > 1 for value in values)
+
+
+def _changes(codec: Codec, write: Written, part: Part) -> Iterator[_Change]:
+    for field, name in _stored_names(codec, write, part).items():
+        yield _Change(part.kind, name, field)
+    if (source := write.sources.get(part)) is not None:
+        for name in _unknown_names(codec, source):
+            yield _Change(part.kind, name)
+
+
+def _unknown_names(codec: Codec, source: Stored) -> list[Any]:
+    """Return the unknown fields to keep. The source may be of another table, with other removed fields."""
+    return [name for name in source.unknown if not is_removed(name, codec.removed)]
+
+
+def _stored_names(codec: Codec, write: Written, part: Part) -> dict[Hashable, Any]:
+    """Return the fields that are stored under another name than `part` has. A new record follows its table."""
+    if (source := write.sources.get(part)) is not None:
+        names = {**source.part.names, **source.names}
+        if _unknown_names(codec, source):
+            # The record may be of a class that this program lacks, and which its defaults would make look like ours.
+            for field in source.missing:
+                if part.signature_of(field) == source.part.signature_of(field):
+                    names[field] = None
+    else:
+        names = {field: codec.stored_names.get((part.kind, field), name) for field, name in part.names.items()}
+    return {field: names[field] for field, name in part.names.items() if names.get(field, name) != name}
+
+
+def _plain(codec: Codec, write: Written, part: Part, chosen: Container[_Change]) -> Any:
+    """Return the plain form of `part` with the changes that are `chosen`."""
+    if part.items is not None:
+        return [_plain(codec, write, item, chosen) for item in part.items]
+    if part.fields is None:
+        return part.plain
+    plain = part.plain.copy()
+    for field, inner in part.fields.items():
+        plain[part.names[field]] = _plain(codec, write, inner, chosen)
+    source = write.sources.get(part)
+    unknown = {} if source is None else source.unknown
+    kept = {name: inner for name, inner in unknown.items() if _Change(part.kind, name) in chosen}
+    if type(plain) is list:
+        return plain + list(kept.values())
+    renamed = {
+        part.names[field]: name
+        for field, name in _stored_names(codec, write, part).items()
+        if _Change(part.kind, name, field) in chosen
+    }
+    plain = {
+        renamed.get(name, name): inner
+        for name, inner in plain.items()
+        if renamed.get(name, name) is not None or name is None
+    }
+    return plain | {name: inner for name, inner in kept.items() if name not in plain}
+
+
+def _refused(key: str, change: _Change) -> UnknownFieldsError:
+    problem = (
+        f"{change.kind.__name__} could not read the record if that were kept. Give the class a field for it, or "
+        "call `tx.delete` for the key before `tx.set` to drop them"
+    )
+    return UnknownFieldsError(key, (str(change.name),), problem)

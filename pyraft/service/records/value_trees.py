@@ -1,0 +1,177 @@
+"""Part: a value of a table and all that is within it, each beside its plain form, which MessagePack holds."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Hashable, Iterable, Iterator
+from functools import lru_cache
+from operator import attrgetter
+from typing import Any, Final
+
+from msgspec.msgpack import encode
+
+from pyraft.service.records.field_names import Field, fields_of, spelling
+
+_COLLECTIONS: Final = (list, tuple, set, frozenset, deque)
+_SCALARS: Final = frozenset((type(None), bool, int, float, str, bytes))
+
+
+class Part:
+    """A record or a dict has `fields`, and a collection of them has `items`. Anything else has neither.
+
+    A part does not refer to its object, so that it can be kept for as long as the object lives.
+    """
+
+    __slots__ = ("fields", "items", "kind", "names", "plain", "signature")
+
+    def __init__(self, value: object, plain: Any, objects: dict[Part, object]) -> None:
+        """`plain` is what `value` is encoded as. `objects` gets the object of each part."""
+        if getattr(value, "__pydantic_root_model__", False):
+            value = value.root  # type: ignore[attr-defined]
+        objects[self] = value
+        self.kind: type = type(value)
+        self.plain = plain
+        self.fields: dict[Hashable, Part] | None = None
+        """By attribute; in a dict, by key."""
+        self.names: dict[Hashable, Any] = {}
+        """For each of `fields`, its key or its position in `plain`."""
+        self.items: list[Part] | None = None
+        self.signature: Hashable
+        """Equal for equal values, in whatever order their sets are, and whatever names their fields have."""
+
+        if (inner := _fields_in(value, plain)) is not None:
+            self.names = {field: name for field, name, _ in inner}
+            self.fields = {field: Part(one, plain[name], objects) for field, name, one in inner}
+            self.signature = (self.kind, frozenset((field, part.signature) for field, part in self.fields.items()))
+        elif isinstance(value, _COLLECTIONS) and type(plain) is list and len(value) == len(plain):
+            if any(type(one) in (dict, list) for one in plain):
+                self.items = [Part(one, form, objects) for one, form in zip(value, plain, strict=True)]
+                signatures = [item.signature for item in self.items]
+            else:
+                signatures = plain
+            self.signature = frozenset(signatures) if isinstance(value, set | frozenset) else tuple(signatures)
+        else:
+            self.signature = plain if isinstance(plain, Hashable) else encode(plain)
+
+    def children(self) -> list[Part]:
+        """Return the parts that lie directly within this one."""
+        return list(self.fields.values()) if self.fields is not None else self.items or []
+
+    def records(self) -> Iterator[Part]:
+        """Yield this part and all within it, as far as they have fields."""
+        if self.fields is not None:
+            yield self
+        for child in self.children():
+            yield from child.records()
+
+    def pairs(self, other: Part) -> Iterator[tuple[Part, Part]]:
+        """Yield each part within this one, with the same part of `other`, which is an equal value."""
+        if self.fields is not None and other.fields is not None:
+            pairs = [(part, other.fields[name]) for name, part in self.fields.items() if name in other.fields]
+        elif issubclass(self.kind, set | frozenset):
+            others = {item.signature: item for item in other.children()}
+            pairs = [(item, others[item.signature]) for item in self.children() if item.signature in others]
+        else:
+            pairs = list(zip(self.items or (), other.items or (), strict=False))
+        for mine, same in pairs:
+            yield mine, same
+            yield from mine.pairs(same)
+
+    def signature_of(self, field: Hashable) -> Hashable:
+        """Return the signature of a field; None if the encoder has left it out."""
+        inner = (self.fields or {}).get(field)
+        return None if inner is None else inner.signature
+
+    def likeness(self, other: Part) -> float:
+        """Return the share of the fields of two records that are equal."""
+        mine, others = self.fields or {}, other.fields or {}
+        equal = sum(mine[field].signature == others[field].signature for field in mine.keys() & others.keys())
+        return equal / max(len(mine), len(others), 1)
+
+
+def containers_in(value: object) -> list[object]:
+    """Return `value` and the records, dicts and collections within it, in an order that depends only on the value."""
+    found = [value]
+    for one in found:  # the list grows meanwhile
+        kind: Any = type(one)
+        if isinstance(one, dict):
+            inner: Iterable[object] = one.values()
+        elif isinstance(one, _COLLECTIONS):
+            inner = one
+        else:
+            inner = [getattr(one, field.attribute, None) for field in fields_of(kind) or ()]
+        found += [part for part in inner if type(part) not in _SCALARS]
+    return found
+
+
+def objects_in(value: object) -> tuple[list[object], list[object]] | None:
+    """Return all objects in `value`, and the records and dicts among them, in the same order for each decoding.
+
+    Return None if there is no such order: a set contains records, or a record lacks an attribute.
+    """
+    objects = [value]
+    records = []
+    for one in objects:  # the list grows meanwhile
+        kind: Any = type(one)
+        if kind in _SCALARS:
+            continue
+        if (get_fields := _getter_of(kind)) is not None:
+            records.append(one)
+            try:
+                objects += get_fields(one)
+            except AttributeError:
+                return None
+        elif isinstance(one, (list, tuple, deque)):
+            objects += one
+        elif isinstance(one, (set, frozenset)):
+            inner = objects_in(list(one))
+            if inner is None or inner[1]:
+                return None
+    return objects, records
+
+
+@lru_cache(maxsize=1024)
+def _getter_of(kind: Any) -> Callable[[Any], Iterable[object]] | None:
+    """Return a function that gives the values of a record or a dict; None for any other class."""
+    if issubclass(kind, dict):
+        return dict.values
+    if (fields := fields_of(kind)) is None:
+        return None
+    names = [field.attribute for field in fields]
+    return attrgetter(*names) if len(names) > 1 else lambda record: [getattr(record, name) for name in names]
+
+
+def _fields_in(value: object, plain: Any) -> list[tuple[Hashable, Any, object]] | None:
+    """Return each field of a record or a dict, with its key or position in `plain`, and its object."""
+    if isinstance(value, dict):
+        if type(plain) is not dict or len(plain) != len(value):
+            return None
+        # An encoder may convert or rename keys, but then it keeps their order.
+        names = list(value) if value.keys() == plain.keys() else list(plain)
+        return [(name, name, one) for name, one in zip(names, value.values(), strict=True)]
+    kind: Any = type(value)
+    fields = fields_of(kind)
+    if fields is None:
+        return None
+    if type(plain) is dict:
+        named = [(field.attribute, _name_in(plain, field)) for field in fields]
+    elif type(plain) is list:
+        first = array_length(kind) - len(fields)
+        named = [(field.attribute, position) for position, field in enumerate(fields, first) if position < len(plain)]
+    else:
+        return None
+    return [(attribute, name, getattr(value, attribute, None)) for attribute, name in named if name is not None]
+
+
+def _name_in(plain: dict[Any, Any], field: Field) -> Any:
+    for name in field.names:
+        if name in plain:
+            return name
+    # A dataclass takes its aliases from the model around it.
+    return next((name for name in plain if spelling(name) == spelling(field.attribute)), None)
+
+
+def array_length(kind: type) -> int:
+    """Return the length of a record that is stored as an array: a struct's tag comes before its fields."""
+    has_tag = getattr(getattr(kind, "__struct_config__", None), "tag", None) is not None
+    return has_tag + len(fields_of(kind) or ())

@@ -1,0 +1,150 @@
+"""The client port of a service: what a node checks before a client's bytes reach the log or the state.
+
+Every node would stop at a command that it cannot decode, so the leader decodes it first.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from itertools import count
+from typing import Final, cast
+
+from pyraft.host import Group, HostError, NewerVersionError, NotServedError, RequestRefusedError, VersionError
+from pyraft.host.support import MAX_ANSWER_BYTES
+from pyraft.service.errors import ArgumentError, ResultError
+from pyraft.service.kv.keys import TooManyItemsError
+from pyraft.service.server.token_floor import has_floor
+from pyraft.service.statemachine.machine import Machine
+from pyraft.service.statemachine.method import Method
+from pyraft.service.statemachine.version_gate import Gate
+from pyraft.service.store.commits import check_limits
+from pyraft.service.store.errors import TransactionTooLargeError
+from pyraft.service.store.state import PartsState
+from pyraft.service.store.waiters import Waiters
+
+_SCAN: Final = "parts.scan"
+NOT_SERVING: Final = "the leader does not serve calls yet; if this lasts, its /-/ready says why"
+_COMMIT: Final = "parts.commit"
+OF_TABLES: Final = (_COMMIT, "parts.read")
+"""They have no substitute at level 1, so they wait while a new cluster is about to raise it."""
+_TOO_MANY: Final = f"more than {MAX_ANSWER_BYTES >> 20} MiB; read the keys in pages, by items(prefix, after=, limit=)"
+_HOLD_SECONDS: Final = 5.0
+
+
+def error_of(refusal: ValueError, method: Method) -> HostError | ValueError:
+    """At the client: return the error that a node's refusal of a call stands for."""
+    if not isinstance(refusal, RequestRefusedError):
+        return ArgumentError(str(refusal))
+    if refusal.code == "too_long":
+        if method.name == _SCAN:
+            return TooManyItemsError(f"the answer would have {_TOO_MANY}")
+        return ResultError(f"{method.title} has run, but its answer has {refusal.reason}")
+    return VersionError(refusal.reason) if refusal.code == "version" else ArgumentError(refusal.reason)
+
+
+class Port:
+    """The `check`, the `query` and the `hold` of a port for clients. `is_ready`: this node leads, and the state has
+    begun here. `is_founding`: the cluster is new, and waits for a founder to raise its level.
+    """
+
+    def __init__(
+        self,
+        node: int,
+        group: Group,
+        machine: Machine,
+        gate: Gate,
+        is_ready: Callable[[], bool],
+        waiters: Waiters,
+        is_founding: Callable[[], bool],
+    ) -> None:
+        self._node = node
+        self._group = group
+        self._machine = machine
+        self._gate = gate
+        self._is_ready = is_ready
+        self._waiters = waiters
+        self._is_founding = is_founding
+        self._numbers = count()
+        self._held: dict[int, tuple[asyncio.TimerHandle, Callable[[], None], Callable[[], None]]] = {}
+        """By number: the timer of a held query, what removes it from the waiters, and what answers it."""
+
+    def check(self, request: bytes) -> None:
+        """Raise ValueError for a command that must not reach the log; NotServedError while that cannot be known."""
+        if self._group.leader != self._node:  # the client is sent to the leader, whose program may be newer
+            return
+        if not (self._is_ready() and self._gate.is_logged):
+            raise NotServedError(NOT_SERVING, may_still_happen=False)
+        if self._is_early(request):
+            raise NotServedError("the cluster is new, and waits for its last initial member", may_still_happen=False)
+        method = self._method_of(request)
+        if method.is_query or method.is_internal:
+            raise RequestRefusedError("argument", f"{method.title} is no command for clients")
+        if method.gives_token and not has_floor(self._machine, self._group.term):
+            raise NotServedError("this node has only just begun to lead", may_still_happen=False)
+        if method.name == _COMMIT:
+            try:
+                check_limits(*method.arguments(request))
+            except TransactionTooLargeError as error:
+                raise RequestRefusedError("argument", str(error)) from None
+
+    def _is_early(self, request: bytes) -> bool:
+        if self._machine.format_level > 1 or not self._is_founding():
+            return False
+        methods = self._machine.schema.by_head.items()
+        return any(method.name in OF_TABLES and request.startswith(head) for head, method in methods)
+
+    def query(self, request: bytes) -> bytes:
+        """Return the reply to a query; nothing if the client is to ask again. Raises ValueError."""
+        if not self._machine.cluster or self._is_early(request):
+            return b""
+        method = self._method_of(request)
+        if method.name == _SCAN:
+            state = cast(PartsState, self._machine.states[method.part])
+            if state.is_scan_longer(method.arguments(request)[0], MAX_ANSWER_BYTES):
+                raise RequestRefusedError("too_long", _TOO_MANY)
+        return self._machine.answer(request)
+
+    def hold(self, request: bytes, answer: Callable[[], None]) -> Callable[[], None] | None:
+        """See `pyraft.host.connected_client.Hold`. Raises ValueError."""
+        method = self._method_of(request)
+        if not method.part or not self._is_ready():
+            return None
+        number = next(self._numbers)
+        release = partial(self._release, number)  # A closure that names itself would leave a cycle for each read.
+        remove = self._waiters.add(method.name.partition(".")[2], method.arguments(request), release)
+        if remove is None:
+            return None
+        timer = asyncio.get_running_loop().call_later(_HOLD_SECONDS, release)
+        self._held[number] = (timer, remove, answer)
+        return release
+
+    def _release(self, number: int) -> None:
+        """Answer a held query, unless it has been answered."""
+        if number in self._held:
+            timer, remove, answer = self._held.pop(number)
+            timer.cancel()
+            remove()
+            answer()
+
+    def release_all(self) -> None:
+        """Answer the queries that are held, so that their clients go to the next leader."""
+        for number in list(self._held):
+            self._release(number)
+
+    def _method_of(self, request: bytes) -> Method:
+        try:
+            method = self._machine.schema.method_of(request)
+            method.check_request(request)
+        except NewerVersionError as error:
+            raise RequestRefusedError("version", f"node {self._node} does not know the call: {error}") from None
+        except ArgumentError:
+            raise
+        except Exception as error:  # of the `__post_init__` of an argument
+            raise RequestRefusedError("argument", f"an argument cannot be made: {error!r}") from None
+        try:
+            self._gate.check(method, request)
+        except VersionError as error:
+            raise RequestRefusedError("version", str(error)) from None
+        return method

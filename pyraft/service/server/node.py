@@ -1,0 +1,664 @@
+"""Node: one running member of a service, with its group, its ports and its tasks."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import AsyncExitStack, suppress
+from contextvars import ContextVar, copy_context
+from threading import get_ident
+from typing import Any, Concatenate, Final, cast
+
+from pyraft.host import (
+    ClientLimits,
+    ClientServer,
+    Group,
+    Host,
+    HostError,
+    Listener,
+    Members,
+    NotServedError,
+    RemovedError,
+    Secret,
+    TermChangedError,
+    VersionError,
+    cluster_id,
+)
+from pyraft.service.api import AsyncParts
+from pyraft.service.calls.callers import P, R, S, Tasks
+from pyraft.service.calls.environment import WALL_CLOCK
+from pyraft.service.cluster.bootstrap import Template
+from pyraft.service.cluster.join import add_joiners, become_voter
+from pyraft.service.cluster.readiness import log_problems
+from pyraft.service.config.settings import Settings
+from pyraft.service.errors import SettingsError
+from pyraft.service.server.client_port import OF_TABLES, Port
+from pyraft.service.server.token_floor import TOLERATED_SECONDS, propose_above_floor, raise_floor
+from pyraft.service.statemachine.machine import Machine, begin
+from pyraft.service.statemachine.method import Method
+from pyraft.service.statemachine.protocol_versions import raise_at_founding
+from pyraft.service.statemachine.schema import GROUP
+from pyraft.service.statemachine.version_gate import Gate
+from pyraft.service.store.state import PartsState
+from pyraft.service.store.token_floor import FLOOR_LEVEL
+from pyraft.service.store.waiters import Waiters
+
+logger = logging.getLogger("pyraft.service.node")
+
+CURRENT: Final[ContextVar[Node | None]] = ContextVar("pyraft.service.node", default=None)
+"""The node whose task is running. A test runs several nodes of one `Service` in one process."""
+
+ONE_PROCESS: Final = (
+    "A node is one process. With several workers (uvicorn --workers, gunicorn, Celery), run `pyraft serve module:app` "
+    "beside them, and give them pyraft.service.connect(). Nodes on one machine each need their own PYRAFT_DATA_DIR"
+)
+FORKED: Final = f"the service was started before this process was forked. {ONE_PROCESS}"
+
+_RESTART_SECONDS: Final = 1.0
+_CANCEL_SECONDS: Final = 10.0
+_DRAIN_SECONDS: Final = 2.0
+_FOUNDING_SECONDS: Final = 30.0
+_EPOCHS_SKIPPED: Final = 1_000_000
+_LISTINGS: Final = ("parts.scan", "parts.page")
+_LARGE_BYTES: Final = 64 << 10
+_REST_SECONDS: Final = 0.002
+"""The pause after a large listing of keys, in which the group does its work."""
+
+
+class Node(AsyncParts):
+    """A running node of a service.
+
+    Get it from `app.node` or `Service.start`, or as the argument of a background task. Use it only on the event loop
+    that started it.
+    """
+
+    group: Group
+    """The service's group, for membership changes, backups and the status."""
+    _gate: Gate
+
+    def __init__(self, machine: Machine, tasks: Tasks, host: Host, settings: Settings) -> None:
+        self.id = host.node
+        self.host = host
+        self.settings = settings
+        self.tasks = tasks
+        self.machine = machine
+        self.client_address = ""
+        """The address of the port for clients; empty if there is none."""
+        self.admin_address = ""
+        """The address of the admin port; empty if there is none."""
+        self._find = machine.schema.find
+        self._loop = asyncio.get_running_loop()
+        machine.loop = self._loop
+        self._process = os.getpid()
+        self._thread = get_ident()
+        """Cheaper to compare than the loop. In a forked child the group refuses the call."""
+        self._version = 0
+        """A version that is known to be in force; 0 until the state is known to have begun in this cluster."""
+        self._known_cluster = ""
+        self._is_founding = host.node in host.options.founders and not host.founding_of(GROUP)
+        """True on a founder with an empty directory, until it has seen to the level."""
+        self._template: Template | None = None
+        self._tls = host.options.tls if isinstance(settings.tls, Secret) else settings.tls
+        self._term = 0
+        """The term that this node leads; 0 if it does not."""
+        self._running: dict[asyncio.Task[None], None] = {}
+        self._leading: list[asyncio.Task[None]] = []
+        self._started_count = 0
+        """How many of the `while_running` tasks have been started."""
+        self._context = copy_context()
+        """A task that is added later gets these context variables, and not those of the code that adds it."""
+        self._changed = asyncio.Event()
+        self.waiters = Waiters(lambda: self.state(PartsState))
+        self._port: Port | None = None
+        self._listing = asyncio.Lock()
+        self._is_serving = False
+        self._ports = AsyncExitStack()
+        self._stopping: asyncio.Task[None] | None = None
+
+    # -- calls
+
+    async def call(self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Call a command or a query, and wait for its result.
+
+        A command is applied only once, even if pyraft has to resend it. A query sees every command that was
+        acknowledged before the call, on any node. If the method raises an exception that it declares in `raises=`, this
+        call raises it too.
+
+        Args:
+            method: A method of your state class, such as `Shop.add`.
+            *args: The method's positional arguments, without `self`.
+            **kwargs: The method's keyword arguments.
+
+        Returns:
+            A copy of the method's result.
+
+        Raises:
+            ArgumentError: An argument does not match its annotation.
+            VersionError: The cluster has not been upgraded to the method's `since` version, or some member's code
+                cannot apply the call.
+            CommandError: The command raised an undeclared exception, and was undone.
+            ResultError: The result does not match its annotation, or a query raised an undeclared exception.
+            NotServedError: The service did not answer in time, usually because it has no quorum. If the error's
+                `may_still_happen` is true, the request may have been applied, or may be applied later.
+            RemovedError: This node was removed from the cluster.
+
+        Example:
+            ```python
+            count = await node.call(Shop.add, "tea", 3)
+            ```
+        """
+        found = self._find(method)
+        result: R = found.result(await self._send(found, found.encode(args, kwargs)))
+        return result
+
+    async def look(self, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Run an internal query of the keys, locks or jobs, without encoding its result if possible."""
+        if not self._version or self.machine.format_level < 2 or get_ident() != self._thread:
+            return await self.call(method, *args, **kwargs)
+        await self.group.read()
+        return method(cast(S, self.machine.states["parts"]), *args, **kwargs)
+
+    def _send(self, method: Method, request: bytes) -> Awaitable[bytes]:
+        """Return what awaits the reply. Each coroutine on the way of a command would cost a few percent."""
+        if method not in self._gate.open_commands or get_ident() != self._thread or method.gives_token:
+            return self._prepare_and_send(method, request)
+        return self.group.propose(request)
+
+    async def _prepare_and_send(self, method: Method, request: bytes) -> bytes:
+        await self._prepare(method, request)
+        if method.gives_token:
+            return await propose_above_floor(self.group, self.machine, request)
+        if not method.is_query:
+            return await self.group.propose(request)
+        if method.name in _LISTINGS:
+            return await self._list(request)
+        await self.group.read()
+        return self.machine.answer(request)
+
+    async def _list(self, request: bytes) -> bytes:
+        """Answer a query for keys. Many large ones in one turn of the loop would hold up the heartbeats."""
+        await self.group.read()
+        async with self._listing:
+            reply = self.machine.answer(request)
+            if len(reply) > _LARGE_BYTES:
+                await asyncio.sleep(_REST_SECONDS)
+        return reply
+
+    async def call_in_term(
+        self, term: int, method: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R:
+        """Call a command that takes effect only if it is written to the log in the given term.
+
+        Use this in a `while_leading` task, so that a leader that was replaced cannot change the state. If the command
+        raises an exception that it declares in `raises=`, this call raises it too.
+
+        Args:
+            term: The Raft term that was passed to the task.
+            method: A method of your state class, such as `Shop.add`.
+            *args: The method's positional arguments, without `self`.
+            **kwargs: The method's keyword arguments.
+
+        Returns:
+            A copy of the method's result.
+
+        Raises:
+            TermChangedError: The term is over, and the command had no effect.
+            TypeError: The method is a query.
+            ArgumentError: An argument does not match its annotation.
+            VersionError: The method's version is not active, or some member's code cannot apply the call.
+            CommandError: The command raised an undeclared exception, and was undone.
+            ResultError: The result does not match its annotation, or a query raised an undeclared exception.
+            NotServedError: The service did not answer in time, usually because it has no quorum. If the error's
+                `may_still_happen` is true, the request may have been applied, or may be applied later.
+            RemovedError: This node was removed from the cluster.
+
+        Example:
+            ```python
+            await node.call_in_term(term, Shop.add, "tea", 3)
+            ```
+        """
+        found = self._find(method)
+        if found.is_query:
+            raise TypeError(f"{found.title} is a query; only a command has a term")
+        request = found.encode(args, kwargs)
+        await self._prepare(found, request)
+        result: R = found.result(await self.group.propose(request, term=term))
+        return result
+
+    async def version(self) -> int:
+        """Return the version of your application that the cluster currently uses, called the active version.
+
+        A command or query marked `since=N` can be called once this number is at least N. After you deploy newer code,
+        call `upgrade` to raise the number.
+
+        Raises:
+            NotServedError: The service did not answer in time, usually because it has no quorum.
+
+        Example:
+            ```python
+            if await app.version() >= 2:
+                await app.call(Shop.price, "tea", 250)
+            ```
+        """
+        await self._look_up_version()
+        return self._version
+
+    @property
+    def level(self) -> int:
+        """The service's protocol version, according to the log entries that this node has applied."""
+        return self.machine.format_level
+
+    @property
+    def why_not_ready(self) -> str:
+        """A message that says which nodes this node is waiting for, and what the operator can do about it.
+
+        It is empty if the node is not waiting. Only nodes whose `PYRAFT_FOUNDERS` has no ids wait in this way.
+        """
+        return self._template.problem(self._has_begun()) if self._template is not None else ""
+
+    async def upgrade(self, to: int | None = None) -> int:
+        """Switch the cluster to a newer version of your application, as `pyraft upgrade` does.
+
+        This runs the version's `migration` methods, and enables the commands and queries that name it in `since=`.
+
+        After an upgrade, you cannot roll nodes back to code that lacks the new version.
+
+        Args:
+            to: The version to activate. If you omit it, the call activates the newest version in this node's code. It
+                then also raises pyraft's protocol version (`level`) to the highest that all members support.
+
+        Returns:
+            The application version that is now active.
+
+        Raises:
+            ChangeRefusedError: Some member does not yet run code that has the version.
+            NotServedError: The service did not answer in time, usually because it has no quorum.
+
+        Example:
+            ```python
+            await app.upgrade(2)
+            ```
+        """
+        await self._look_up_version()
+        before = self.level
+        version = await self.group.upgrade(to)
+        if self.level > before:
+            logger.warning(
+                "upgrade() has also raised the service's level to %d, so no node can go back to an earlier release of "
+                "pyraft; upgrade(version) leaves the level alone",
+                self.level,
+            )
+        return version
+
+    async def _prepare(self, method: Method, request: bytes) -> None:
+        """Return once `method` may be called. Raises VersionError."""
+        self._check_loop()
+        if method.since > self._version:
+            await self._look_up_version()
+        if not (method.is_query or method.part or self._gate.is_logged):
+            await self._gate.log_program()
+        try:
+            self._gate.check(method, request)
+        except VersionError:
+            await self._look_up_version()  # this node may only be behind
+            if method.name in OF_TABLES:
+                await self._wait_for_founders(method.level)
+            self._gate.check(method, request)
+
+    async def _wait_for_founders(self, level: int) -> None:
+        """A new cluster raises its level when the last founder connects. Raises NotServedError."""
+        end = self._loop.time() + _FOUNDING_SECONDS
+        while self._is_founding and self.level < level:
+            if self._loop.time() > end:
+                raise NotServedError(
+                    "the cluster is new, and waits for its last initial member", may_still_happen=False
+                )
+            await asyncio.sleep(self.settings.tick_seconds)
+            await self._look_up_version()
+
+    async def _look_up_version(self) -> None:
+        self._check_loop()
+        try:
+            await self.group.read()
+        except NotServedError as error:
+            if reason := self.why_not_ready:
+                raise NotServedError(reason, may_still_happen=False) from error
+            raise
+        try:
+            if self._is_founding and await raise_at_founding(self.group):
+                self._is_founding = False
+            if self._template is not None and not self._may_serve():
+                await self._template.allow_serving(self._has_begun)
+            if not self._has_begun():
+                await self.group.propose(self._begin_request())
+        except NotServedError as error:  # the caller's own request was not sent
+            raise NotServedError(error.reason, may_still_happen=False) from error.__cause__
+        self._version = self.machine.version
+
+    def _check_loop(self) -> None:
+        if os.getpid() != self._process:
+            raise RuntimeError(FORKED)
+        if asyncio.get_running_loop() is not self._loop:
+            raise RuntimeError(
+                "this node runs on another event loop; call it from an `async def` on that loop, or use "
+                "pyraft.service.connect"
+            )
+
+    def _has_begun(self) -> bool:
+        return self.machine.cluster == self._cluster() != ""
+
+    def _may_serve(self) -> bool:
+        return self._has_begun() and (self._template is None or self._template.may_serve(has_begun=True))
+
+    def _check_calls_again(self) -> None:
+        """Forget that calls may be served, so that the next ones ask `_may_serve`."""
+        self._version = 0
+        self._gate.open_commands.clear()
+
+    def _cluster(self) -> str:
+        """Return the id under which the state begins here; empty while a joiner does not know it. A recovery of the
+        group alone keeps the id of the cluster, and may have lost tokens all the same.
+        """
+        if not self._known_cluster and self.host.cluster_id and (founding := self.host.founding_of(GROUP)):
+            self._known_cluster = f"{self.host.cluster_id}-{founding:x}"
+        return self._known_cluster
+
+    def _begin_request(self) -> bytes:
+        """A new cluster begins at the newest version of the founders that are there."""
+        status = self.group.version_status()
+        assert status is not None
+        version = min(filter(None, status.members.values()), default=status.newest)
+        clock = int(WALL_CLOCK.get()())
+        epoch = max(self.settings.epoch, clock)
+        if 0 < self.settings.epoch < epoch:
+            logger.warning(
+                "PYRAFT_EPOCH is %d, and the wall clock counts in its place, with %d: a fixed epoch would repeat "
+                "tokens after a second restore",
+                self.settings.epoch,
+                epoch,
+            )
+        if epoch <= self.machine.epoch and self.machine.epoch - clock > TOLERATED_SECONDS:
+            # Each restore of this state would begin the very next epoch. Even a wrong clock tells them apart.
+            epoch = self.machine.epoch + 1 + clock % _EPOCHS_SKIPPED
+        return begin(self._cluster(), epoch, version)
+
+    async def _finish_founding(self) -> None:
+        """Have the level raised when the last founder connects, also if nobody calls."""
+        while self._is_founding:
+            await asyncio.sleep(self.settings.tick_seconds)
+            if self.group.leader and self.group.supported(self.machine.versions.name):
+                try:
+                    await self._look_up_version()
+                except NotServedError:
+                    continue
+                except RemovedError:
+                    return
+
+    # -- the state on this node
+
+    @property
+    def local(self) -> Node:
+        """The node itself."""
+        return self
+
+    def state(self, cls: type[S]) -> S:
+        """Return this node's state object, without asking the other nodes.
+
+        Args:
+            cls: Your state class.
+
+        Returns:
+            The live object, which may be behind the leader's. Do not modify it. Do not keep it across an `await`,
+            because loading a snapshot replaces it.
+
+        Raises:
+            NotServedError: A failed command is still being undone. This never happens directly after you await
+                `changed()` or `group.read()`.
+            TypeError: The service has no state of this class.
+
+        Example:
+            ```python
+            count = app.node.state(Shop).stock.get("tea", 0)
+            ```
+        """
+        for part, state in self.machine.states.items():
+            if isinstance(state, cls):
+                if not part and self.group.driver.requests.reads.is_state_torn:
+                    raise NotServedError("a command has failed here, and is not undone yet", may_still_happen=False)
+                return state
+        raise TypeError(f"this service has no state of the class {cls.__name__}")
+
+    async def changed(self) -> None:
+        """Wait until this node has applied more commands, or has installed a snapshot.
+
+        Raises:
+            NotServedError: The node has stopped.
+
+        Example:
+            ```python
+            while "tea" not in node.state(Shop).stock:
+                await node.changed()
+            ```
+        """
+        while not self.group.closed:
+            self._changed.clear()
+            await self._changed.wait()
+            if not (self.group.closed or self.group.driver.requests.reads.is_state_torn):
+                return
+        raise NotServedError(self.group.closed, may_still_happen=False)
+
+    # -- start and stop
+
+    async def open(self) -> None:
+        """Open the group and the ports, and start the tasks. It does not wait for the other nodes."""
+        settings = self.settings
+        self.machine.on_apply = self._changed.set
+        self.machine.allows_loss = settings.lossy_snapshots
+        self.group = await self.host.open_group(GROUP, self.machine, options=settings.group, listener=_Events(self))
+        self.waiters.follow_snapshot()
+        if settings.listed:
+            self._template = Template(self.host, self.group, self.machine, settings)
+        self._check_founders()
+        self._gate = Gate(self.host, self.group, self.machine)
+        if settings.client_port:
+            self._port = port = Port(
+                self.id,
+                self.group,
+                self.machine,
+                self._gate,
+                lambda: bool(self._term) and self._may_serve(),
+                self.waiters,
+                lambda: self._is_founding,
+            )
+            clients = ClientServer(ClientLimits(connections=settings.max_clients), self.host.system)
+            query = port.query if self._template is None else lambda one: port.query(one) if self._may_serve() else b""
+            clients.add(self.group, query, port.check, hold=port.hold)
+            await clients.start(settings.client_port, self._tls)
+            self._ports.push_async_callback(clients.close)
+            self.client_address = clients.address
+        if settings.admin_listen:
+            await self._serve_admin()
+        self._is_serving = True
+        self._spawn(self._finish_founding())
+        self._spawn(self.waiters.drop_unused_feeds())
+        self._spawn(self._gate.keep_logged())
+        if settings.accept_joiners:
+            self._spawn(add_joiners(self.host, self.group, self._template))
+            if settings.join:
+                self._spawn(become_voter(self.host, self.group))
+        if self._template is not None:
+            self._spawn(self._template.enter())
+            self._spawn(self._template.call_listed())
+            self._spawn(self._template.look_for_refusals(self._check_calls_again))
+            self._spawn(log_problems(self.host, lambda: self.why_not_ready))
+        self._start_new_tasks()
+
+    def _check_founders(self) -> None:
+        """Refuse to go on alone beside founders that would elect a leader of their own, and take writes too."""
+        options, members = self.host.options, self.group.members
+        strangers = sorted(options.founders.keys() - members.ids - members.removed)
+        if strangers and members.ids == {self.id}:
+            if self.host.cluster_id != cluster_id(options.cluster, options.founders):
+                raise SettingsError(
+                    f"{options.data_dir} belongs to a cluster of node {self.id} alone, so the nodes {strangers} of "
+                    "PYRAFT_FOUNDERS would bootstrap a second one. To keep the data, start this node with "
+                    "PYRAFT_LISTEN in place of PYRAFT_FOUNDERS, and the others with PYRAFT_JOIN and empty "
+                    "directories. To begin without it, choose another PYRAFT_DATA_DIR"
+                )
+
+    async def _serve_admin(self) -> None:
+        from pyraft.admin import serve_admin  # aiohttp is slow to import
+        from pyraft.service.server.admin_metrics import PartsMetrics
+        from pyraft.service.server.admin_rows import Rows
+
+        settings = self.settings
+        admin = await serve_admin(
+            self.host,
+            settings.admin_listen,
+            token=None if settings.admin_token_file else settings.admin_token or None,
+            token_file=settings.admin_token_file or None,
+            tokens=settings.admin_tokens or None,
+            tls=self._tls,
+            problem=lambda: self.why_not_ready,
+            listed=settings.listed,
+            collectors=[PartsMetrics(lambda: self.state(PartsState))],
+            data=Rows(self.group, lambda: self.state(PartsState)),
+        )
+        self._ports.push_async_callback(admin.close)
+        self.admin_address = admin.address
+
+    async def stop(self) -> None:
+        """Shut the node down.
+
+        The node cancels its background tasks, gives up its locks, transfers leadership if it is the leader, and closes
+        its ports and its host. The shutdown continues even if the calling task is cancelled. Any error from
+        `Host.close` is passed on to the caller.
+        """
+        if self._stopping is None:
+            self._stopping = self._loop.create_task(self._stop(asyncio.current_task()))
+        await asyncio.shield(self._stopping)
+
+    async def _stop(self, caller: asyncio.Task[Any] | None) -> None:
+        async with self.host, self._ports:
+            self._cancel_tasks()
+            if self._running and (await asyncio.wait(self._running, timeout=_CANCEL_SECONDS))[1]:
+                logger.warning("a task goes on %g s after it was cancelled; the node stops without it", _CANCEL_SECONDS)
+            await self._locks.close(caller)
+            if self._port is not None:
+                self._port.release_all()
+            if self._term:
+                with suppress(HostError):  # no other voter answers
+                    await self.host.drain(seconds=_DRAIN_SECONDS)
+
+    # -- tasks
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        context = copy_context()
+        context.run(CURRENT.set, self)
+        task = self._loop.create_task(work, context=context)
+        self._running[task] = None
+        task.add_done_callback(self._running.pop)
+        return task
+
+    def _cancel_tasks(self) -> None:
+        if self._is_serving:
+            self._is_serving = False
+            for task in self._running:
+                if not task.cancelling():
+                    task.cancel()
+
+    def _lead(self, term: int) -> None:
+        """Take note that this node leads `term`; 0: that it does not lead."""
+        self._term = term
+        if self._port is not None:
+            self._port.release_all()
+        for task in self._leading:
+            if not task.cancelling():
+                task.cancel()
+        self._leading = []
+        self._start_new_tasks()
+
+    def _notice_new_tasks(self) -> None:
+        """Have the tasks started that were added to the service. Any thread may call this."""
+        if self._is_serving and not self._loop.is_closed():
+            self._loop.call_soon_threadsafe(self._start_new_tasks, context=self._context)
+
+    def _start_new_tasks(self) -> None:
+        """Start each task that has not been started on this node, or in the term that it leads."""
+        if not self._is_serving:
+            return
+        for task in self.tasks.running_tasks[self._started_count :]:
+            self._spawn(_keep_running(task, self))
+            self._started_count += 1
+        if self._term:
+            tasks = [_begin_as_leader, _raise_floor_as_leader, *self.tasks.leading_tasks]
+            for leading_task in tasks[len(self._leading) :]:
+                self._leading.append(self._spawn(_keep_running(leading_task, self, self._term)))
+
+
+async def _begin_as_leader(node: Node, term: int) -> None:
+    """Have the state begin in this cluster, which clients wait for."""
+    while not node._has_begun():
+        with suppress(NotServedError):
+            await node.version()
+            return
+        await asyncio.sleep(node.settings.tick_seconds)
+
+
+async def _raise_floor_as_leader(node: Node, term: int) -> None:
+    """Raise the floor of tokens, which clients wait for, as soon as the state has begun and the level has a floor."""
+    while not node.group.closed:
+        try:
+            while node.level < FLOOR_LEVEL or not node._has_begun():
+                await node.changed()
+            await raise_floor(node.group, node.machine, term)
+        except (TermChangedError, RemovedError):
+            return
+        except NotServedError:
+            await asyncio.sleep(node.settings.tick_seconds)
+        else:
+            return
+
+
+async def _keep_running(task: Callable[..., Awaitable[object]], *arguments: object) -> None:
+    this = asyncio.current_task()
+    while True:
+        try:
+            await task(*arguments)
+        except (Exception, asyncio.CancelledError):  # it may have awaited something that another has cancelled
+            if this is not None and this.cancelling():
+                return
+            name = getattr(task, "__qualname__", task)
+            logger.exception("the task %s has failed, and starts again in %g s", name, _RESTART_SECONDS)
+            await asyncio.sleep(_RESTART_SECONDS)
+        else:
+            return
+
+
+class _Events(Listener):
+    def __init__(self, node: Node) -> None:
+        self._node = node
+
+    def leader_started(self, term: int) -> None:
+        self._node._lead(term)
+
+    def leader_stopped(self, term: int) -> None:
+        self._node._lead(0)
+
+    def members_changed(self, members: Members) -> None:
+        self._node.machine.on_programs()
+
+    def snapshot_installed(self, index: int) -> None:
+        self._node.waiters.follow_snapshot()
+        self._node.machine.on_programs()
+        self._node._changed.set()
+
+    def failed(self, error: BaseException) -> None:
+        self.closed()
+
+    def closed(self) -> None:
+        self._node._cancel_tasks()
+        self._node.waiters.wake_all()
+        self._node._changed.set()

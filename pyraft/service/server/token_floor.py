@@ -1,0 +1,60 @@
+"""Tokens: a node's side of `pyraft.service.store.token_floor`. Calls for tokens wait until the floor is raised."""
+
+from __future__ import annotations
+
+import logging
+from typing import Final, cast
+
+from pyraft.host import Group, NotServedError, TermChangedError
+from pyraft.service.calls.environment import WALL_CLOCK
+from pyraft.service.statemachine.machine import Machine
+from pyraft.service.store.state import PartsState
+from pyraft.service.store.token_floor import FLOOR_LEVEL, MAX_CLOCK
+
+logger = logging.getLogger("pyraft.service.tokens")
+
+TOLERATED_SECONDS: Final = 60
+"""A clock that is further behind the tokens is wrong, or an earlier one was."""
+
+
+def has_floor(machine: Machine, term: int) -> bool:
+    """Return True if tokens may be given in `term`, as far as the log is applied here."""
+    return machine.format_level < FLOOR_LEVEL or _parts(machine).floor.term >= term
+
+
+async def raise_floor(group: Group, machine: Machine, term: int) -> None:
+    """Log this node's clock in `term`, unless `has_floor`. Raises TermChangedError, NotServedError, RemovedError."""
+    if has_floor(machine, term):
+        return
+    clock = min(max(0, int(WALL_CLOCK.get()() * 1_000_000)), MAX_CLOCK)
+    if (behind := (_parts(machine).token - clock) // 1_000_000) > TOLERATED_SECONDS:
+        logger.warning(
+            "this node's clock is %d s behind the tokens, so they may fall if volumes are put back or a backup is "
+            "restored: check the clocks of all nodes, and PYRAFT_EPOCH",
+            behind,
+        )
+    try:
+        await group.propose(machine.schema.find(PartsState.raise_floor).encode((term, clock), {}), term=term)
+    except TermChangedError:
+        raise
+    except NotServedError as error:  # The call that waits for this was not sent.
+        raise NotServedError(error.reason, may_still_happen=False) from error.__cause__
+
+
+async def propose_above_floor(group: Group, machine: Machine, request: bytes) -> bytes:
+    """Propose a command that gives a token, so that it takes effect only in a term that has its floor. Return the
+    reply. Raises as `Group.propose`.
+    """
+    if machine.format_level < FLOOR_LEVEL:
+        return await group.propose(request)
+    while True:
+        term = group.term
+        try:
+            await raise_floor(group, machine, term)
+            return await group.propose(request, term=term)
+        except TermChangedError:
+            continue  # The request had no effect.
+
+
+def _parts(machine: Machine) -> PartsState:
+    return cast(PartsState, machine.states["parts"])

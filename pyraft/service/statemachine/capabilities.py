@@ -1,0 +1,107 @@
+"""Programs: the commands that each member can apply, as the log has them from level 2 on.
+
+    entry    PROGRAM | zlib of: the member, others that announce the same program, removed members, the program
+
+Each member logs its program when it has caught up. So every node knows exactly what a member takes, also while that is
+down (`version_gate`). And a call in the log keeps its meaning: a program that has its parameters in another
+order, or another default for one that the call leaves out, stops at it.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Collection, Iterable
+from hashlib import blake2b
+from typing import Final
+
+import msgspec
+from msgspec.msgpack import decode, encode
+
+from pyraft.service.encoding.argument_types import Use
+from pyraft.service.statemachine.method import Method
+
+PROGRAM: Final = b"\xffprogram"
+
+
+class _Command(msgspec.Struct, array_like=True):
+    least: int
+    parameters: list[str]
+    defaults: list[bytes]
+    """Empty for a parameter without one."""
+    uses: list[bytes]
+
+
+class Program(msgspec.Struct, array_like=True):
+    """The newest version of a program, and its commands by name."""
+
+    version: int
+    commands: dict[str, _Command]
+
+    @classmethod
+    def of(cls, version: int, commands: Iterable[Method]) -> Program:
+        """Describe a program."""
+        described = {}
+        for one in sorted(commands, key=lambda method: method.name):
+            uses = sorted({use.encode() for use in one.argument_types.allowed})
+            described[one.name] = _Command(one.counts.start, one.parameters, one.describe_defaults(), uses)
+        return cls(version, described)
+
+    def id(self) -> int:
+        """Return a number that only equal programs share, and that can be announced."""
+        return int.from_bytes(blake2b(encode(self), digest_size=8).digest()) >> 1 or 1
+
+    def request(self, member: int, alike: Collection[int], removed: Collection[int]) -> bytes:
+        """Return the request which says that `member` runs this program."""
+        return PROGRAM + zlib.compress(encode((member, sorted(alike), sorted(removed), self)))
+
+    def takes(self, method: Method, count: int) -> bool:
+        """Return True if it has the command with `count` arguments."""
+        command = self.commands.get(method.name)
+        return command is not None and command.least <= count <= len(command.parameters)
+
+    def unknown(self, method: Method) -> list[Use]:
+        """Return the types that `method` allows and this program does not."""
+        known = {*self.commands[method.name].uses} if method.name in self.commands else set()
+        return [use for use in method.argument_types.allowed if use.encode() not in known]
+
+    def conflict(self, other: Program, name: str, count: int) -> str:
+        """Return how the two would read a call with `count` arguments differently; empty if they would not."""
+        if (one := self.commands.get(name)) is None or (two := other.commands.get(name)) is None:
+            return ""
+        for position, (here, there) in enumerate(zip(one.parameters, two.parameters, strict=False)):
+            if here != there and (here in two.parameters or there in one.parameters):
+                return f"another order of the parameters ({', '.join(two.parameters)})"
+            defaults = {one.defaults[position], two.defaults[position]}
+            if position >= count and len(defaults - {b""}) > 1:
+                return f"another default for {here}"
+        return ""
+
+
+class Programs(msgspec.Struct, array_like=True, frozen=True):
+    """The logged programs. Nothing in it is changed, so a snapshot needs no copy."""
+
+    by_id: dict[int, Program] = {}
+    """The oldest first."""
+    members: dict[int, int] = {}
+    """The id of each member's program."""
+
+    def after(self, request: bytes) -> Programs:
+        """Return them as they are after a request of `Program.request`."""
+        body = zlib.decompress(request[len(PROGRAM) :])
+        member, alike, removed, program = decode(body, type=tuple[int, list[int], set[int], Program])
+        id = program.id()
+        members = {**dict.fromkeys(alike, id), **self.members, member: id}  # a member's own word counts
+        members = {one: members[one] for one in sorted(members.keys() - removed)}
+        return Programs(
+            {key: one for key, one in {**self.by_id, id: program}.items() if key in members.values()}, members
+        )
+
+    def of(self, member: int, version: int) -> Program | None:
+        """Return a member's program; None if it is unknown, or has to be replaced for `version`."""
+        program = self.by_id.get(self.members.get(member, 0))
+        return program if program is not None and program.version >= version else None
+
+    def conflict(self, own: Program, method: Method, count: int, version: int) -> str:
+        """As `Program.conflict`, with the oldest program that takes the call: that says what the call means."""
+        taking = (one for one in self.by_id.values() if one.version >= version and one.takes(method, count))
+        return own.conflict(next(taking, own), method.name, count)

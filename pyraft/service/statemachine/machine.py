@@ -1,0 +1,487 @@
+"""Machine: the states of a service as one state machine of the host.
+
+    entry       a call (`method`), an upgrade of the version or the level (`pyraft.host.Versions`),
+                a member's program (`capabilities`), or BEGIN | cluster, epoch, version
+    snapshot    see `snapshot_file`
+
+BEGIN is logged once for each cluster that the state lives in: after the founding, and after each restore or
+recovery. No call is proposed before it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import decimal
+import logging
+from collections.abc import Callable, Iterator, Sequence
+from contextvars import Context, copy_context
+from dataclasses import dataclass, field, replace
+from functools import partial
+from hashlib import blake2b
+from io import BytesIO
+from typing import IO, Any, Final, TypeVar
+
+from msgspec import Raw
+from msgspec.msgpack import decode, encode
+
+from pyraft.host import NewerVersionError, Request, SnapshotReader
+from pyraft.host.support import FailedRequestError
+from pyraft.service.encoding.dropped_fields import LostFields
+from pyraft.service.encoding.fingerprint import Digester, differences, fingerprint
+from pyraft.service.encoding.value_types import NOT_ENCODED, has_varying_defaults
+from pyraft.service.state import State
+from pyraft.service.statemachine import snapshot_file
+from pyraft.service.statemachine.capabilities import PROGRAM, Program, Programs
+from pyraft.service.statemachine.method import SKIPPED, Method, failure
+from pyraft.service.statemachine.protocol_v1 import CopyDigester
+from pyraft.service.statemachine.protocol_versions import LEVELS
+from pyraft.service.statemachine.schema import Schema, digest_version, has_hook, has_own_snapshot
+from pyraft.service.statemachine.snapshot_file import CapturedFile, Place
+from pyraft.service.statemachine.snapshots import Encoded, FieldSnapshots, OwnSnapshots, UnfitError
+
+T = TypeVar("T")
+
+logger = logging.getLogger("pyraft.service.machine")
+
+BEGIN: Final = b"\0"
+_OWN: Final = "own"
+"""The name of the user's state in a snapshot, in place of "", if its own `capture` has made the bytes."""
+_SERVICE: Final = "service"
+"""The name of one more part in a snapshot from level 2 on: the level, the index of the last request, the programs."""
+_CAPTURE_ON_LOOP: Final = "%s.capture has failed in a thread (%r), so it runs on the event loop, and holds that up"
+_MADE_UP: Final = (
+    "%s gets another value each time that this snapshot is loaded, so members will differ: give a new field a fixed "
+    "default, and fill it in a command"
+)
+_ENTRIES_A_WINDOW: Final = 1024
+"""The host takes a digest after so many."""
+
+
+def begin(cluster: str, epoch: int, version: int) -> bytes:
+    """Return the request that begins the state's life in a cluster. `version` counts only for a new state."""
+    return BEGIN + encode((cluster, epoch, version))
+
+
+@dataclass(slots=True)
+class _Contents:
+    """All that is replicated."""
+
+    cluster: str
+    epoch: int
+    version: int
+    states: dict[str, State]
+    level: int = 1
+    index: int = 0
+    """That of the last request. It says which window the digest covers."""
+    programs: Programs = field(default_factory=Programs)
+
+
+class Machine:
+    """A `pyraft.host.FileStateMachine` with versions, levels and a digest."""
+
+    captures_in_thread = True
+
+    def __init__(self, schema: Schema) -> None:
+        self.schema = schema
+        self.versions = schema.versions
+        self.format_levels = LEVELS
+        commands = [method for method in schema.by_head.values() if not (method.part or method.is_query)]
+        self.program = Program.of(schema.versions.newest, commands)
+        self.allows_loss = False
+        """Make snapshots that change the state, also from level 2 on."""
+        self.snapshot_problem = ""
+        self.has_partial_digest = False
+        self.digest_version = digest_version(schema.classes[""])
+        self.on_apply: Callable[[], None] = lambda: None
+        """Called after requests were applied."""
+        self.on_programs: Callable[[], None] = lambda: None
+        """Called after a request has changed the level, the version or the programs."""
+        self.loop: asyncio.AbstractEventLoop | None = None
+        """That of the node, for a `capture` of the application that cannot do without it."""
+        self._needs_loop = False
+        self._new_context = _context_maker()
+        self._snapshots = {
+            name: OwnSnapshots(cls, is_checked=not name) if has_own_snapshot(cls) else FieldSnapshots(cls)
+            for name, cls in schema.classes.items()
+        }
+        cls = schema.classes[""]
+        self._digesters = None if has_own_snapshot(cls) else (CopyDigester(cls), Digester(cls))
+        self._methods: dict[bytes, Method] = {}
+        """Those that mean here what the log means by them, whatever the number of arguments."""
+        self._take(_Contents("", 0, 1, {name: self._isolated(self._load, name, None) for name in schema.classes}))
+
+    @property
+    def version(self) -> int:
+        """The version in force."""
+        return self._contents.version
+
+    @property
+    def format_level(self) -> int:
+        """The level in force."""
+        return self._contents.level
+
+    @property
+    def cluster(self) -> str:
+        """The id of the cluster in which the state has begun last; empty for a new state."""
+        return self._contents.cluster
+
+    @property
+    def epoch(self) -> int:
+        """A number that is higher in each cluster that the state has lived in."""
+        return self._contents.epoch
+
+    @property
+    def states(self) -> dict[str, State]:
+        """The states by name; that of the user is named ""."""
+        return self._contents.states
+
+    @property
+    def programs(self) -> Programs:
+        """The programs that the members have logged."""
+        return self._contents.programs
+
+    def _isolated(self, work: Callable[..., T], *arguments: object) -> T:
+        return self._new_context().run(work, *arguments)
+
+    # -- requests
+
+    def apply(self, requests: Sequence[Request]) -> list[bytes]:
+        """See `StateMachine`. Raises NewerVersionError, and what a command raises and does not declare; from level 2 on
+        that comes within a FailedRequestError.
+        """
+        replies: list[bytes] = []
+        contents = self._contents
+        try:
+            for request in requests:
+                data = request.data
+                try:  # `Schema.method_of`, without the cost of its call
+                    method = self._methods[data[: 2 + data[1]]]
+                except LookupError:
+                    method = None
+                if method is None:
+                    replies.append(self._isolated(self._apply_other, data))
+                elif method.part:
+                    replies.append(method.run(contents.states[method.part], data, contents.level))
+                else:
+                    replies.append(self._new_context().run(method.run, contents.states[""], data, contents.level))
+                contents.index = request.index
+        except NewerVersionError:
+            raise
+        except Exception as error:
+            if self._is_users_command(requests[len(replies)].data):
+                if contents.level > 1:
+                    raise FailedRequestError(replies, error) from error
+                error.add_note("it cannot be skipped: the service is at level 1, until all founders run or an upgrade")
+            raise
+        self.on_apply()
+        return replies
+
+    def _is_users_command(self, data: bytes) -> bool:
+        return any(data.startswith(head) and not method.part for head, method in self.schema.by_head.items())
+
+    def make_new(self) -> Machine:
+        """See `pyraft.host.machine.CanSkip`."""
+        return self._isolated(Machine, self.schema)
+
+    def undo(self, twin: Machine) -> None:
+        """See `pyraft.host.machine.CanSkip`. A command of the user's changes only the user's state."""
+        self._contents.states[""] = twin.states[""]
+
+    def skip(self, request: Request) -> bytes:
+        """See `pyraft.host.machine.CanSkip`."""
+        self._contents.index = request.index
+        self.on_apply()
+        return SKIPPED
+
+    def _apply_other(self, data: bytes) -> bytes:
+        contents = self._contents
+        if data.startswith(BEGIN):
+            self._begin(*decode(data[1:], type=tuple[str, int, int]))
+        elif data.startswith(PROGRAM):
+            contents.programs = contents.programs.after(data)
+        elif (version := self.versions.requested(data)) is not None:
+            self._upgrade(version)
+        elif (level := LEVELS.requested(data)) is not None:
+            contents.level = max(level, contents.level)
+        else:
+            return self._call_changed(self.schema.method_of(data), data)
+        self._take(contents)
+        self.on_programs()
+        return b""
+
+    def _call_changed(self, method: Method, request: bytes) -> bytes:
+        """Apply a call of a command whose parameters have changed, unless that would change its effect."""
+        contents = self._contents
+        if conflict := contents.programs.conflict(self.program, method, method.count_in(request), contents.version):
+            raise NewerVersionError(
+                f"a call of {method.title} was made by a program with {conflict}: put that back. A command must keep "
+                "its parameters; add a new one with since="
+            )
+        return method.run(contents.states[method.part], request, contents.level)
+
+    def _take(self, contents: _Contents) -> None:
+        """Go on with `contents`, and with what follows from its level and programs."""
+        for name, state in contents.states.items():
+            if name:
+                setattr(state, "level", contents.level)  # noqa: B010
+        conflict = partial(contents.programs.conflict, self.program, version=contents.version)
+        methods = self.schema.by_head.items()
+        self._methods = {head: one for head, one in methods if not any(conflict(one, count) for count in one.counts)}
+        self._contents = contents
+
+    def _begin(self, cluster: str, epoch: int, version: int) -> None:
+        contents = self._contents
+        if cluster == contents.cluster:
+            return
+        if not contents.cluster:
+            self._upgrade(self.versions.check(version, "a cluster founded with"))
+        contents.cluster, contents.epoch = cluster, max(contents.epoch + 1, epoch)
+        contents.programs = Programs()  # the ids may be those of other nodes now
+        for state in contents.states.values():
+            if (hook := _hook(state, "begin_epoch")) is not None:
+                hook(contents.epoch)
+
+    def _upgrade(self, to: int) -> None:
+        contents = self._contents
+        for version, migrate in self.schema.migrations:
+            if contents.version < version <= to:
+                migrate(contents.states[""])
+        contents.version = max(contents.version, to)
+
+    def answer(self, request: bytes) -> bytes:
+        """Return the reply to a query, from the state as it is. Raises ValueError if the request is no query."""
+        method = self.schema.method_of(request)
+        if not method.is_query:
+            raise ValueError(f"{method.title} is a command here, and no query")
+        try:
+            return method.run(self._contents.states[method.part], request, self._contents.level)
+        except NewerVersionError:
+            raise
+        except Exception as error:
+            logger.exception("the query %s has failed", method.title)
+            return failure(f"has raised {type(error).__name__}, which it does not declare with raises=: {error}")
+
+    # -- digests and snapshots
+
+    def digest(self, *, is_whole: bool = False) -> bytes:
+        """See `HasDigest`. From level 2 on it covers a window of a large state, unless it `is_whole`."""
+        contents, self.has_partial_digest = self._contents, False
+        whole = blake2b(encode((contents.cluster, contents.epoch, contents.version)), digest_size=16)
+        for name in contents.states:
+            whole.update(blake2b(self._isolated(self._digest_of, name, is_whole)).digest())
+        if contents.level > 1:
+            whole.update(encode((contents.level, contents.programs.members)))
+        return whole.digest()
+
+    def _digest_of(self, name: str, is_whole: bool) -> Any:
+        contents, snapshots = self._contents, self._snapshots[name]
+        state = contents.states[name]
+        if (own := _hook(state, "digest")) is not None:
+            return own()
+        if isinstance(snapshots, OwnSnapshots):
+            return snapshots.encode(state)
+        assert self._digesters is not None
+        try:
+            if contents.level == 1:
+                return self._digesters[0].digest(state)
+            turn = None if is_whole else contents.index // _ENTRIES_A_WINDOW
+            data, self.has_partial_digest = self._digesters[1].digest(state, turn)
+        except Exception:  # the next snapshot reports it
+            return b""
+        return data
+
+    def capture(self) -> CapturedFile:
+        """See `FileStateMachine`. Writing raises OSError to refuse one; `snapshot_problem` says why."""
+        kept, users = replace(self._contents), _OWN if has_own_snapshot(self.schema.classes[""]) else ""
+        encoders = {name: self._capture(name, state) for name, state in kept.states.items()}
+
+        def encode_all() -> Iterator[bytes]:
+            try:
+                encoded = {name or users: self._isolated(encoder) for name, encoder in encoders.items()}
+                self._report(self._judge(encoded[users], kept.level))
+            except UnfitError as error:
+                self._report(str(error))
+                raise
+            states = {name: one.data for name, one in encoded.items()}
+            if kept.level > 1:
+                states[_SERVICE] = encode((kept.level, kept.index, kept.programs))
+            return snapshot_file.pieces_of(kept.cluster, kept.epoch, kept.version, states)
+
+        return CapturedFile(encode_all)
+
+    def _capture(self, name: str, state: State) -> Callable[[], Encoded]:
+        """Capture one state in this thread. Up to release 0.3 that was the thread of the event loop, so the
+        application's own `capture` gets another try there.
+        """
+        capture = self._snapshots[name].capture
+        if name or self.loop is None or not has_own_snapshot(type(state)) or _is_in(self.loop):
+            return self._isolated(capture, state)
+        if not self._needs_loop:
+            try:
+                return self._isolated(capture, state)
+            except Exception as error:
+                self._needs_loop = True
+                logger.warning(_CAPTURE_ON_LOOP, type(state).__name__, error)
+
+        async def on_loop() -> Callable[[], Encoded]:
+            return self._isolated(capture, state)
+
+        return asyncio.run_coroutine_threadsafe(on_loop(), self.loop).result()
+
+    def _judge(self, encoded: Encoded, level: int) -> str:
+        """Return what is wrong with a snapshot that is made all the same. Raises UnfitError for one that is not."""
+        if encoded.loss and level > 1 and not self.allows_loss:
+            raise UnfitError(
+                f"a snapshot would change the state: {encoded.loss}. None is made, and the log grows, until the "
+                "program or the value is corrected, or PYRAFT_LOSSY_SNAPSHOTS=yes accepts the change"
+            )
+        return encoded.loss and (
+            f"the last snapshot changes the state: {encoded.loss}. A node that loads it differs from those that run: "
+            "save the data by queries before any restart, and correct the program"
+        )
+
+    def _report(self, problem: str) -> None:
+        if problem and problem != self.snapshot_problem:
+            logger.error("%s", problem)
+        self.snapshot_problem = problem
+
+    def install_files(self, reader: SnapshotReader) -> None:
+        """See `FileStateMachine`. Raises NewerVersionError, ValueError."""
+        if snapshot_file.NAME not in reader.names:
+            raise ValueError("these files are no snapshot of a pyraft.service")
+        [size] = [file.size for file in reader.manifest.files if file.name.endswith(f"/{snapshot_file.NAME}")]
+        self._install(partial(reader.open, snapshot_file.NAME), size)
+
+    def install(self, data: bytes) -> None:
+        """As `install_files`, from the bytes of the file."""
+        self._install(partial(BytesIO, data), len(data))
+
+    def _install(self, open: Callable[[], IO[bytes]], size: int) -> None:
+        self._take(self._isolated(self._read, open, size))
+        self.snapshot_problem = ""
+
+    def _read(self, open: Callable[[], IO[bytes]], size: int) -> _Contents:
+        streamed = [name for name, cls in self.schema.classes.items() if name and hasattr(cls, "from_stream")]
+        cluster, epoch, version, saved, places = snapshot_file.read(open, size, streamed)
+        try:
+            service = _read_service(saved.pop(_SERVICE)) if _SERVICE in saved else (1, 0, Programs())
+        except NewerVersionError:
+            raise
+        except NOT_ENCODED as error:
+            raise ValueError(f"the snapshot cannot be read: {error}") from None
+        self.versions.check(version)
+        cls = self.schema.classes[""]
+        if _OWN in saved:
+            if not has_own_snapshot(cls):
+                raise NewerVersionError(
+                    f"the snapshot needs {cls.__name__}.from_snapshot: start the program that has it"
+                )
+            saved[""] = saved.pop(_OWN)
+        elif "" in saved and has_own_snapshot(cls):
+            saved[""] = _as_own_snapshot(cls, saved[""])
+        if unknown := sorted(saved.keys() - self._snapshots.keys()):
+            raise NewerVersionError(f"the snapshot has the parts {unknown}: use a newer pyraft")
+        states = {
+            name: self._load_streamed(name, places[name]) if name in places else self._load(name, saved.get(name))
+            for name in self._snapshots
+        }
+        return _Contents(cluster, epoch, version, states, *service)
+
+    def _load_streamed(self, name: str, place: Place) -> State:
+        cls: Any = self.schema.classes[name]
+        try:
+            state: State = cls.from_stream(place.reader())
+        except NOT_ENCODED as error:
+            raise ValueError(f"the snapshot cannot be read: {error}") from None
+        return state
+
+    def _load(self, name: str, data: bytes | None) -> State:
+        """Return a state from its snapshot, or a new one. That is decoded too, so a default of 0 becomes 0.0."""
+        cls, snapshots = self.schema.classes[name], self._snapshots[name]
+        try:
+            state: State = snapshots.load(snapshots.new() if data is None else data)
+        except NOT_ENCODED as error:
+            raise ValueError(
+                f"the snapshot does not fit {cls.__name__} ({error}): start the program that has made it. A field must "
+                "keep its type; add a new one, and fill it in a @migration"
+            ) from None
+        if data is not None and not has_own_snapshot(cls):
+            _check_fields(state, data)
+            if has_varying_defaults(cls) and encode(state) != data:
+                for one in differences(fingerprint(state), fingerprint(snapshots.load(data)), cls.__name__):
+                    if one.is_field:
+                        logger.error(_MADE_UP, one.path)
+        return state
+
+
+def _is_in(loop: asyncio.AbstractEventLoop) -> bool:
+    """Return True if this thread runs `loop`, or nobody does: then waiting for it would never end."""
+    try:
+        return asyncio.get_running_loop() is loop or not loop.is_running()
+    except RuntimeError:
+        return not loop.is_running()
+
+
+def _context_maker() -> Callable[[], Context]:
+    """Return a function that copies the present context. The application's code runs in such a copy each time, so that
+    neither a caller nor an earlier command has a say.
+
+    The settings of `decimal` are an object that can change, so each copy needs its own. If they are the default ones,
+    `decimal` makes that object when it is first used, and other commands do not pay for it.
+    """
+    context, decimals = Context(), decimal.getcontext().copy()
+    for variable, value in copy_context().items():
+        if not isinstance(value, decimal.Context):
+            context.run(variable.set, value)
+    decimals.clear_flags()
+
+    def with_decimals() -> Context:
+        (copy := context.copy()).run(decimal.setcontext, decimals.copy())
+        return copy
+
+    return context.copy if repr(decimals) == repr(decimal.Context()) else with_decimals
+
+
+def _read_service(data: bytes) -> tuple[int, int, Programs]:
+    LEVELS.check(decode(decode(data, type=list[Raw])[0], type=int))  # a later level may have more
+    return decode(data, type=tuple[int, int, Programs])
+
+
+def _as_own_snapshot(cls: type[State], data: bytes) -> bytes:
+    """Convert a snapshot that was made of the fields, before the class had `capture`. Raises ValueError."""
+    try:
+        state = decode(data, type=cls)
+        if not (losses := LostFields(cls).find(state, data)):
+            return OwnSnapshots(cls).encode(state)
+        problem = f"it lacks {losses[0].name}.{losses[0].dropped[0]}"
+    except NOT_ENCODED as error:
+        problem = str(error)
+    raise ValueError(
+        f"the snapshot was made of the fields, before {cls.__name__} had from_snapshot, and {problem}. Keep the old "
+        "fields and types until each node has made a new snapshot"
+    )
+
+
+def _check_fields(state: State, data: bytes) -> None:
+    """Raise ValueError if a field seems renamed. One that is only missing here is normal on a node that goes back."""
+    for name, dropped, added, _ in LostFields(type(state)).find(state, data):
+        if type(state) is State:
+            raise ValueError(
+                f"the snapshot has a state with the field {dropped[0]}, and this Service() was given no class, so data "
+                "would be lost. Start the program that has made it, or choose another PYRAFT_DATA_DIR. To drop the "
+                "fields, give the service an empty class derived from State"
+            )
+        if added:
+            raise ValueError(
+                f"the snapshot has {name}.{dropped[0]}, which this program lacks, and not {name}.{added[0]}, so data "
+                f"would be lost. Put the field {dropped[0]} back; to move its data, copy it in a @migration"
+            )
+        logger.warning(
+            "the snapshot has fields of %s that this program lacks, and their values are dropped: %s",
+            name,
+            ", ".join(dropped),
+        )
+
+
+def _hook(state: State, name: str) -> Callable[..., Any] | None:
+    return getattr(state, name) if has_hook(type(state), name) else None

@@ -1,0 +1,333 @@
+"""Method: one command or query as bytes, from the caller to the state and back.
+
+    request    FORMAT | length of the name | name | the arguments, an array of MessagePack
+    reply      0 | the result          1 | a declared exception          2 | why there is no result, as text
+               3 | text: the command was skipped
+
+Arguments are stored by position, up to the last one that was given. Both directions go through bytes on the caller's
+own node too, so neither an argument nor a result shares an object with the state.
+"""
+
+from __future__ import annotations
+
+import inspect
+import logging
+import typing
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from copy import deepcopy
+from enum import Enum
+from hashlib import blake2b
+from typing import Any, Final
+
+from msgspec.msgpack import Decoder, Encoder
+
+from pyraft.host import NewerVersionError
+from pyraft.service.encoding.argument_types import ArgumentTypes
+from pyraft.service.encoding.dropped_fields import Loss, LostFields
+from pyraft.service.encoding.exceptions import decode_raised, encode_raised
+from pyraft.service.encoding.fingerprint import PLAIN, Digester, differences, fingerprint, is_surely_same, not_encoded
+from pyraft.service.encoding.round_trip import is_harmful
+from pyraft.service.encoding.value_types import (
+    NOT_ENCODED,
+    check_depth,
+    check_type,
+    has_any_depth,
+    has_floats,
+    has_varying_defaults,
+)
+from pyraft.service.errors import ArgumentError, CommandError, ResultError
+from pyraft.service.state import Mark
+from pyraft.user_input import quoted
+from pyraft.util.signatures import signature_of
+
+logger = logging.getLogger("pyraft.service.method")
+
+FORMAT: Final = 1
+
+_RESULT: Final = b"\0"
+_RAISED: Final = b"\1"
+_FAILED: Final = b"\2"
+SKIPPED: Final = b"\3has raised an exception that it does not declare, and has no effect; see the log of a node"
+"""The reply to a command that has failed on every member. Release 0.3 shows its text in a ResultError."""
+_ARRAY: Final = 0x90
+"""MessagePack's first byte of an empty array; up to 15 items are added to it."""
+_MOST_ARGUMENTS: Final = 15
+_MOST_NAME_BYTES: Final = 255
+_encode: Final = Encoder().encode
+_IMMUTABLE: Final = (type(None), type, int, float, str, bytes, Enum)
+"""Defaults that need no copy; a parameter without one has a class in its place."""
+
+
+class Method:
+    """A command or query of the state `part`; that of the user is named "". Raises TypeError for a method whose
+    arguments or result cannot be replicated.
+    """
+
+    def __init__(self, part: str, name: str, function: Callable[..., Any], mark: Mark, owner: type) -> None:
+        self.part = part
+        self.name = f"{part}.{name}" if part else name
+        self.title = title = self.name if part else f"{owner.__name__}.{name}"
+        self.since = mark.since
+        self.level = mark.level
+        self.is_query = mark.kind == "query"
+        self.is_internal = mark.internal
+        self.gives_token = self.name in ("parts.enqueue", "parts.enqueue_as")
+        if len(encoded := self.name.encode()) > _MOST_NAME_BYTES:
+            raise TypeError(f"the name of {title} has more than {_MOST_NAME_BYTES} bytes")
+        self.head = bytes((FORMAT, len(encoded))) + encoded
+        """The bytes that its requests begin with."""
+        self._start = len(self.head)
+        self._function = function
+        self._raises = mark.raises
+        parameters = list(signature_of(function).parameters.values())[1:]
+        self._signature = inspect.Signature(parameters)
+        self.parameters = [one.name for one in parameters]
+        types, result = _annotations(function, parameters, title, owner)
+        check_type(result, f"the result of {title}", may_have_sets=self.is_query)
+        self._decode_result = Decoder(result).decode
+        self._result_type = result
+        self._plain_results = _kept_types(self._decode_result)
+        self._has_floats = not self.is_query and has_floats(result)
+        self._has_any_depth = any(map(has_any_depth, types))
+        self._has_varying_defaults = any(map(has_varying_defaults, types))
+        self._positional = sum(one.kind is not one.KEYWORD_ONLY for one in parameters)
+        self._defaults = tuple(one.default for one in parameters)
+        self._is_plain = self._positional == len(parameters) and all(isinstance(d, _IMMUTABLE) for d in self._defaults)
+        self._lost = LostFields(together := tuple.__class_getitem__(tuple(types)))
+        self._types = types
+        self._plain_types = types if all(isinstance(one, type) and one in PLAIN for one in types) else None
+        self._warned: set[Loss | str] = set()
+        self.argument_types = ArgumentTypes(together)
+        self._least = max((n for n, one in enumerate(parameters, 1) if one.default is one.empty), default=0)
+        self._decoders = {
+            _ARRAY + count: Decoder(tuple.__class_getitem__(tuple(types[:count]))).decode
+            for count in range(self._least, len(types) + 1)
+        }
+        self.counts = range(self._least, len(types) + 1)
+        """The numbers of arguments that a request may have."""
+
+    def form(self, count: int) -> bytes:
+        """Return the bytes that requests with `count` arguments begin with."""
+        return self.head + bytes((_ARRAY + count,))
+
+    def count_in(self, request: bytes) -> int:
+        """Return the number of arguments in a request."""
+        return request[self._start] - _ARRAY
+
+    def describe_defaults(self) -> list[bytes]:
+        """Return bytes for the default of each parameter, which other programs share if they have the same."""
+        described = []
+        for default, kind in zip(self._defaults, self._types, strict=True):
+            try:
+                form = Digester(kind).digest(default, None)[0]
+            except NOT_ENCODED:
+                form = b""
+            described.append(b"" if default is inspect.Parameter.empty else blake2b(form, digest_size=16).digest())
+        return described
+
+    # -- at the caller
+
+    def encode(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> bytes:
+        """Return the request for a call. Raises ArgumentError."""
+        try:
+            if kwargs or not self._least <= len(args) <= self._positional:
+                args = self._by_position(args, kwargs)
+            data = _encode(args)
+            if self._has_any_depth:
+                check_depth(data)
+            decoded = self._decoders[data[0]](data)
+            if self._lost.can_lose and (losses := self._lost.find(decoded, data)):
+                raise TypeError(_lack(losses[0]))
+            if not (self.part or [*map(type, args)] == self._plain_types):
+                for name, kind, given, arrived in zip(self.parameters, self._types, args, decoded, strict=False):
+                    if loss := self._compare(given, arrived, name, kind):
+                        raise TypeError(loss)
+            if self._has_varying_defaults:  # a dict may stand for a record, and lack a field
+                data = _encode(decoded)
+        except NOT_ENCODED as error:
+            where = "".join(f" - at `{name}`" for name in not_encoded(zip(self.parameters, args, strict=False)))
+            raise ArgumentError(f"{self.title}: {self._with_names(error)}{where}") from None
+        return self.head + data
+
+    def _compare(
+        self, given: object, arrived: object, name: str, kind: Any, *, is_result: bool = False, is_strict: bool = False
+    ) -> str:
+        """Return what a value of the type `kind` loses on its way; empty if nothing. A conversion, as of a tuple to a
+        list, is only logged, once for each place. So are a change that does no harm, and a result of a subclass: its
+        annotation may be meant to hide fields. `is_strict`: a change that does no harm counts as a loss.
+        """
+        if is_surely_same(given, arrived):
+            return ""
+        for one in differences(fingerprint(given), fingerprint(arrived), name):
+            if one.is_field and (one.is_overwritten or (one.is_subclass and not is_result)):
+                if is_strict or is_harmful(one, arrived, kind):
+                    return str(one)
+            self._warn(str(one))
+        return ""
+
+    def _warn(self, text: str) -> None:
+        if text not in self._warned:
+            self._warned.add(text)
+            logger.warning("%s: %s", self.title, text)
+
+    def _by_position(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[Any, ...]:
+        bound = self._signature.bind(*args, **kwargs)
+        count = max((n for n, name in enumerate(self.parameters, 1) if name in bound.arguments), default=0)
+        bound.apply_defaults()
+        return tuple(bound.arguments[name] for name in self.parameters[:count])
+
+    def _with_names(self, error: Exception) -> str:
+        text = str(error)
+        for position, name in enumerate(self.parameters):
+            text = text.replace(f"`$[{position}]", f"`{name}")
+        return text
+
+    def result(self, reply: bytes) -> Any:
+        """Return the result in a reply. Raises the exception in it, CommandError or ResultError."""
+        if reply[0]:
+            if reply.startswith(_RAISED):
+                raise decode_raised(reply[1:], self._raises, self.title)
+            raise (CommandError if reply[0] == SKIPPED[0] else ResultError)(
+                f"{self.title} {reply[1:].decode(errors='replace')}"
+            )
+        try:
+            return self._decode_result(reply[1:])
+        except NOT_ENCODED as error:
+            raise ResultError(f"{self.title} has run, but its result does not fit its annotation: {error}") from None
+
+    # -- at the state
+
+    def arguments(self, request: bytes) -> tuple[Any, ...]:
+        """Return the arguments in a request. Raises NewerVersionError if they are not those of this program."""
+        try:
+            arguments: tuple[Any, ...] = self._decoders[request[self._start]](request[self._start :])
+        except (LookupError, *NOT_ENCODED) as error:
+            problem = "their number is another" if isinstance(error, LookupError) else self._with_names(error)
+            raise self._not_taken(problem) from None
+        return arguments
+
+    def _not_taken(self, problem: str) -> NewerVersionError:
+        return NewerVersionError(
+            f"a call of {self.title} has arguments that this program does not take ({problem}): start the program "
+            "that has made it. A method must keep its parameters; add a new one with since="
+        )
+
+    def check_request(self, request: bytes) -> None:
+        """Raise NewerVersionError unless this program takes all of a client's arguments; ArgumentError if they are
+        nested too deep.
+        """
+        arguments, data = self.arguments(request), request[self._start :]
+        if self._has_any_depth:
+            try:
+                check_depth(data)
+            except NOT_ENCODED as error:
+                raise ArgumentError(f"{self.title}: {error}") from None
+        if self._lost.can_lose and (losses := self._lost.find(arguments, data)):
+            raise self._not_taken(_lack(losses[0]))
+        if self._has_varying_defaults and (problem := self._made_up(arguments, request)):
+            raise self._not_taken(problem)
+
+    def _made_up(self, args: tuple[Any, ...], request: bytes) -> str:
+        """Return the field that a request lacks and that gets another default each time, as from `uuid4`."""
+        if _encode(args) == request[self._start :]:
+            return ""
+        for name, one, other in zip(self.parameters, args, self.arguments(request), strict=False):
+            for difference in differences(fingerprint(one), fingerprint(other), name):
+                if difference.is_field:
+                    return f"it lacks {difference.path}, whose default differs from call to call"
+        return ""
+
+    def _call(self, state: object, args: tuple[Any, ...]) -> object:
+        """Call the method with keywords, and with copies of its defaults: it may keep one in the state."""
+        args += deepcopy(self._defaults[len(args) :])
+        named = dict(zip(self.parameters[self._positional :], args[self._positional :], strict=True))
+        return self._function(state, *args[: self._positional], **named)
+
+    def _check_fields(self, args: tuple[Any, ...], request: bytes) -> None:
+        """Raise NewerVersionError if a field seems renamed. One that is only missing here is normal in a deployment."""
+        for loss in self._lost.find(args, request[self._start :]):
+            if loss.added and loss.has_other_values:
+                raise self._not_taken(f"{_lack(loss)}; was it renamed to {loss.added[0]}?")
+            if loss not in self._warned:
+                self._warned.add(loss)
+                logger.warning("calls of %s have a value that is dropped here: %s", self.title, _lack(loss))
+
+    def run(self, state: object, request: bytes, level: int) -> bytes:
+        """Call the method, and return the reply that `level` has for it. Raises what it raises and does not declare;
+        NewerVersionError.
+        """
+        try:  # `arguments`, without the cost of its call
+            args = self._decoders[request[self._start]](request[self._start :])
+        except Exception:
+            args = self.arguments(request)
+        if self._lost.can_lose:
+            self._check_fields(args, request)
+            if self._has_varying_defaults and (problem := self._made_up(args, request)):
+                if level > 1:
+                    raise self._not_taken(problem)
+                self._warn(f"members may differ after a call: {problem}")
+        try:
+            result = self._function(state, *args) if self._is_plain else self._call(state, args)
+        except self._raises as error:
+            return _RAISED + encode_raised(error)
+        except Exception as error:
+            error.add_note(f"raised by {self.title}, which does not declare it with raises=")
+            raise
+        try:
+            data = _encode(result)
+            if self._has_floats:  # 0 on one node is 0.0 on another that has loaded a snapshot
+                data = _encode(self._decode_result(data))
+        except NOT_ENCODED:  # the text of the error may differ between nodes
+            return failure(f"has run, but its result, a {type(result).__name__}, does not fit its annotation")
+        if not (type(result) in self._plain_results or self.part) and (loss := self._check_result(result, data, level)):
+            if level > 1 or self.is_query:
+                return failure(f"has run, but {loss}")
+            self._warn(loss)
+        return _RESULT + data
+
+    def _check_result(self, result: object, data: bytes, level: int) -> str:
+        # Members compare the replies to commands, and level 2 refuses a result that is only normalised.
+        is_strict = level < 3 and not self.is_query
+        try:
+            arrived = self._decode_result(data)
+            return self._compare(result, arrived, "result", self._result_type, is_result=True, is_strict=is_strict)
+        except Exception:  # the caller meets the same when it decodes the reply
+            return ""
+
+
+def failure(text: str) -> bytes:
+    """Return the reply that makes the caller raise ResultError."""
+    return _FAILED + text.encode(errors="replace")
+
+
+def _kept_types(decode: Callable[[bytes], object]) -> set[type]:
+    """Return the plain types whose values a decoder gives back as they are, if it takes them."""
+    kept: set[type] = set()
+    for sample in (None, True, 1, 0.5, "a", b"a"):
+        with suppress(*NOT_ENCODED):
+            kept |= {type(sample)} & {type(decode(_encode(sample)))}
+    return kept
+
+
+def _lack(loss: Loss) -> str:
+    return f"{loss.name} has no field {quoted(loss.dropped[0])}"
+
+
+def _annotations(
+    function: Callable[..., Any], parameters: list[inspect.Parameter], title: str, owner: type
+) -> tuple[list[Any], Any]:
+    """Return the types of the parameters and of the result. Raises TypeError."""
+    try:
+        hints = typing.get_type_hints(function, localns={owner.__name__: owner}, include_extras=True)
+    except NameError as error:
+        raise TypeError(f"an annotation of {title} must be defined at the top of its module: {error}") from None
+    if len(parameters) > _MOST_ARGUMENTS:
+        raise TypeError(f"{title} has more than {_MOST_ARGUMENTS} parameters; put some into a dataclass")
+    for one in parameters:
+        if one.kind in (one.VAR_POSITIONAL, one.VAR_KEYWORD):
+            raise TypeError(f"{title} cannot have {str(one).partition(':')[0]}; take a list or a dict")
+        if one.name not in hints:
+            raise TypeError(f"the parameter {one.name} of {title} needs an annotation")
+        check_type(hints[one.name], f"the parameter {one.name} of {title}")
+    return [hints[one.name] for one in parameters], hints.get("return", Any)

@@ -1,0 +1,100 @@
+"""What a service does at level 1, where nodes of release 0.3 may be members. None of it may change.
+
+The digest is made of a decoded copy of the whole state. Members announce their commands as a Bloom filter in 32 levels,
+which lets more mistakes through the more types and enum values the commands have.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from hashlib import blake2b
+from typing import Any, Final
+
+from msgspec import structs
+from msgspec.msgpack import Decoder, encode
+
+from pyraft.service.encoding.argument_types import Use
+from pyraft.service.encoding.value_types import default_of, records_in
+from pyraft.service.statemachine.method import Method
+
+_COMPLETE: Final = "service.calls"
+"""Announced after the levels of the filter, which have a number after this name."""
+_LEVELS: Final = 32
+_LEVEL_BITS: Final = 63
+_HASHES: Final = 3
+
+
+class CopyDigester:
+    """Makes the bytes that members compare. Fields that have their default are left out, at every depth."""
+
+    def __init__(self, cls: type) -> None:
+        records = records_in(cls)
+        self._fields = {
+            kind: [
+                (field.name, field.encode_name, default_of(field))
+                for field in sorted(record.fields, key=lambda field: field.encode_name)
+            ]
+            for kind, record in records.items()
+        }
+        self._cls = cls
+        self._load: Callable[[bytes], Any] = Decoder(cls).decode
+        self._flat = {field.name for field in structs.fields(cls) if not records_in(field.type)}
+        """Fields of the state without records in them, which are not walked."""
+
+    def digest(self, state: object) -> bytes:
+        """Return the same bytes as a node that has loaded this state from a snapshot."""
+        return encode(self._comparable(self._load(encode(state))))
+
+    def _comparable(self, value: Any) -> Any:
+        kind = type(value)
+        if (fields := self._fields.get(kind)) is not None:
+            flat = self._flat if kind is self._cls else ()
+            return {
+                key: inner if name in flat else self._comparable(inner)
+                for name, key, default in fields
+                if (inner := getattr(value, name)) != default
+            }
+        if kind is dict:
+            return [(self._comparable(key), self._comparable(inner)) for key, inner in value.items()]
+        return [self._comparable(inner) for inner in value] if isinstance(value, list | tuple) else value
+
+
+def make_filter(commands: Iterable[Method]) -> dict[str, int]:
+    """Return the levels to announce, in this order."""
+    levels: dict[str, int] = {}
+    for method in commands:
+        for form in [*map(method.form, method.counts), *(_form(method, use) for use in method.argument_types.allowed)]:
+            for name, bit in _places(form):
+                levels[name] = levels.get(name, 0) | bit
+    return {**levels, _COMPLETE: 1}
+
+
+class Filter:
+    """What a member has announced. It may say that the member takes a call which it does not take."""
+
+    def __init__(self, levels: Mapping[str, int]) -> None:
+        self.is_complete = _COMPLETE in levels
+        self._levels = levels
+
+    def takes(self, method: Method, count: int) -> bool:
+        """Return True if it has the command with `count` arguments."""
+        return self._has(method.form(count))
+
+    def unknown(self, method: Method) -> list[Use]:
+        """Return the types that `method` allows and this member does not."""
+        return [use for use in method.argument_types.allowed if not self._has(_form(method, use))]
+
+    def _has(self, form: bytes) -> bool:
+        return all(self._levels.get(name, 0) & bit for name, bit in _places(form))
+
+
+def _form(method: Method, use: Use) -> bytes:
+    return method.head + use.encode()
+
+
+def _places(form: bytes) -> Iterator[tuple[str, int]]:
+    """Yield the names of the levels that stand for a form of a call, each with its bit."""
+    number = int.from_bytes(blake2b(form, digest_size=8).digest())
+    for _ in range(_HASHES):
+        number, place = divmod(number, _LEVELS * _LEVEL_BITS)
+        yield f"{_COMPLETE}.{place // _LEVEL_BITS}", 1 << place % _LEVEL_BITS

@@ -1,0 +1,36 @@
+"""Levels: the formats of the service itself, apart from the versions of the application.
+
+    1    what every release reads
+    2    members log their programs; the digest is a fingerprint; a snapshot that changes the state is refused;
+         a command that fails on every member is skipped; the parts have further commands and limits
+         (`pyraft.service.store.state`)
+    3    tokens rise to the clock in each term (`pyraft.service.store.token_floor`); a command may return a result
+         that its declared type only normalises
+
+Whatever changes an entry, a logged result, a snapshot or the digest waits for a level. `Group.upgrade` raises it. A new
+cluster does so itself, as soon as every founder has announced its newest.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from pyraft.host import Group, Versions
+
+LEVELS: Final = Versions(3, name="service.level", prefix=b"\xfflevel")
+
+
+async def raise_at_founding(group: Group) -> bool:
+    """On a founder with an empty directory: put the highest level into force that all members have announced. Return
+    False while one has not connected yet. Raises as `Group.propose`.
+    """
+    levels, versions = group.level_status(), group.version_status()
+    assert levels is not None
+    assert versions is not None
+    if levels.current == levels.newest:
+        return True
+    if silent := levels.lacking(1):
+        return any(versions.members[id] for id in silent)  # it runs a release without levels, so the operator decides
+    if (level := min(levels.members.values(), default=0)) > levels.current:
+        await group.propose(LEVELS.request(level))
+    return bool(levels.members)

@@ -1,0 +1,176 @@
+"""Schema: the states of a service, with their methods and versions. Nodes and clients each build it from the class."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+import zlib
+from collections.abc import Callable, Collection, Mapping
+from typing import Any, Final, cast
+
+import msgspec
+
+from pyraft.host import NewerVersionError, Versions
+from pyraft.service.encoding.value_types import NOT_ENCODED, check_type
+from pyraft.service.state import State, mark_of
+from pyraft.service.statemachine.method import FORMAT, Method
+from pyraft.util.signatures import signature_of
+
+GROUP: Final = "service"
+"""The name of a service's group."""
+
+
+class Schema:
+    """`state`: the user's class, if there is one; `parts`: the library's own states, by name. Raises TypeError for a
+    class that cannot be replicated.
+    """
+
+    def __init__(self, state: type[State] | None, parts: Mapping[str, type[State]]) -> None:
+        self.classes: dict[str, type[State]] = {"": State if state is None else state, **parts}
+        self.migrations: list[tuple[int, Callable[[Any], object]]] = []
+        """Those of the user's state with their versions, in the order in which they run."""
+        self.by_head: dict[bytes, Method] = {}
+        """The methods, by the bytes that their requests begin with."""
+        self._by_function: dict[object, Method] = {}
+        for part, cls in self.classes.items():
+            _check_state(cls)
+            self._add_methods(part, cls)
+        self.migrations.sort(key=lambda pair: pair[0])
+        known = [method.since for method in self.by_head.values()] + [since for since, _ in self.migrations]
+        self.versions = Versions(max(known, default=1))
+
+    def _add_methods(self, part: str, cls: type[State]) -> None:
+        for name in dict.fromkeys(name for base in reversed(cls.__mro__) for name in vars(base)):
+            functions = [vars(base)[name] for base in cls.__mro__ if name in vars(base)]
+            marks = [mark_of(getattr(function, "__func__", function)) for function in functions]
+            if not any(marks):
+                continue
+            if (mark := mark_of(functions[0])) is None:
+                raise TypeError(f"{cls.__name__}.{name} must be a plain method with @{next(filter(None, marks)).kind}")
+            if mark.kind == "migration":
+                if len(signature_of(functions[0]).parameters) != 1:
+                    raise TypeError(f"{cls.__name__}.{name} is a migration, which takes no arguments")
+                self.migrations.append((mark.since, functions[0]))
+                continue
+            method = Method(part, name, functions[0], mark, cls)
+            self.by_head[method.head] = method
+            self._by_function.update(dict.fromkeys(functions, method))
+
+    def find(self, function: object) -> Method:
+        """Return the method that a caller names, such as `Shop.take`. Raises TypeError."""
+        method = self._by_function.get(function)
+        if method is None:
+            name = getattr(function, "__qualname__", repr(function))
+            if (cls := self.classes[""]) is State:
+                raise TypeError(f"{name} cannot be called: no class of the state was given")
+            if inspect.ismethod(function) and function.__func__ in self._by_function:
+                raise TypeError(f"name the method by its class, as {name}, and not by an instance")
+            raise TypeError(f"expected a method of the class {cls.__name__} with @command or @query, got {name}")
+        return method
+
+    def method_of(self, request: bytes) -> Method:
+        """Return the method that a request calls. Raises NewerVersionError if this program has none."""
+        head = request[: 2 + request[1]] if len(request) > 1 else request
+        method = self.by_head.get(head)
+        if method is None:
+            part, dot, _ = head[2:].partition(b".")
+            if dot and part.decode(errors="replace") in self.classes:
+                name = head[2:].decode(errors="replace")
+                raise NewerVersionError(f"this release of pyraft has no method {name!a}: use a newer pyraft")
+            what = (
+                f"no method {head[2:].decode(errors='replace')!a}" if head[:1] == bytes((FORMAT,)) else "no such format"
+            )
+            raise NewerVersionError(
+                f"this program has {what}: start the program that has it. Give a new method since=, and keep old ones"
+            )
+        return method
+
+
+def has_own_snapshot(cls: type[State]) -> bool:
+    """Return True if the class defines `capture` and `from_snapshot`."""
+    return hasattr(cls, "from_snapshot")
+
+
+def has_hook(cls: type[State], name: str) -> bool:
+    """Return True if the class has a plain method of that name. A field, a command or a query may have it by chance."""
+    function = getattr(cls, name, None)
+    return callable(function) and mark_of(function) is None
+
+
+def digest_version(cls: type[State]) -> int:
+    """Return a number for the code that makes the class's digest; 0 if the library makes it.
+
+    A rollout may change that code, or the fields that it reads. Its first replica would then seem to differ from the
+    others and never be ready, so members compare only digests of the same code.
+    """
+    name = "digest" if has_hook(cls, "digest") else "capture"
+    if name == "capture" and not has_own_snapshot(cls):
+        return 0
+    try:
+        source = inspect.getsource(getattr(cls, name))
+    except (OSError, TypeError):  # compiled, or shipped without its source
+        source = name
+    fields = [field for base in cls.__mro__ for field in inspect.get_annotations(base)]
+    return 1 + zlib.crc32(" ".join([source, *fields]).encode())
+
+
+def _check_state(cls: type[State]) -> None:
+    if not (isinstance(cls, type) and issubclass(cls, State)):
+        raise TypeError(f"expected a class derived from pyraft.service.State, got {cls!r}")
+    if has_own_snapshot(cls):
+        _check_own_snapshot(cls)
+    elif has_hook(cls, "capture"):
+        raise TypeError(f"{cls.__name__} has capture, and so needs from_snapshot")
+    else:
+        _check_fields(cls)
+    if has_hook(cls, "digest") and not isinstance(digest := cast(Any, cls()).digest(), bytes):
+        raise TypeError(f"{cls.__name__}.digest must return bytes, not {type(digest).__name__}")
+
+
+def _check_own_snapshot(cls: Any) -> None:
+    """Make a snapshot of a new state, and load it."""
+    name = cls.__name__
+    if not has_hook(cls, "capture"):
+        raise TypeError(f"{name} has from_snapshot, and so needs capture")
+    if not isinstance(inspect.getattr_static(cls, "from_snapshot"), classmethod | staticmethod):
+        raise TypeError(f"{name}.from_snapshot needs @classmethod")
+    if not (callable(encode := cls().capture()) and isinstance(data := encode(), bytes)):
+        raise TypeError(f"{name}.capture must return a function that returns bytes")
+    if not isinstance(loaded := cls.from_snapshot(data), cls):
+        raise TypeError(f"{name}.from_snapshot must return a {name}, not {type(loaded).__name__}")
+
+
+def annotated_in(cls: type) -> Collection[str]:
+    """Return the names that have an annotation in the body of a class."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format, get_annotations
+
+        return get_annotations(cls, format=Format.FORWARDREF)
+    return inspect.get_annotations(cls)
+
+
+def _check_fields(cls: type[State]) -> None:
+    try:
+        fields = msgspec.structs.fields(cls)
+    except NameError as error:
+        raise TypeError(f"an annotation of {cls.__name__} must be defined at the top of its module: {error}") from None
+    for field in fields:
+        if field.required:
+            raise TypeError(f"the field {cls.__name__}.{field.name} needs a default")
+        check_type(field.type, f"the field {cls.__name__}.{field.name}")
+    for name in dir(cls):
+        if isinstance(getattr(cls, name, None), list | dict | set) and not name.startswith("__"):
+            if not any(name in annotated_in(base) for base in cls.__mro__):
+                raise TypeError(f"{cls.__name__}.{name} would not be replicated: annotate it, as a field or a ClassVar")
+    first = cls()
+    try:
+        data = msgspec.msgpack.encode(first)
+        msgspec.msgpack.decode(data, type=cls)
+    except NOT_ENCODED as error:
+        raise TypeError(f"a default of {cls.__name__} does not fit its annotation: {error}") from None
+    for field in fields:
+        value = getattr(first, field.name)
+        if isinstance(value, dict | list) and type(value) not in (dict, list):
+            raise TypeError(f"{cls.__name__}.{field.name} is a {type(value).__name__}, which a snapshot does not keep")
+    if msgspec.msgpack.encode(cls()) != data:
+        raise TypeError(f"a default of {cls.__name__} differs from call to call, and so would between nodes")

@@ -1,0 +1,167 @@
+"""One state as bytes, and the check that these give it back.
+
+    applying is paused    encode, and take the fingerprint of the live state
+    applying goes on      load the bytes, and compare the fingerprint of that
+
+Both run in threads. msgspec holds the GIL for a whole call, so a large dict or list among the fields is taken in
+slices, and the event loop runs in between.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from copy import copy
+from itertools import islice
+from typing import Any, Final, NamedTuple
+
+import msgspec
+from msgspec import inspect as info
+from msgspec.msgpack import Decoder, encode
+from msgspec.structs import force_setattr
+
+from pyraft.service.encoding.fingerprint import Fingerprint, differences, fingerprint, not_encoded
+from pyraft.service.encoding.msgpack_stream import ARRAY, MAP, Kind, Pieces, head
+from pyraft.service.state import State
+from pyraft.service.statemachine.schema import has_hook
+
+_SLICE: Final = 512
+_HEADS: Final[dict[type, Kind]] = {list: ARRAY, dict: MAP}
+
+
+class Encoded(NamedTuple):
+    """The bytes of a state. `loss`: the first value that they do not give back, for people; empty if there is none."""
+
+    data: bytes | Pieces
+    loss: str = ""
+
+
+class UnfitError(OSError):
+    """A state cannot be encoded, or not be loaded again. As an OSError it makes the host keep the log."""
+
+
+class _Piece(NamedTuple):
+    path: str
+    live: Fingerprint
+    data: bytes
+    load: Callable[[bytes], object]
+
+
+class FieldSnapshots:
+    """Snapshots of a state that are made of its fields."""
+
+    def __init__(self, cls: type[State]) -> None:
+        self.load = Decoder(cls).decode
+        self._cls = cls
+        fields = () if hasattr(cls, "__post_init__") else msgspec.structs.fields(cls)  # that would need all at once
+        self._sliced = {field.name: Decoder(field.type).decode for field in fields if _has_any_length(field.type)}
+
+    def new(self) -> bytes:
+        """Return the snapshot of a new state."""
+        return encode(self._cls())
+
+    def capture(self, state: State) -> Callable[[], Encoded]:
+        """Encode the state; return the function that checks it, which raises UnfitError."""
+        pieces: list[_Piece] = []
+        try:
+            data, problem = self._encode(state, pieces), None
+        except Exception as error:
+            fields = ((f" - at `$.{name}`", getattr(state, name, None)) for name in state.__struct_fields__)
+            data, problem = b"", ValueError(f"{error}{''.join(not_encoded(fields))}")
+
+        def check() -> Encoded:
+            try:
+                if problem is not None:
+                    raise problem
+                losses = [loss for piece in pieces if (loss := _first_loss(piece))]
+            except Exception as error:  # also of a `__post_init__`
+                raise UnfitError(
+                    f"the state does not fit the annotations of {self._cls.__name__} ({error}); the log is kept, and "
+                    "grows until the value or the annotation is corrected"
+                ) from None
+            return Encoded(data, *losses[:1])
+
+        return check
+
+    def _encode(self, state: State, pieces: list[_Piece]) -> bytes:
+        """Return what `encode(state)` would, and add the pieces that it consists of."""
+        title, rest, whole = self._cls.__name__, copy(state), copy(state)
+        for name, load in self._sliced.items():
+            if type(value := getattr(state, name)) in _HEADS and len(value) > _SLICE:
+                parts = [head(_HEADS[type(value)], len(value))]
+                for some in _slices(value):
+                    parts.append((data := encode(some))[1 if len(some) < 16 else 3 :])
+                    pieces.append(_Piece(f"{title}.{name}", fingerprint(some), data, load))
+                force_setattr(whole, name, msgspec.Raw(b"".join(parts)))
+                force_setattr(rest, name, type(value)())
+        if hasattr(state, "__dict__"):
+            vars(rest).update(vars(state))
+        data = encode(rest)
+        pieces.append(_Piece(title, fingerprint(rest), data, self.load))
+        return encode(whole) if len(pieces) > 1 else data
+
+
+class OwnSnapshots:
+    """Snapshots of a state that has `capture` and `from_snapshot`. If it has `digest`, that says which are equal."""
+
+    def __init__(self, cls: Any, *, is_checked: bool = True) -> None:
+        self.load = cls.from_snapshot
+        self._cls = cls
+        self._is_checked = is_checked
+
+    def new(self) -> bytes:
+        """Return the snapshot of a new state."""
+        return self.encode(self._cls())
+
+    def encode(self, state: Any) -> bytes:
+        """Return a snapshot that is not checked. Raises UnfitError."""
+        return self._as_bytes(state.capture()())
+
+    def capture(self, state: Any) -> Callable[[], Encoded]:
+        """Keep the state; return the function that encodes and checks it, which raises UnfitError."""
+        encoder, name = state.capture(), self._cls.__name__
+        if isinstance(encoder, Pieces):  # the built-in keys, which need no check
+            return lambda: Encoded(encoder)
+        live = self._look_at(state) if self._is_checked else None
+
+        def check() -> Encoded:
+            data = self._as_bytes(encoder())
+            if live is None:
+                return Encoded(data)
+            try:
+                loaded = self._look_at(self.load(data))
+            except Exception as error:
+                raise UnfitError(f"{name}.from_snapshot cannot load the state ({error!r}); the log is kept") from None
+            path = f"{name}.digest()" if has_hook(self._cls, "digest") else name
+            return Encoded(data, str(next(differences(live, loaded, path), "")))
+
+        return check
+
+    def _look_at(self, state: Any) -> Fingerprint:
+        return fingerprint(state.digest() if has_hook(self._cls, "digest") else state, may_have_cycles=True)
+
+    def _as_bytes(self, data: object) -> bytes:
+        if not isinstance(data, bytes | bytearray | memoryview):
+            raise UnfitError(f"the function of {self._cls.__name__}.capture has returned a {type(data).__name__}")
+        return bytes(data)
+
+
+def _has_any_length(annotation: Any) -> bool:
+    kind = info.type_info(annotation)
+    return isinstance(kind, info.ListType | info.DictType) and kind.min_length is kind.max_length is None
+
+
+def _slices(value: Any) -> Iterator[Any]:
+    items = iter(value.items() if type(value) is dict else value)
+    while some := type(value)(islice(items, _SLICE)):
+        yield some
+        time.sleep(0)  # the event loop gets the GIL now, and not after 5 ms
+
+
+def _first_loss(piece: _Piece) -> str:
+    time.sleep(0)
+    try:
+        loaded = piece.load(piece.data)
+    except msgspec.ValidationError as error:
+        raise ValueError(str(error) if piece.path.isidentifier() else f"in a slice of {piece.path}: {error}") from None
+    return str(next(differences(piece.live, fingerprint(loaded), piece.path), ""))

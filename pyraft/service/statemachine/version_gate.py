@@ -1,0 +1,164 @@
+"""Gate: whether a call may be made now, so that no member meets a command that it cannot apply.
+
+A method's `since` and its level must be in force. In case its author has forgotten `since`, each member must also take
+the command, with this number of arguments and the types within them (`ArgumentTypes`). The log says so exactly
+(`capabilities`). At level 1, and of a member that has logged nothing yet, only its announcement is known
+(`protocol_v1`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import Final
+
+from pyraft.host import Group, Host, HostError, NotServedError, RemovedError, VersionError
+from pyraft.service.statemachine.capabilities import Program
+from pyraft.service.statemachine.machine import Machine
+from pyraft.service.statemachine.method import Method
+from pyraft.service.statemachine.protocol_v1 import Filter, make_filter
+
+logger = logging.getLogger("pyraft.service.gate")
+
+_PROGRAM: Final = "service.program"
+"""Members announce the id of their program under this name."""
+
+
+class Gate:
+    """The methods that can be called in one group. Making it announces those of this program."""
+
+    def __init__(self, host: Host, group: Group, machine: Machine) -> None:
+        self.open_commands: set[Method] = set()
+        """Commands that need no further check, until a member or its program changes."""
+        self._host = host
+        self._group = group
+        self._machine = machine
+        self._id = machine.program.id()
+        self._is_too_large = False
+        self._changed = asyncio.Event()
+        self._logging = asyncio.Lock()
+        machine.on_programs = self._note_change
+        commands = [method for method in machine.schema.by_head.values() if not method.is_query and method.level == 1]
+        for name, level in {_PROGRAM: self._id, **make_filter(commands)}.items():
+            group.announce(name, level)
+
+    # -- this member's program
+
+    @property
+    def is_logged(self) -> bool:
+        """True if the log has this member's program, or is not to have it."""
+        members = self._machine.programs.members
+        is_current = members.get(self._host.node) == self._id and self._group.members.removed.isdisjoint(members)
+        return is_current or self._is_too_large or self._machine.format_level == 1
+
+    async def log_program(self) -> None:
+        """Return once `is_logged`. Raises as `Group.propose`."""
+        async with self._logging:
+            if not self.is_logged:
+                await self._group.read()  # a program that cannot apply the log stops first, and so refuses no call
+            if not self.is_logged:
+                alike = [id for id, levels in self._group.announcements().items() if levels.get(_PROGRAM) == self._id]
+                request = self._machine.program.request(self._host.node, alike, self._group.members.removed)
+                try:
+                    await self._group.propose(request)
+                except NotServedError as error:  # the call that waits for this was not sent
+                    raise NotServedError(error.reason, may_still_happen=False) from error.__cause__
+                except ValueError as error:
+                    self._is_too_large = True
+                    logger.warning("the commands cannot be logged (%s), so give each change of them since=", error)
+
+    async def keep_logged(self) -> None:
+        """Log the program whenever that is needed, until cancelled."""
+        while True:
+            self._changed.clear()
+            try:
+                await self.log_program()
+            except RemovedError:
+                return
+            except HostError:
+                await asyncio.sleep(self._host.options.tick_seconds)
+            else:
+                await self._changed.wait()
+
+    def _note_change(self) -> None:
+        if self._machine.format_level > 1:
+            self.open_commands.clear()
+            self._changed.set()
+
+    # -- calls
+
+    def check(self, method: Method, request: bytes) -> None:
+        """Raise VersionError unless `request`, a call of `method`, may be made."""
+        if method in self.open_commands:
+            return
+        machine = self._machine
+        if method.since > machine.version:
+            raise VersionError(
+                f"{method.title} needs version {method.since}, and the service is at {machine.version}: start the new "
+                "program on all nodes, then run `pyraft upgrade`"
+            )
+        if method.level > machine.format_level:
+            raise VersionError(
+                f"this call needs level {method.level}, and the service is at {machine.format_level}: start this "
+                "release of pyraft on all nodes, then run `pyraft upgrade`"
+            )
+        if method.is_query:
+            return
+        others = {} if method.part else self._others()  # the level says who has the library's commands
+        self._check_meaning(method, method.count_in(request), others)
+        alike = self._alike()
+        _check_known(method, request, {id: one for id, one in others.items() if id not in alike})
+        if self.is_logged and all(self._is_like_ours(method, other) for other in others.values()):
+            self.open_commands.add(method)
+
+    def _others(self) -> dict[int, Program | Filter]:
+        """Return what the other members take. Those whose program is too old for the version stop before any call."""
+        machine, found = self._machine, {}
+        for id, levels in self._group.announcements().items():
+            known: Program | Filter | None = machine.programs.of(id, machine.version)
+            if known is None and levels.get(machine.versions.name, 0) >= machine.version:
+                known = announced if (announced := Filter(levels)).is_complete else None
+            if known is not None and id != self._host.node:
+                found[id] = known
+        return found
+
+    def _alike(self) -> set[int]:
+        """Return the members that run this very program now, though they may not have logged it yet."""
+        announced = self._group.announcements().items()
+        return {id for id, levels in announced if levels.get(_PROGRAM) == self._id} & self._host.reachable()
+
+    def _check_meaning(self, method: Method, count: int, others: dict[int, Program | Filter]) -> None:
+        machine = self._machine
+        conflicts = {
+            f"member {id} runs": machine.program.conflict(other, method.name, count)
+            for id, other in others.items()
+            if isinstance(other, Program)
+        }
+        conflicts["the log has"] = machine.programs.conflict(machine.program, method, count, machine.version)
+        for who, conflict in conflicts.items():
+            if conflict:
+                raise VersionError(
+                    f"{who} a program whose {method.title} has {conflict}: start one program on all members. An old "
+                    "command must not change; add a new one with since="
+                )
+
+    def _is_like_ours(self, method: Method, other: Program | Filter) -> bool:
+        if isinstance(other, Program) and self._machine.program.conflict(other, method.name, 0):
+            return False
+        return all(other.takes(method, count) for count in method.counts) and not other.unknown(method)
+
+
+def _check_known(method: Method, request: bytes, others: dict[int, Program | Filter]) -> None:
+    count = method.count_in(request)
+    if lacking := [id for id, other in others.items() if not other.takes(method, count)]:
+        raise VersionError(
+            f"the members {lacking} run a program that lacks {method.title}, or has it with other parameters: "
+            "start this program there, or remove them. A new command needs since=, and an old one must not change"
+        )
+    unknown = {use: id for id, other in others.items() for use in other.unknown(method)}
+    for use in method.argument_types.used(method.arguments(request)) if unknown else ():
+        if use in unknown:
+            raise VersionError(
+                f"member {unknown[use]} runs a program whose {method.title} does not take {use.what} at "
+                f"`{method.parameters[use.position]}{use.path}`: start this program on all members first"
+            )

@@ -1,0 +1,168 @@
+"""What a transaction sends, its limits, and how a replica judges it. All of it is a stored format.
+
+A key is unchanged if it has the revision that was read. A range is unchanged if it has as many keys and the same newest
+revision: a write raises that, and a deletion lowers the count. Revisions are compared only within one epoch.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Container, Iterator
+from enum import IntEnum
+from itertools import islice
+from typing import Annotated, Final
+
+import msgspec
+
+from pyraft.blocks import HistoryLostError, Keyspace
+from pyraft.service.store.errors import TransactionTooLargeError
+from pyraft.service.store.key_queries import PAGE_BYTES
+
+MAX_READS: Final = 1000
+MAX_WRITES: Final = 1000
+MAX_FENCES: Final = 100
+MAX_RANGE_KEYS: Final = 10_000
+MAX_COMMIT_BYTES: Final = 2 << 20
+HOT: Final = "tx:"
+"""What the lock of a hot key or prefix is named with."""
+_ITEM_BYTES: Final = 32
+"""Counted for each read, write and fence, besides its text and value."""
+_MOST_PARTS: Final = 3
+_MOST_CHANGED: Final = 1000
+_LONGEST_TTL: Final = 1000 * 100 * 365 * 86_400
+
+Count = Annotated[int, msgspec.Meta(ge=0)]
+Range = tuple[str, str | None, str | None, Count, Count]
+"""A prefix; the key after which it begins, and its last key, if it is a page; its count and its newest revision."""
+Reads = tuple[Count, dict[str, Count], list[Range]]
+"""The epoch, or 0 if nothing was read; the revisions of keys, 0 for one that is absent; ranges."""
+Write = tuple[bytes | None, Annotated[int, msgspec.Meta(ge=0, le=_LONGEST_TTL)], Count]
+"""A value, or None to delete; its ttl, or 0; the length of the table's prefix in the key."""
+Fences = list[tuple[str, Count]]
+"""Names of locks, each with the token that must hold it."""
+Page = tuple[list[tuple[str, bytes]], int, str | None]
+"""Keys with values, the newest revision, and the key that follows, if any. That one belongs to the range that is read,
+since it shows that there are more."""
+
+
+class Outcome(IntEnum):
+    """How a commit or a read has ended. All but DONE change nothing, and come with a name."""
+
+    DONE = 0
+    KEY_CHANGED = 1
+    RANGE_CHANGED = 2
+    OTHER_EPOCH = 3
+    FENCE_LOST = 4
+    HOT = 5
+
+
+Verdict = tuple[Outcome, str]
+DONE: Final[Verdict] = (Outcome.DONE, "")
+
+Answer = tuple[Verdict, int, int, list[tuple[bytes, int] | None], Page | None, list[str] | None, list[str]]
+"""Of a read: the epoch and the revision; the first of the wanted keys, with revisions; the page; the keys that have
+changed, or None if that is not known; the names that are hot."""
+
+
+def check_count(count: int, most: int, what: str) -> None:
+    """Raise TransactionTooLargeError if `count` is beyond `most`."""
+    if count > most:
+        raise TransactionTooLargeError(f"a transaction may have at most {most:,} {what}; divide it")
+
+
+def check_limits(reads: Reads, fences: Fences, writes: dict[str, Write], held: Collection[str]) -> None:
+    """Raise TransactionTooLargeError. To write a record is to read it too, so there may be more keys than reads."""
+    _, keys, ranges = reads
+    if len(keys) + len(ranges) > MAX_READS or len(writes) > MAX_WRITES:
+        check_count(len(keys) + len(ranges), MAX_READS + MAX_WRITES, "reads")
+        check_count(len(writes), MAX_WRITES, "writes")
+    texts = [*keys, *writes, *held]
+    if ranges or fences or held:
+        check_count(len(fences) + len(held), 2 * MAX_FENCES, "fences")
+        check_count(sum(one[3] for one in ranges), MAX_RANGE_KEYS, "keys in the ranges that it reads")
+        texts += [one[0] + (one[1] or "") + (one[2] or "") for one in ranges] + [name for name, _ in fences]
+    size = _ITEM_BYTES * (2 + len(texts)) + len("".join(texts).encode())
+    for value, _, _ in writes.values():
+        size += len(value or b"")
+    check_count(size, MAX_COMMIT_BYTES, "bytes")
+
+
+def judge(keys: Keyspace, epoch: int, reads: Reads) -> Verdict:
+    """Return what has changed since it was read. It walks no more keys than the ranges say they have."""
+    if reads[0] and reads[0] != epoch:
+        return Outcome.OTHER_EPOCH, ""
+    for key, revision in reads[1].items():
+        if keys.revision_of(key.encode()) != revision:
+            return Outcome.KEY_CHANGED, key
+    for prefix, after, last, count, newest in reads[2]:
+        names = list(islice(_names(keys, prefix, after, last), count + 1))
+        if len(names) != count or max(map(keys.revision_of, names), default=0) != newest:
+            return Outcome.RANGE_CHANGED, prefix
+    return DONE
+
+
+def growth(keys: Keyspace, writes: dict[str, Write]) -> int:
+    """Return how much larger the keys are after the writes."""
+    total = 0
+    for key, (value, _, _) in writes.items():
+        total += -keys.size_of(key.encode()) if value is None else keys.growth(key.encode(), value)
+    return total
+
+
+def _names(keys: Keyspace, prefix: str, after: str | None, last: str | None) -> Iterator[bytes]:
+    first = prefix.encode()
+    begin = first if after is None else max(first, after.encode() + b"\0")
+    return keys.keys.irange(begin, first + b"\xff" if last is None else last.encode())
+
+
+def values_of(keys: Keyspace, wanted: Collection[str]) -> list[tuple[bytes, int] | None]:
+    """Return the values and revisions of the first keys, up to the one that reaches the size of a page."""
+    found: list[tuple[bytes, int] | None] = []
+    size = 0
+    for key in wanted:
+        pair = keys.pairs.get(key.encode())
+        found.append(pair and pair[:2])
+        if pair and (size := size + len(pair[0])) >= PAGE_BYTES:
+            break
+    return found
+
+
+def page_of(keys: Keyspace, prefix: str, after: str | None, limit: int) -> Page:
+    """Return a page, as `KeyQueries.page` cuts it."""
+    pairs: list[tuple[str, bytes]] = []
+    size = newest = 0
+    for name in _names(keys, prefix, after, None):
+        value, revision, _ = keys.pairs[name]
+        if size >= PAGE_BYTES or len(pairs) == limit:
+            return pairs, max(newest, revision), name.decode()
+        pairs.append((name.decode(), value))
+        size, newest = size + _ITEM_BYTES + len(name) + len(value), max(newest, revision)
+    return pairs, newest, None
+
+
+def changed_since(keys: Keyspace, revision: int) -> list[str] | None:
+    """Return the keys that have changed after a revision; None if they are many, or not known any more."""
+    if not 0 <= keys.revision - revision <= _MOST_CHANGED:
+        return None
+    try:
+        names = dict.fromkeys(event[1] for event in keys.history.since(revision + 1, _MOST_CHANGED))
+    except HistoryLostError:
+        return None
+    return [name.decode() for name in names] if sum(map(len, names)) <= PAGE_BYTES else None
+
+
+def scopes(key: str, table: int) -> list[str]:
+    """Return the prefixes at which one can queue for a key: that of its table, and the next few that end with "/"."""
+    found = [key[:table]]
+    while len(found) <= _MOST_PARTS and (table := key.find("/", table) + 1):
+        found.append(key[:table])
+    return found
+
+
+def hot_name(key: str, table: int, held: Container[str], is_hot: Callable[[str], bool]) -> str | None:
+    """Return the name at which a writer of a key must queue, if it has the locks `held`. The widest name decides."""
+    for name in (*scopes(key, table), key):
+        if name in held:
+            break
+        if is_hot(name):
+            return name
+    return None

@@ -1,0 +1,55 @@
+"""LockHolder: a task that holds locks for others, so that the loss of one interrupts no function and no commit."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
+
+from pyraft.blocks import LockLostError
+from pyraft.host import HostError
+from pyraft.service.store.errors import LocksFullError
+
+
+class LockHolder:
+    """Enters blocks one after the other, and stays in them until it is cancelled, or for `seconds`."""
+
+    def __init__(self, blocks: Iterable[AbstractAsyncContextManager[object]], seconds: float) -> None:
+        self._entered = asyncio.Event()
+        self._error: Exception | None = None
+        self._task = asyncio.create_task(self._hold(blocks, seconds))
+        self._task.add_done_callback(lambda _: self._entered.set())
+
+    @property
+    def has_entered(self) -> bool:
+        """True if `enter` would not wait."""
+        return self._entered.is_set()
+
+    async def enter(self) -> None:
+        """Return when the task is in all blocks. Raises LocksFullError, and as `call`."""
+        await self._entered.wait()
+        if self._error is not None:
+            raise self._error
+
+    def cancel(self) -> None:
+        """Have the task leave its blocks."""
+        if not self._task.get_loop().is_closed():
+            self._task.cancel()
+
+    async def leave(self) -> None:
+        """Return when the task has left its blocks."""
+        self.cancel()
+        await asyncio.wait([self._task])
+
+    async def _hold(self, blocks: Iterable[AbstractAsyncContextManager[object]], seconds: float) -> None:
+        try:
+            async with AsyncExitStack() as stack:
+                for block in blocks:
+                    await stack.enter_async_context(block)
+                self._entered.set()
+                await asyncio.sleep(seconds)
+        except (HostError, LocksFullError) as error:
+            if not self.has_entered:
+                self._error = error
+        except LockLostError:
+            pass  # Go on without the lock: it only reduces conflicts.
