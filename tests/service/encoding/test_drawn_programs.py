@@ -18,7 +18,7 @@ from pyraft.service import ArgumentError, ResultError, Service
 from pyraft.service.statemachine.machine import Machine, begin
 from pyraft.service.statemachine.protocol_versions import LEVELS
 
-sys.path.append(str(Path(__file__).parents[1] / "releases"))
+sys.path.append(str(Path(__file__).parents[2] / "releases"))
 from released_code import start
 
 DRAWN = settings(max_examples=200, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
