@@ -1,4 +1,4 @@
-"""Errors of a service, beside those of its host."""
+"""The exceptions for a service's settings, arguments, commands and results."""
 
 from __future__ import annotations
 

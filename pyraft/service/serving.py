@@ -1,4 +1,4 @@
-"""Serving: a node as a process of its own, for `pyraft serve`."""
+"""Runs a node as a standalone process, for `pyraft serve`."""
 
 from __future__ import annotations
 

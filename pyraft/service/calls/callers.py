@@ -1,4 +1,4 @@
-"""What nodes and clients have in common. The ready-made parts are written against these."""
+"""The interfaces through which keys, locks and tables call the service. Nodes and clients implement them."""
 
 from __future__ import annotations
 

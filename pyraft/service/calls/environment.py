@@ -1,4 +1,4 @@
-"""What a service reads from the machine that it runs on. A virtual cluster sets its own, so that a seed decides all."""
+"""The wall clock and the name of this process. A virtual cluster replaces both, to stay deterministic."""
 
 from __future__ import annotations
 

@@ -1,9 +1,11 @@
-"""Timing: the steps of time, and durations as the log has them.
+"""Advances the replicated clock by which leases expire, and converts durations to its milliseconds.
+
+The clock moves only by logged commands, called steps.
 
 The leader proposes a step when a lease begins or ends, and when it stops. In between, the pauses grow from a second to
 a minute. So a crash of all nodes loses no more than a second, or the time for which the leader had led before its last
-step. A node that starts asks the others for a step, so a rolling restart loses none. At level 1, a step with which a
-lease begins does not count the time of its own commit.
+step. A node that starts asks the others for a step, so a rolling restart loses none. At protocol version 1, a step with
+which a lease begins does not count the time of its own commit.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Waiting for the state to change."""
+"""Lets a caller wait until the replicated state changes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Base classes that explain a `with` or `for` which has an `async` too many or too few.
+"""Base classes that raise a clear error if `with` or `for` is confused with its `async` form.
 
 Type checkers do not see the methods, so that they still report the mistake.
 """

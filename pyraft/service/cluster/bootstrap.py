@@ -1,17 +1,17 @@
-"""Template: replicas that all have the same settings, with a list of addresses in place of ids.
+"""Forms and maintains a cluster of replicas with identical settings, which list addresses instead of node ids.
 
-An id belongs to a directory, so a replica with an empty one is a new node. It starts as a joiner.
+A node id belongs to a data directory, so a replica with an empty directory is a new node that waits to join.
 
-    founding     the first listed replica founds alone, once every other listed one has answered that it waits too,
-                 and unless a replica with data is calling it
-    roles        listed replicas vote; others stay learners, as do those whose list is foreign (`foreign_list`)
-    serving      the state begins only when a majority of the list votes
-    refusals     with fewer voters than that, nobody is served or added while a listed replica is of another cluster
-    replacing    a joiner at the address of a member that is not connected takes its place, in one change
-    moving       so does a member that moves there, once the other cannot be on the move too (`displaced`)
+- The first listed replica bootstraps the cluster once all others have answered that they are waiting too, unless a
+  replica with data is connecting to it.
+- Listed replicas become voters. Others stay learners, as do those with another cluster's list (`foreign_cluster`).
+- The service starts only when a majority of the listed replicas are voters.
+- With fewer voters, no call is served and no node is added while a listed replica belongs to another cluster.
+- A new node at the address of a disconnected member replaces that member, in one membership change.
+- So does a member that moves to that address, once the other cannot be moving too (`displaced_members`).
 
-So whatever is acknowledged is in the directory of a listed replica, and while that replica has data, or is silent, no
-second cluster is founded. Nothing is deleted, and nobody is removed by time.
+Every acknowledged write is therefore in the directory of a listed replica. While that replica has data or is
+unreachable, no second cluster is bootstrapped. No data is deleted, and no timeout removes a member.
 """
 
 from __future__ import annotations

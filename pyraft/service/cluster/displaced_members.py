@@ -1,4 +1,4 @@
-"""Displaced members: those whose address another member has taken, because a volume was mounted elsewhere.
+"""Finds members whose address another member has taken, because a volume was mounted elsewhere.
 
 A displaced member may be lost, or on the move too, as when two volumes are swapped. So it stays while a listed address
 is vacant, where it may be about to start. It is removed once none is, or when a new voter takes its place.

@@ -1,7 +1,8 @@
-"""A foreign list: one that was written for another cluster, and has kept the address of a member of this one.
+"""Detects an address list that was written for another cluster, but still names a member of this one.
 
-Members do not know the list of a joiner, so it becomes a learner. But it does not make itself a voter, and serves no
-call. Lists differ in every rollout, so one counts as foreign only if it omits most voters, and no voter has it.
+Members do not see a joining node's list, so they add it as a learner. With a foreign list, it does not become a voter
+and serves no calls. Lists also differ during a rollout, so one counts as foreign only if it omits most voters and no
+voter has the same list.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Joining: a node that was started with `join` becomes a voter without an operator.
+"""Makes a node that was started with `join` a voter, without an operator.
 
     the joiner asks a member to be let in     the member adds it as a learner
     the joiner has applied the whole log      it makes itself a voter

@@ -1,4 +1,4 @@
-"""Why a replica from the template is not ready, for whom it waits, and what the operator can do."""
+"""Explains why a replica with identical settings is not ready, and what the operator can do."""
 
 from __future__ import annotations
 

@@ -1,0 +1,1 @@
+"""A node's settings and credentials, read from code or from PYRAFT_* environment variables."""

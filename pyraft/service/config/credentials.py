@@ -1,4 +1,4 @@
-"""What a node or a worker proves itself with, from PYRAFT_* variables: the secret, a credential, or certificates."""
+"""Reads the cluster secret, a credential or TLS certificates from PYRAFT_* environment variables."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Stray settings: variables that a service does not read, though they seem to be meant for it.
+"""Reports environment variables that seem to be meant for the service, but that it does not read.
 
-Other programs may have variables with the same prefix, so these are warnings. It is an error only if the node would
-come to harm for want of the one that was meant: run alone as a cluster of its own, be open though it was given a
-secret, or keep the data of a replica outside its volume.
+Other programs may use the same prefix, so these are warnings. It is an error only if, without the intended setting, the
+node would run alone as its own cluster, accept connections without its secret, or keep a replica's data outside its
+volume.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""What a program must know to read the arguments of a command: at each place within them, the types that it takes.
+"""Describes the types that a command accepts at each position within its arguments.
 
-Places are named as in the encoding, not by classes, which may be renamed. So a call is safe for another program that
-has all the places and types that the call uses, whatever else differs.
+Positions ("places") are named as in the encoding, because classes may be renamed. Another version of the application
+can decode a call if it accepts every position and type that the call uses.
 """
 
 from __future__ import annotations

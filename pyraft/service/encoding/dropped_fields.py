@@ -1,4 +1,4 @@
-"""The fields of a snapshot or of arguments that this program's classes lack. Decoding skips them without an error."""
+"""Finds the fields of a snapshot or of arguments that decoding silently drops, because the classes lack them."""
 
 from __future__ import annotations
 

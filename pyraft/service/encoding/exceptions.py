@@ -1,4 +1,4 @@
-"""A declared exception as bytes, from the state to the caller: the names of its classes, its arguments, its attributes.
+"""Encodes a declared exception for the caller: the names of its classes, its arguments and its attributes.
 
 Values travel as plain MessagePack. One that the class annotates, as a field or a parameter, gets that type back.
 """

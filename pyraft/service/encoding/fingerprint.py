@@ -1,5 +1,6 @@
-"""Fingerprint: what a live value is, with its classes. One walk serves the check of snapshots, arguments and results,
-and the digest.
+"""Computes a fingerprint of a value's contents and classes.
+
+Fingerprints show whether snapshots, arguments and results decode unchanged, and they make up the state's digest.
 
 It tells apart what `==` does not: a Counter and a dict, a subclass and its base. It takes as equal what no command can
 tell apart by comparing: whole numbers of any type, and one moment in two time zones.

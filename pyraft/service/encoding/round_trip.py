@@ -1,4 +1,7 @@
-"""Which changes of a value, on its way to a method or back, make the call go wrong. The others are only logged."""
+"""Decides whether a call must fail because encoding and decoding changed an argument or its result.
+
+Harmless changes are only logged.
+"""
 
 from __future__ import annotations
 

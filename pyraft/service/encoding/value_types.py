@@ -1,4 +1,4 @@
-"""Which types can be replicated."""
+"""Checks which types and strings can be replicated."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Keys, locks and turns for blocking code. The client's thread does the work, and renews the locks."""
+"""The key-value store and its watches for blocking code. The client's background thread makes the calls."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Keys, locks and turns for blocking code. The client's thread does the work, and renews the locks."""
+"""Holds a lock for a `with` block in blocking code. The client's background thread acquires and renews it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""BlockingTurn: the `with` block of a turn, which tells the client's thread how it has ended."""
+"""The `with` block of a job's turn in blocking code. It reports its outcome to the client's thread."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Noting: the caller's side of `pyraft.service.store.lock_metadata`.
+"""Sends the commands of locks and jobs, with metadata for operators if the cluster supports it.
 
-A client does not know the level. So it tries the command of level 2, which a leader at level 1 refuses before the log,
-and then keeps to the commands of level 1 for a pause that grows.
+A client does not know the protocol version. It tries the command of version 2, which a leader at version 1 refuses
+without logging it. The client then uses the commands of version 1, and tries again after a growing delay.
+`pyraft.service.store.lock_metadata` stores the metadata.
 """
 
 from __future__ import annotations

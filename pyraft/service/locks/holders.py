@@ -1,4 +1,4 @@
-"""Who is inside the block of a lock.
+"""Tells whether the thread or task that took a lock is still inside its block, and so may be interrupted.
 
 The thread or task that takes a lock may go on to unrelated work: a generator yields, or a thread of a pool serves the
 next request. So it counts as inside only while it runs a function that has entered the lock or a context manager around

@@ -1,4 +1,4 @@
-"""Jobs: work that one process does at a time, in turns that the log hands out.
+"""Periodic jobs that one process in the cluster runs at a time. Each run is called a turn.
 
 A turn is claimed under a lock of the job's name. The claim starts a lease of `every`, and the next turn is due when
 that has ended. So turns do not overlap, each is claimed once, and missed turns are not made up for.

@@ -1,4 +1,4 @@
-"""Lets a class read a field that another version of it has stored in another spelling: `seatsLeft` for `seats_left`."""
+"""Reads a field that another version of the model stored under an alias, such as `seatsLeft` for `seats_left`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sources: which stored record each written record continues, so that it gets that one's unknown fields.
+"""Matches each written record to its source: the stored record whose unknown fields it must keep.
 
     the written object                        its source
     was read                                  the record that it was read from, wherever that was

@@ -1,4 +1,4 @@
-"""Where the objects with unknown fields were read, so that these fields go with them into any later write.
+"""Remembers which stored record an object was read from, so that a later write keeps its unknown fields.
 
 A read only notes its objects and its bytes. They are compared field by field when something is written.
 """

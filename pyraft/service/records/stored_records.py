@@ -1,4 +1,4 @@
-"""What a stored value holds beyond what this program's class reads from it: unknown fields, and other names.
+"""Finds the unknown fields and the aliases in a stored record, which decoding into the model loses.
 
 A stored value is compared with the encoding of the object that was decoded from it. Mostly the two are equal, and
 nothing more is done.

@@ -1,9 +1,9 @@
-"""Records: what one run of a transaction has read and written, as far as unknown fields depend on it.
+"""Tracks the records that one attempt at a transaction reads and writes, to preserve their unknown fields.
 
     value_trees       a value beside its plain form
     stored_records    what a stored value has beyond what the class reads
     origins           where the objects with unknown fields were read
-    sources           which stored record a written one continues
+    matching          which stored record a written one continues
     unknown_fields    encodes the written one with what it takes over
 
 Outside of a deploy no record has unknown fields, and `finish` returns after one comparison for each value.

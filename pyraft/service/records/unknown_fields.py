@@ -1,4 +1,4 @@
-"""Encodes a written value with the unknown fields and the stored names of its sources (`sources`)."""
+"""Encodes a value with the unknown fields and aliases of the stored records that `matching` found for it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Part: a value of a table and all that is within it, each beside its plain form, which MessagePack holds."""
+"""A tree that pairs each object within a table's value with the plain data that is stored for it."""
 
 from __future__ import annotations
 

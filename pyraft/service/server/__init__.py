@@ -1,6 +1,4 @@
-"""What the admin port of a service shows. A node imports it only if it has such a port.
+"""A running node: its group, its background tasks, and what it serves on its client and admin ports.
 
-rows       pages of keys, locks and jobs
-values     the JSON form of a value
-metrics    their figures for Prometheus
+Start with `node`. The `admin_*` modules are imported only by a node that has an admin port.
 """

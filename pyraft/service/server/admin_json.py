@@ -1,4 +1,7 @@
-"""The JSON form of a stored value. What JSON lacks becomes an object with one member, whose name begins with `$`."""
+"""Converts a stored value to JSON for the admin API.
+
+A value that JSON cannot express becomes an object with one member, whose name begins with `$`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""PartsMetrics: the figures of keys, locks and jobs for Prometheus, as docs/metrics.md lists them."""
+"""The Prometheus metrics of keys, locks and jobs, which docs/metrics.md lists."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Rows: pages of the keys, locks and jobs on this node. Each is made in one turn of the event loop, and is bounded."""
+"""Lists this node's keys, locks and jobs for the admin API, a page at a time.
+
+A page has a bounded size, and is built without yielding to the event loop.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The client port of a service: what a node checks before a client's bytes reach the log or the state.
+"""Validates the requests on a node's client port before they reach the log or the state.
 
 Every node would stop at a command that it cannot decode, so the leader decodes it first.
 """

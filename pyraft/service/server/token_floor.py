@@ -1,4 +1,7 @@
-"""Tokens: a node's side of `pyraft.service.store.token_floor`. Calls for tokens wait until the floor is raised."""
+"""Raises the minimum fencing token in each term, and delays calls that need a token until then.
+
+`pyraft.service.store.token_floor` has the replicated rule.
+"""
 
 from __future__ import annotations
 

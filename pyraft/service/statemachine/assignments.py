@@ -1,4 +1,4 @@
-"""Assignments: the attributes of `self` that a method assigns, as its bytecode shows. Its source may not be there."""
+"""Finds the attributes of `self` that a method assigns. It reads bytecode, as the source may be missing."""
 
 from __future__ import annotations
 

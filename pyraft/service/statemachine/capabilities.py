@@ -1,10 +1,10 @@
-"""Programs: the commands that each member can apply, as the log has them from level 2 on.
+"""Records in the log which commands each member supports (its "program"), from protocol version 2 on.
 
     entry    PROGRAM | zlib of: the member, others that announce the same program, removed members, the program
 
-Each member logs its program when it has caught up. So every node knows exactly what a member takes, also while that is
-down (`version_gate`). And a call in the log keeps its meaning: a program that has its parameters in another
-order, or another default for one that the call leaves out, stops at it.
+Each member logs its program when it has caught up, so `version_gate` knows it even while that member is down. It also
+protects the meaning of a logged call: a node stops at the call if its method has the parameters in another order, or
+another default for an omitted argument.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""What the author of a State has declared, and what cannot take effect.
+"""Checks a `State` class for declarations that cannot take effect.
 
-A class is refused if none of its commands can work. Anything less gets a warning: a program with it may be in service.
+A class is refused only if none of its commands can work. Other mistakes get a warning, because an application that has
+them may already be in production.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""Machine: the states of a service as one state machine of the host.
+"""Combines the user's `State` and the built-in store into one state machine for the host.
 
-    entry       a call (`method`), an upgrade of the version or the level (`pyraft.host.Versions`),
+    entry       a call (`method`), an upgrade of the application or protocol version (`pyraft.host.Versions`),
                 a member's program (`capabilities`), or BEGIN | cluster, epoch, version
     snapshot    see `snapshot_file`
 
-BEGIN is logged once for each cluster that the state lives in: after the founding, and after each restore or
-recovery. No call is proposed before it.
+BEGIN is logged once for each cluster that the state lives in: after the bootstrap, and after each restore or recovery.
+No call is proposed before it.
 """
 
 from __future__ import annotations

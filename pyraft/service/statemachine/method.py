@@ -1,4 +1,4 @@
-"""Method: one command or query as bytes, from the caller to the state and back.
+"""Encodes a call of a command or query, runs it on the state, and encodes its reply.
 
     request    FORMAT | length of the name | name | the arguments, an array of MessagePack
     reply      0 | the result          1 | a declared exception          2 | why there is no result, as text

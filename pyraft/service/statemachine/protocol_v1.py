@@ -1,4 +1,4 @@
-"""What a service does at level 1, where nodes of release 0.3 may be members. None of it may change.
+"""The formats of protocol version 1, at which nodes of release 0.3 may be members. They must not change.
 
 The digest is made of a decoded copy of the whole state. Members announce their commands as a Bloom filter in 32 levels,
 which lets more mistakes through the more types and enum values the commands have.

@@ -1,14 +1,14 @@
-"""Levels: the formats of the service itself, apart from the versions of the application.
+"""The service's protocol versions, which the code calls levels. They are independent of application versions.
 
     1    what every release reads
     2    members log their programs; the digest is a fingerprint; a snapshot that changes the state is refused;
-         a command that fails on every member is skipped; the parts have further commands and limits
+         a command that fails on every member is skipped; the store has further commands and limits
          (`pyraft.service.store.state`)
     3    tokens rise to the clock in each term (`pyraft.service.store.token_floor`); a command may return a result
          that its declared type only normalises
 
-Whatever changes an entry, a logged result, a snapshot or the digest waits for a level. `Group.upgrade` raises it. A new
-cluster does so itself, as soon as every founder has announced its newest.
+Whatever changes an entry, a logged result, a snapshot or the digest waits for a protocol version. `Group.upgrade`
+raises it. A new cluster does so itself, as soon as every initial member has announced its newest.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What a class shows, before any command has run, of values that a snapshot would change."""
+"""Inspects a `State` class, before any command runs, for values that a snapshot would not restore unchanged."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One state as bytes, and the check that these give it back.
+"""Serializes a `State` for a snapshot, and verifies that loading the bytes restores the same values.
 
     applying is paused    encode, and take the fingerprint of the live state
     applying goes on      load the bytes, and compare the fingerprint of that

@@ -1,9 +1,9 @@
-"""Gate: whether a call may be made now, so that no member meets a command that it cannot apply.
+"""Lets a call through only if every member can apply it.
 
-A method's `since` and its level must be in force. In case its author has forgotten `since`, each member must also take
-the command, with this number of arguments and the types within them (`ArgumentTypes`). The log says so exactly
-(`capabilities`). At level 1, and of a member that has logged nothing yet, only its announcement is known
-(`protocol_v1`).
+The cluster must have reached the method's application version (`since`) and protocol version. In case the author forgot
+`since`, each member must also support the command with these arguments and their types (`ArgumentTypes`). The log
+records that exactly (`capabilities`). At protocol version 1, and for a member that has logged nothing yet, only the
+member's approximate announcement is known (`protocol_v1`).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What a transaction sends, its limits, and how a replica judges it. All of it is a stored format.
+"""The commit request of a transaction, its limits, and how a replica validates it. All are stored formats.
 
 A key is unchanged if it has the revision that was read. A range is unchanged if it has as many keys and the same newest
 revision: a write raises that, and a deletion lowers the count. Revisions are compared only within one epoch.

@@ -1,4 +1,7 @@
-"""KeyQueries: the queries of keys. They are not logged, so a new one needs no level; an old leader refuses it."""
+"""The read-only queries of the key-value store.
+
+Queries are not logged, so a new one needs no protocol version. An older leader refuses it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Notes: what is replicated for operators alone, from level 2 on: who has a token, and how a job's last turn went.
+"""Replicated metadata for operators: who holds or awaits a lock, and how a job's last turn ended.
+
+It is kept from protocol version 2 on.
 
 Callers supply the texts and the times of day. No result of a command depends on them.
 """

@@ -1,4 +1,4 @@
-"""SavedParts: keys, locks and jobs as a snapshot has them. The key-value data is written and read in pieces."""
+"""The snapshot format of keys, locks and jobs. The key-value data is written and read in pieces."""
 
 from __future__ import annotations
 

@@ -5,9 +5,9 @@ they came, tokens rise, and the holder changes only when its token is released o
 
 Times are in milliseconds. What these commands do is a stored format: logs are applied again by later releases.
 
-From level 2 on, steps make up for the time that their commits take; leases end in slices, those of keys apart from the
-others; names of locks and jobs have a limit; idle jobs are forgotten; and there are notes for operators, and
-transactions (`pyraft.service.store.commits`). From level 3 on, tokens rise with each term
+From protocol version 2 on, steps make up for the time that their commits take; leases end in slices, those of keys
+apart from the others; names of locks and jobs have a limit; idle jobs are forgotten; and there is metadata for
+operators, and transactions (`pyraft.service.store.commits`). From protocol version 3 on, tokens rise with each term
 (`pyraft.service.store.token_floor`).
 """
 

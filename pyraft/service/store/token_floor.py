@@ -1,9 +1,10 @@
-"""The floor of tokens: from level 3 on, no token is given in a term before a clock was logged in that term.
+"""Keeps fencing tokens rising, even after all volumes were rolled back to an earlier state.
 
-Volumes that are put back together look like any restart, and have forgotten the latest tokens. But they need a new
-leader, and the clock has gone on. Revisions stay as they are, because a change of leader must not end a watch.
+Such a rollback looks like a restart, and loses the latest tokens. But it forces an election, and the wall clock has
+advanced. So from protocol version 3 on, each term logs a clock reading as the minimum token (the floor) before it
+issues any. Revisions stay as they are, because a change of leader must not end a watch.
 
-Clocks are in microseconds since 1970. `Floor.after` is a stored format: logs are applied again by later releases.
+Clocks are in microseconds since 1970. `Floor.after` is a stored format: later releases replay the log.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Waiters: those who wait at one node for a change, a lock or a turn. A command wakes only those whom it concerns."""
+"""The calls that wait on this node for a change, a lock or a job. A command wakes only those that it affects."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Feeds: what one node keeps for watches, beside the replicated history. Nothing here is replicated.
+"""Buffers recent changes for each prefix that is watched on this node. Nothing here is replicated.
 
 The history is shared by all keys, so writes of other keys push out what a watch needs. A prefix that is watched at this
 node therefore has a feed with its own changes. For a watch that comes from another node, the node remembers which keys

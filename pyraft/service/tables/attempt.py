@@ -1,4 +1,4 @@
-"""Attempt: what one run of a transaction's function has read, and wants to write.
+"""The read set and the buffered writes of one attempt at a transaction.
 
 Each read also finds out whether the earlier ones still hold, so the function sees the keys as of one revision. A few
 reads are sent along; with many, the node names the keys that have changed since the last one.

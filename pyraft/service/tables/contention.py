@@ -1,4 +1,4 @@
-"""Waiting at hot keys. It decides only who tries next: a transaction is right without it.
+"""Makes transactions that keep conflicting take turns. Correctness does not depend on this module.
 
 A transaction locks only what it has read. After a conflict it queues within its process; after several, or after
 a slow run, it also takes locks, for one run. A writer that a lock holds up waits for its end, and sends the same commit

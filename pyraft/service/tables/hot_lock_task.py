@@ -1,4 +1,4 @@
-"""LockHolder: a task that holds locks for others, so that the loss of one interrupts no function and no commit."""
+"""Holds a transaction's locks in a separate task, so that losing one does not interrupt the transaction."""
 
 from __future__ import annotations
 

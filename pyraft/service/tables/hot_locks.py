@@ -1,4 +1,4 @@
-"""HotLocks: taking the lock of a hot key or prefix, and getting past it without keeping it alive.
+"""Acquires or waits for the lock that a transaction takes on a contended (hot) key or prefix.
 
 While the lock `tx:NAME` has any token, replicas refuse the commits of others that write there. If each such writer
 queued for the lock, it would keep the lock in existence for the next writer, for ever. So waiting writers announce

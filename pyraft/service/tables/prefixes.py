@@ -1,4 +1,4 @@
-"""Prefixes: those of the tables that this process has declared, to warn of two that overlap.
+"""Warns if the key prefixes of two tables in this process overlap.
 
 They are not refused: their keys are stored already, and one table may be meant as a view of others.
 """

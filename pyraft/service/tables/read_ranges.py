@@ -1,4 +1,4 @@
-"""ReadRanges: the ranges that one run of a transaction has read.
+"""The key ranges that one attempt at a transaction has read.
 
 All of them hold at one revision, so those that overlap are merged. A key then counts once against the limit, however
 often it is listed.

@@ -1,4 +1,4 @@
-"""Transactions: what their function gets, and the loops that run it until it commits."""
+"""The transaction objects that a user's function receives, and the loops that retry it until it commits."""
 
 from __future__ import annotations
 
