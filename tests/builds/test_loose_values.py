@@ -105,7 +105,7 @@ def public_calls():
         elif not issubclass(thing, BaseException | enum.Enum) and not getattr(thing, "_is_protocol", False):
             yield thing
             methods = [getattr(thing, name) for name in vars(thing) if not name.startswith("_")]
-            yield from filter(inspect.isroutine, methods)
+            yield from (method for method in methods if inspect.isroutine(method) and callable(method))
 
 
 def test_each_public_parameter_is_tried():
