@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 
 from pyraft.host import Group, Host
-from pyraft.host.support import differing_from
+from pyraft.host.support import differing_from, quorum_against
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +71,7 @@ def group_problems(group: Group) -> list[Problem]:
         unfit=group.why_unfit(),
         why_waiting=status.why_waiting,
         differing=status.differing,
-        voters=status.members.voters,
+        against=_quorum_against(group, int(status.core.id)) if status.differing else (),
         snapshot_problem=status.snapshot_problem,
     )
     return list(problems)
@@ -81,7 +81,13 @@ def peer_problems(group: Group, id: int) -> list[Problem]:
     """Return the problems of another member, as far as this node knows them without asking."""
     members, announced = group.members, group.announcements()
     differing = differing_from(id, members.ids, announced.__getitem__)
-    return list(judge_member(group.name, unfit=group.why_unfit(id), differing=differing, voters=members.voters))
+    against = _quorum_against(group, id) if differing else []
+    return list(judge_member(group.name, unfit=group.why_unfit(id), differing=differing, against=against))
+
+
+def _quorum_against(group: Group, id: int) -> list[int]:
+    announced = group.announcements()
+    return quorum_against(id, group.members.voters, lambda member: announced.get(member, {}))
 
 
 def judge_member(
@@ -89,13 +95,16 @@ def judge_member(
     *,
     unfit: str,
     differing: Collection[int],
-    voters: Collection[int],
+    voters: Collection[int] = (),
+    against: Collection[int] = (),
     failure: str = "",
     has_leader: bool = True,
     why_waiting: str = "",
     snapshot_problem: str = "",
 ) -> Iterator[Problem]:
-    """Yield the problems that follow from these facts about a member, which nodes of all releases report."""
+    """Yield the problems that follow from these facts about a member, which nodes of all releases report.
+    `against`: a quorum that agrees on another state, if one is known. `voters` is accepted for earlier callers.
+    """
     if failure:
         yield Problem("stopped", failure, group)
     elif not has_leader:
@@ -106,8 +115,8 @@ def judge_member(
         yield Problem("waiting", why_waiting, group)
     if differing:
         text = f"differs from that on {', '.join(map(str, sorted(differing)))}"
-        if 2 * len(set(differing).intersection(voters)) > len(voters):
-            advice = "which are a quorum: correct the program, and replace this node or empty its volume"
+        if against:
+            advice = "and a quorum agrees on another: correct the program, and replace this node or empty its volume"
             yield Problem("differs_from_quorum", f"its state {text}, {advice}", group)
         else:
             yield Problem("differs", f"its state {text}", group, bars_serving=False)

@@ -7,12 +7,12 @@ sync_directory, has_log, kind_of, refuse_traces       files in or beside a data 
 errno_of, is_of_disk                                  what is behind an error of the system, SQLite or RocksDB
 crc32                                                 zlib's checksum, faster with the extra `fast`
 FailedRequestError, open_store                        for `pyraft.service` alone: a skipped command, a directory's id
-differing_from                                        the members whose states differ, by their announcements
+differing_from, quorum_against                        the members whose states differ, by their announcements
 LATE_MILLISECONDS                                     the buckets of late ticks in `Host.figures`
 HELLO_BYTES, decode_hello, split_frame, Kind, Lane    what nodes send each other (docs/wire.md)
 """
 
-from pyraft.host.base.announcements import differing_from
+from pyraft.host.base.announcements import differing_from, quorum_against
 from pyraft.host.base.checksum import crc32
 from pyraft.host.base.figures import LATE_MILLISECONDS
 from pyraft.host.base.workers import outlive
@@ -46,6 +46,7 @@ __all__ = [
     "kind_of",
     "open_store",
     "outlive",
+    "quorum_against",
     "refuse_traces",
     "report_crash",
     "split_frame",

@@ -67,7 +67,17 @@ async def write_now_and_then(hosts: Hosts) -> None:
 
 
 @pytest.mark.parametrize(
-    ("flavours", "out"), [("aab", [3]), ("baa", [1]), ("abc", [1, 2, 3]), ("ab", []), ("aabb", []), ("aaabb", [4, 5])]
+    ("flavours", "out"),
+    [
+        ("aab", [3]),
+        ("baa", [1]),
+        ("abc", []),
+        ("aabbc", []),
+        ("aaabc", [4, 5]),
+        ("ab", []),
+        ("aabb", []),
+        ("aaabb", [4, 5]),
+    ],
 )
 def test_only_a_member_that_differs_from_a_quorum_is_not_ready(flavours, out):
     async def scenario(hosts: Hosts) -> None:
@@ -76,7 +86,9 @@ def test_only_a_member_that_differs_from_a_quorum_is_not_ready(flavours, out):
         said = await check(hosts)
         assert len(said) == len(flavours)
         assert said[0].startswith("group main: the state on node 1 differs from that on ")
-        assert await check(hosts, problems=None) == said, "nodes of release 0.4 are judged alike"
+        assert sum("empty its volume" in line for line in said) == len(out)
+        facts = [line.partition(", and a quorum")[0] for line in said]
+        assert await check(hosts, problems=None) == facts, "nodes of release 0.4 compare replies, so they get no advice"
 
     play(scenario, len(flavours))
 
@@ -150,6 +162,49 @@ def test_a_rollout_of_a_new_digest_version_keeps_all_ready_and_comparing_goes_on
             await start(hosts, id, flavour, digest_version=1)
             await asyncio.sleep(10)
             assert await not_ready(hosts) == out
+
+    play(scenario)
+
+
+def test_a_difference_that_was_seen_with_another_digest_version_does_not_count():
+    async def scenario(hosts: Hosts) -> None:
+        await found(hosts, "aab", has_partial_digest=True)
+        await start(hosts, 3, "c", digest_version=1)
+        await asyncio.sleep(10)
+        assert (await not_ready(hosts), await check(hosts)) == ([], [])
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("has_digest", [True, False])
+def test_a_rollout_that_rewords_replies_keeps_all_ready(has_digest):
+    class Worded(Notebook):
+        ending = b""
+
+        def apply(self, requests):
+            return [reply + self.ending for reply in super().apply(requests)]
+
+    class Digested(Worded):
+        def digest(self) -> bytes:
+            return b"%d" % len(self.lines)
+
+    async def deploy(hosts: Hosts, id: int, ending: bytes) -> None:
+        host = await hosts.start(id)
+        machine = hosts.notebooks[id, "main"] = Digested() if has_digest else Worded()
+        machine.ending = ending
+        await hosts.on(id, host.open_group("main", machine))
+
+    async def scenario(hosts: Hosts) -> None:
+        for id in (1, 2, 3):
+            await deploy(hosts, id, b"")
+        await hosts.lead(1)
+        for id in (3, 2):
+            hosts.kill(id)
+            await deploy(hosts, id, b"!")
+            await hosts.propose(1)
+            await asyncio.sleep(10)
+            assert await not_ready(hosts) == []
+            assert len(await check(hosts)) == (0 if has_digest else 3)
 
     play(scenario)
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import json
 import struct
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from types import MappingProxyType
 from typing import Final
@@ -36,6 +36,8 @@ DIFFERS: Final = "pyraft.differs."
 """Before a member's id: the index at which its state was seen to differ from the node's (`replica.machine.digests`)."""
 DIGEST_VERSION: Final = "pyraft.digest_version"
 """How the node's state machine makes its digest. Digests of different versions are not compared."""
+STATE_DIGEST: Final = 1 << 62
+"""Added to that version if the digest covers the state machine's state, and none of its replies."""
 
 HOST: Final = 0
 """No group has this number. The levels below are announced for it, and hold for the whole process."""
@@ -77,14 +79,31 @@ def with_level(levels: Levels, name: str, level: int) -> Levels:
 
 def differing_from(member: int, members: Iterable[int], announced: Callable[[int], Levels]) -> dict[int, int]:
     """Return the `members` whose state differs from that of `member`, as either of the two has announced, and since
-    which index.
+    which index. What was seen before one of the two got another digest version does not count.
     """
     own, name = announced(member), f"{DIFFERS}{member}"
     found: dict[int, int] = {}
     for other in sorted(members):
-        if index := own.get(f"{DIFFERS}{other}") or announced(other).get(name):
+        theirs = announced(other)
+        if own and theirs and own.get(DIGEST_VERSION) != theirs.get(DIGEST_VERSION):
+            continue
+        if index := own.get(f"{DIFFERS}{other}") or theirs.get(name):
             found[other] = index
     return found
+
+
+def quorum_against(member: int, voters: Collection[int], announced: Callable[[int], Levels]) -> list[int]:
+    """Return a quorum of `voters` whose states differ from that of `member`, and not from each other; empty if there is
+    none. A digest that covers replies shows no such quorum, since a compatible program may word a reply differently.
+    """
+    if announced(member).get(DIGEST_VERSION, 0) < STATE_DIGEST:
+        return []
+    others = list(differing_from(member, voters, announced))
+    for witness in others:
+        agreeing = set(others).difference(differing_from(witness, others, announced))
+        if 2 * len(agreeing) > len(voters) and not any(differing_from(id, agreeing, announced) for id in agreeing):
+            return sorted(agreeing)
+    return []
 
 
 def encode(levels: Levels, groups: Sequence[int]) -> Iterator[bytes]:

@@ -64,6 +64,7 @@ class Applier:
         self.snapshots = Snapshots(
             replica.group, self.owner, replica.storage, log, store, life, options, self._needed_from, replica.wake
         )
+        self._digest_version = replica.state.digest_version
         self._skipper = skipper
         self._announce = announce
         self._announced: dict[int, int] = {}
@@ -343,7 +344,7 @@ class Applier:
     # -- digests
 
     def send_digest(self) -> None:
-        """Send the digest of the state as it is to the other members."""
+        """Send the digest of the state as it is to the members that make theirs alike. Release 0.4 would compare any."""
         replica, state = self._replica, self._state
         if state.unfinished is not None:
             return
@@ -351,11 +352,12 @@ class Applier:
         for member in self.digests.add(state.index, digest, state.has_partial_digest):
             self._note_differing(member)
         self._announce_differing()
-        replica.network.send_digest(replica.group, state.members.ids - {replica.id}, state.index, digest)
+        readers = frozenset(id for id in state.members.ids - {replica.id} if self._has_same_digest_version(id))
+        replica.network.send_digest(replica.group, readers, state.index, digest)
 
     def compare_digest(self, member: int, index: int, digest: bytes) -> None:
         """Take the digest of another member's state."""
-        if self._replica.announced(member).get(DIGEST_VERSION, 0) != self._state.digest_version:
+        if not self._has_same_digest_version(member):
             return
         if self.digests.compare(member, index, digest):
             self._note_differing(member)
@@ -369,7 +371,10 @@ class Applier:
     def differing(self) -> dict[int, int]:
         """Return the members whose state differs from this one's, as either has seen, and since which index."""
         replica = self._replica
-        return differing_from(replica.id, self._state.members.ids, replica.announced) | self.digests.differing
+        return differing_from(replica.id, self._state.members.ids, replica.announced)
+
+    def _has_same_digest_version(self, member: int) -> bool:
+        return self._replica.announced(member).get(DIGEST_VERSION, 0) == self._digest_version
 
     def _owes_digest(self) -> bool:
         """Return True if a member that has seen a difference waits for the digest of the state as it is now."""

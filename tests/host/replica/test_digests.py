@@ -80,7 +80,6 @@ def test_digests_of_one_index_are_compared(events: list[tuple[int, int, bytes]],
         pytest.param(lambda state: setattr(state, "members", Members(ConfState((1,)))), id="configuration"),
         pytest.param(lambda state: state.processes.register(1, 9), id="sessions of processes"),
         pytest.param(lambda state: state.clients.register(1, 9), id="sessions of clients"),
-        pytest.param(lambda state: setattr(state, "replies_crc", 1), id="replies"),
         pytest.param(lambda state: state.machine.lines.append(b"x"), id="the state machine"),
     ],
 )
@@ -89,6 +88,13 @@ def test_whatever_differs_shows_in_the_digest(change: Callable[[ReplicaState], N
     assert one.digest() == other.digest()
     change(other)
     assert one.digest() != other.digest()
+
+
+@pytest.mark.parametrize(("kind", "is_equal"), [(Digested, True), (Notebook, False)])
+def test_replies_count_only_for_a_state_machine_without_a_digest(kind, is_equal):
+    one, other = ReplicaState(kind()), ReplicaState(kind())
+    other.replies_crc = 1
+    assert (one.digest() == other.digest()) == is_equal
 
 
 @pytest.mark.parametrize("at", ["a membership change", "so many entries"])

@@ -1,7 +1,7 @@
 """Digests: members compare their states, so that two histories under one name do not go unnoticed.
 
 At every `EVERY`th index, and at each membership change after the founding, each member sends the others a digest: of
-members, sessions, all replies so far, and of the state machine if it has a digest (`ReplicaState.digest`).
+members, sessions, and the state machine's digest or, if it has none, all replies so far (`ReplicaState.digest`).
 Who has another one at the same index has another state: a state machine that depends on more than the log, a damaged
 memory, or a log that was joined from two histories. It is logged once for each member and shown in `Group.status()`
 until a later digest is equal; what to do is the operator's decision. Each member announces the differences that it has

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from hashlib import blake2b
 from typing import Any, Final, cast
 
+from pyraft.host.base.announcements import STATE_DIGEST
 from pyraft.host.base.checksum import crc32
 from pyraft.host.base.requests import Batch, Item, Kind, Registration, decode_entry
 from pyraft.host.base.sessions import MAX_REPLIES, MAX_REPLY_BYTES, Outcome, Refusal, Session, Sessions
@@ -144,7 +145,9 @@ class ReplicaState:
         self.requests_applied = 0
         """Requests that this process has given to the state machine."""
         self.replies_crc = 0
-        """A checksum of all replies of the state machine, which shows most differences even if it has no `digest`."""
+        """A checksum of all replies of the state machine, which shows most differences if it has no `digest`. It is kept
+        in any case: a member with an earlier program or release compares what it gets in a snapshot.
+        """
         self.unfinished: Unfinished | None = None
         """While there is one, the state is that of no index, and nothing else may be applied or read."""
         self.skipped_index = 0
@@ -334,9 +337,10 @@ class ReplicaState:
 
     @property
     def digest_version(self) -> int:
-        """How the state machine makes its digest; 0 if it does not say."""
+        """How `digest` is made: what it covers, and the version that the state machine names, if any."""
         version: Any = getattr(self.machine, "digest_version", 0)
-        return version if type(version) is int and version > 0 else 0
+        named = version if type(version) is int and version > 0 else 0
+        return STATE_DIGEST + named if has_digest(self.machine) else named
 
     @property
     def has_partial_digest(self) -> bool:
@@ -399,13 +403,14 @@ class ReplicaState:
     def digest(self) -> bytes:
         """Return the same bytes on all members that are at the same index, unless their states differ."""
         state, machine = self.members.conf_state, cast(Any, self.machine)
+        covers_state = has_digest(self.machine)
         parts = (
             self.members.encode(),
             repr((state.voters, state.learners, state.voters_outgoing, state.learners_next)).encode(),
             self.processes.summary(),
             self.clients.summary(),
-            self.replies_crc.to_bytes(4),
-            bytes(machine.digest()) if has_digest(self.machine) else b"",
+            b"" if covers_state else self.replies_crc.to_bytes(4),
+            bytes(machine.digest()) if covers_state else b"",
         )
         whole = blake2b(digest_size=DIGEST_BYTES)
         for part in parts:
