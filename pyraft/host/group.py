@@ -570,6 +570,9 @@ class Group:
         One call can add and remove several nodes. New voters first catch up as learners, and then one joint
         configuration change replaces the voters. If the leader or this node dies, the next leader continues the change.
 
+        To give up a change that waits for a new voter, remove that node. The voters that were to leave then stay,
+        unless the same call removes them or adds another voter in its place.
+
         You can shut down the removed nodes once the call has returned. If this node is one of them, first check on
         another member that the change is complete.
 
@@ -655,8 +658,7 @@ class Group:
                 raise ChangeRefusedError(reason)
             return True  # it held, and something else has followed
 
-        reason = "the change is in the log and goes on; it waits for new members to catch up, or for a quorum"
-        await self.driver.membership.wait_for(is_done, seconds, reason)
+        await self.driver.membership.wait_for(is_done, seconds)
 
     async def _set_goal(self, wish: Wish, version: int | None, patience: int, force: bool) -> int:
         """Put what `wish` leads to into the log; return the number of the goal."""
@@ -707,6 +709,8 @@ class Group:
     def _check_quorum(self, members: Members, goal: Goal) -> None:
         """Raise ChangeRefusedError if a voter would leave, and those left that can be reached would be no quorum."""
         if members.voters <= goal.voters:
+            return
+        if members.goal is not None and members.goal.voters == goal.voters:  # An earlier change has chosen them.
             return
         able = goal.voters & (self._reachable() | (goal.voters - members.ids))
         if 2 * len(able) <= len(goal.voters):

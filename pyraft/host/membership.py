@@ -335,6 +335,9 @@ class Wish:
         known = members.ids | voters | learners | members.removed  # to remove one again is no mistake: it is done
         if strangers := self.remove - known:
             raise ChangeRefusedError(f"{', '.join(map(str, sorted(strangers)))}: not a member")
+        if self._gives_up(members):
+            voters |= frozenset(state.voters)
+            learners -= voters
         staying = (voters | learners | self.add.keys() | self.learners.keys()) - self.remove
         return Goal(
             (voters | self.add.keys()) - self.learners.keys() - self.remove,
@@ -343,6 +346,16 @@ class Wish:
             members.version,
             priorities=self._priorities_after(members, staying),
         )
+
+    def _gives_up(self, members: Members) -> bool:
+        """Return True if it withdraws a future voter of the change in progress, and names no other in its place.
+
+        The voters that were to leave then stay, since nobody has asked for a smaller group.
+        """
+        if members.goal is None:
+            return False
+        withdrawn = (members.goal.voters - members.voters) & {*self.remove, *self.learners}
+        return len(withdrawn) > len(self.add.keys() - members.goal.voters)
 
     def _priorities_after(self, members: Members, staying: frozenset[int]) -> dict[int, int] | None:
         """Return all priorities that are not 0; None if they stay as they are. Raises ChangeRefusedError."""

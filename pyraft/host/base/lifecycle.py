@@ -117,12 +117,12 @@ class Lifecycle:
         condition: Callable[[], bool],
         changed: Flag,
         seconds: float | None,
-        reason: str,
+        reason: str | Callable[[], str],
         *,
         may_still_happen: bool = True,
     ) -> None:
         """Return once `condition` holds; look whenever `changed` is set. Raises NotServedError if it has stopped, and
-        with `reason` after `seconds`.
+        with `reason`, or what it returns then, after `seconds`.
         """
         try:
             async with asyncio.timeout(seconds):
@@ -131,6 +131,7 @@ class Lifecycle:
                     changed.clear()
                     await changed.wait()
         except TimeoutError:
+            reason = reason if isinstance(reason, str) else reason()
             raise NotServedError(reason, may_still_happen=may_still_happen) from None
 
     # -- transitions

@@ -19,7 +19,7 @@ from pyraft.host.replica.leading.transfers import Reason, Transfers
 from pyraft.host.replica.replica import Replica
 from pyraft.host.replica.requests.requests import Requests
 from pyraft.host.replica.sending.sender import Sender
-from pyraft.host.replica.steps import Heir, Steps
+from pyraft.host.replica.steps import Heir, Steps, awaited
 from raftpb import ConfChangeV2, ConfState, Entry, EntryType
 
 logger = logging.getLogger("pyraft.host.driver")
@@ -40,9 +40,13 @@ class Membership:
         self._transfers = transfers
         self._steps = Steps(replica.id, options.learner_margin, options.election_ticks, replica.name, replica.is_behind)
 
-    async def wait_for(self, condition: Callable[[], bool], seconds: float, reason: str) -> None:
-        """Return once `condition` on the members holds. Raises NotServedError, with `reason` after `seconds`."""
-        await self._replica.life.until(condition, self.changed, seconds, reason)
+    async def wait_for(self, condition: Callable[[], bool], seconds: float) -> None:
+        """Return once `condition` on the members holds. Raises NotServedError after `seconds`."""
+        await self._replica.life.until(condition, self.changed, seconds, self._why_unfinished)
+
+    def _why_unfinished(self) -> str:
+        missing = awaited(self._replica.state.members, self._replica.leadership.leader)
+        return f"the change is in the log and goes on; it waits for {missing}"
 
     # -- from the log
 

@@ -7,6 +7,8 @@
        they could not elect one of them before they know of the change. If nobody of them votes yet, the new voters join
        before the old ones leave.
 
+Learners that are to leave wait neither for 2 nor for the hand-over, which may never end.
+
 `next_step` is a function of the members and of what the leader sees of them; it decides nothing that the log does not
 check again.
 
@@ -64,8 +66,9 @@ def next_step(members: Members, leader: int, caught_up: frozenset[int]) -> Step 
     voters, everybody = members.voters, members.ids
     if new := (goal.voters | goal.learners) - everybody:
         return tuple((_ADD_LEARNER, id) for id in sorted(new))
+    unwanted_learners = tuple((_REMOVE, id) for id in sorted(members.learners - goal.voters - goal.learners))
     if waiting := goal.voters - voters - caught_up:
-        return Wait(waiting)
+        return unwanted_learners or Wait(waiting)
     joining = tuple((_ADD, id) for id in sorted(goal.voters - voters))
     leaving = (
         *((_ADD_LEARNER, id) for id in sorted(goal.learners & voters)),
@@ -73,9 +76,19 @@ def next_step(members: Members, leader: int, caught_up: frozenset[int]) -> Step 
     )
     if leader not in goal.voters:
         if heirs := goal.voters & voters:
-            return Transfer(heirs)
+            return unwanted_learners or Transfer(heirs)
         return joining
     return (*joining, *leaving)
+
+
+def awaited(members: Members, leader: int) -> str:
+    """Return what the change in progress waits for, as far as any member can tell."""
+    goal = members.goal
+    if goal is not None and (joining := goal.voters - members.voters):
+        return f"node {list_ids(joining)} to catch up, or for a quorum. Removing a new node gives its change up"
+    if goal is not None and leader and leader not in goal.voters:
+        return f"node {leader} to transfer its leadership to node {list_ids(goal.voters)}"
+    return f"a quorum of the nodes {list_ids(members.voters)}"
 
 
 @dataclass(frozen=True, slots=True)
