@@ -53,8 +53,7 @@ class Template:
         self._refusals: dict[str, str] | None = None
         """The listed replicas that have refused this volume in the last round; None before the first."""
         self._has_role = False
-        """This replica has had its role, with no change under way, since the start. It does not become False again: one
-        replacement that stalls must not take all replicas out of service."""
+        """This replica has had its role at some time since the start. It does not become False again."""
         announce_list(group, self._listed)
 
     @property
@@ -162,7 +161,7 @@ class Template:
             votes = me in members.voters
             await change(add={me: ""} if votes else {}, learners={} if votes else {me: ""}, remove=successors)
             return False
-        return not is_listed or (goal is None and not members.is_joint)
+        return not is_listed or _is_settled_voter(me, members)
 
     async def add(self, id: int, address: str, version: int) -> None:
         """On a member: add a joiner, in place of whoever was at its address. Raises as `Group.change`.
@@ -210,3 +209,11 @@ class Template:
     def problem(self, has_begun: bool) -> str:
         """Return why this replica is not ready, for whom it waits, and what the operator can do; empty if it is."""
         return why_not_ready(self._host, self._group, self.standing(has_begun))
+
+
+def _is_settled_voter(id: int, members: Members) -> bool:
+    """Return True if node `id` votes both before and after the change in progress, if there is one."""
+    state = members.conf_state
+    if members.is_joint and id not in state.voters_outgoing:
+        return False
+    return id in state.voters and (members.goal is None or id in members.goal.voters)
