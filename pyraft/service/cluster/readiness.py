@@ -57,7 +57,7 @@ def why_not_ready(host: Host, group: Group, standing: Standing) -> str:
     if host.node not in members.ids:  # it may have no peers
         refusals += (standing.refusals or {}).values()
     reachable = host.reachable()
-    has_leader = group.leader in reachable  # a learner remembers a leader that is gone
+    has_leader = bool(group.leader)
     if group.is_removed or (refusals and not has_leader):
         reason = "it was replaced or removed" if group.is_removed else refusals[0]
         return (

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
+from typing import Final
 
 from pyraft import CampaignRefusal, ProgressState, StepError
 from pyraft.host.base.announcements import PROMISE
@@ -19,6 +20,11 @@ from pyraft.host.replica.leading.promises import Promises
 from pyraft.host.replica.leading.signs_of_life import SignsOfLife
 from pyraft.host.replica.replica import Replica
 from raftpb import Message
+from raftpb.enums import MSG_APP, MSG_HEARTBEAT, MSG_SNAP
+
+_SILENT_TIMEOUTS: Final = 2
+"""Election timeouts after which a learner forgets a silent leader. A voter has campaigned by then."""
+_FROM_LEADER: Final = (MSG_APP, MSG_HEARTBEAT, MSG_SNAP)
 
 
 class Elections:
@@ -36,6 +42,8 @@ class Elections:
         self._clock = ElectionClock(replica.node, options.election_ticks)
         self._promises = Promises(replica.name, replica.node, replica.tick_seconds, options)
         self._signs = SignsOfLife(replica.id, options.election_ticks)
+        self._silent_ticks = 0
+        """On a node without a vote: the ticks since it has heard its leader. A group at rest gets none."""
 
     @property
     def promise(self) -> int:
@@ -69,7 +77,7 @@ class Elections:
         return None if self._clock.is_slow else self._replica.node.campaign()
 
     def forget_leader(self) -> None:
-        """Go on without the leader, whose process has ended."""
+        """Go on without the leader, whose process has ended or which is silent."""
         self._replica.node.forget_leader()
         self._replica.wake()
 
@@ -105,9 +113,21 @@ class Elections:
             if self._clock.expects_answers(count):
                 self.note_congested(count, sorted(replica.state.members.voters - {replica.id}))
         count = 1 if is_crowded else count
+        self._watch_leader(count)
         if not replica.leadership.leader:
             count = self._clock.pass_on(count, replica.log.ticks_under_way)
         return self.lease_clock.tick(replica.node, missed, count, due) if count else []
+
+    def _watch_leader(self, ticks: int) -> None:
+        """Forget a silent leader on a node that never campaigns. The core keeps the promise of a lease regardless."""
+        replica = self._replica
+        if not replica.leadership.leader or replica.id in replica.state.members.conf_state.voters:
+            self._silent_ticks = 0
+            return
+        self._silent_ticks += ticks
+        if self._silent_ticks > _SILENT_TIMEOUTS * replica.options.election_ticks:
+            self._silent_ticks = 0
+            self.forget_leader()
 
     def holds(self, message: Message) -> bool:
         """Look at a message before the core does; return True, and keep it, if it has to wait for a tick."""
@@ -115,6 +135,8 @@ class Elections:
             if self.lease_clock.holds(message):
                 return True
             self._promises.before_step(message)
+        if self._silent_ticks and message.type in _FROM_LEADER and message.term >= self._replica.leadership.term:
+            self._silent_ticks = 0
         if self._signs.silences:
             self._signs.note(message)
         return False
@@ -127,6 +149,7 @@ class Elections:
         leadership, members = replica.leadership, replica.state.members.ids
         congested = [id for id in ids if id in members and not replica.life.suspended]
         for message in self._signs.make_up(ticks, congested, leadership.leader, leadership.term):
+            self._silent_ticks = 0
             with suppress(StepError):
                 replica.node.step(message)
         return leadership.leader in congested
