@@ -35,6 +35,8 @@ class Problem:
 def node_problems(host: Host, application: str = "") -> list[Problem]:
     """Return the problems that belong to no group. `application`: what it says keeps it from serving."""
     problems = judge_node(application, repr(host.failure.result()) if host.failure.done() else "")
+    if host.cluster_conflict:
+        problems.append(Problem("other_cluster", host.cluster_conflict, bars_serving=False))
     if host.is_draining:
         problems.append(Problem("draining", "this node is draining", bars_stopping=False))
     if all(group.is_removed for group in host.groups.values()):

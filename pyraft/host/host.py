@@ -38,7 +38,7 @@ from pyraft.host.log.watch import HasFiles
 from pyraft.host.log.writer import LogWriter
 from pyraft.host.machine import Listener
 from pyraft.host.machine_checks import check_machine
-from pyraft.host.net.nodes import MAX_NAME_BYTES, NodeTable, PeerRefusedError, Refusal
+from pyraft.host.net.nodes import MAX_NAME_BYTES, NodeTable, PeerRefusedError, Refusal, Refusal
 from pyraft.host.net.snapshot_frames import Ask
 from pyraft.host.net.streams import Streams
 from pyraft.host.net.transport import PeerStatus, Transport
@@ -62,6 +62,7 @@ from pyraft.host.runtime.presence import Presence
 from pyraft.host.runtime.ranking import Ranking
 from pyraft.host.runtime.repair import Opening
 from pyraft.host.runtime.rest import Rest
+from pyraft.host.runtime.rivals import Rivals
 from pyraft.host.runtime.routing import Routing
 from pyraft.host.runtime.slowness import Slowness
 from pyraft.host.snapshots.store import SnapshotStore, snapshots_in
@@ -129,6 +130,8 @@ class Host:
         self._is_saving = self._is_changed = False
         self._complaints = complaints = Complaints(options.tick_seconds, self.peers)
         self._doubts = Doubts(self._nodes, self._suspend)
+        self._rivals = Rivals(options, self._nodes, self._groups, store.groups, self._life.scope.spawn, self._suspend)
+        self._nodes.watch_other_clusters(self._rivals.note_caller)
         self._announcements = announcements = Announcements(self.node, self._send_note_to_all, self._note_announcement)
         self._levels = HostLevels(self.node, announcements)
         rest = self._make_clock()
@@ -163,7 +166,7 @@ class Host:
             offered=routing.take_offer,
             asked=routing.take_ask,
             snapshot_damaged=routing.note_damaged_snapshot,
-            verdict=self._doubts.note_verdict,
+            verdict=self._note_verdict,
             met=self._announcements.note_process,
             first_notes=self._announcements.first_notes,
             limits=self.options.limits,
@@ -312,6 +315,11 @@ class Host:
         A cluster that is restored from a backup gets a new id.
         """
         return self._nodes.identity.cluster_id
+
+    @property
+    def cluster_conflict(self) -> str:
+        """A message that names the nodes of `HostOptions.founders` that run in another cluster, or an empty string."""
+        return self._rivals.problem
 
     def founding_of(self, name: str) -> int:
         """Return the number that identifies the history of group `name`, or 0 if this node has received no data for it.
@@ -498,11 +506,12 @@ class Host:
         self._table.run(entry, driver, group)
         if number in self._groups:
             self._clock.add(number)
+            self._rivals.note_opened(number)
         if versioned is not None:
             if levels := levels_of(versioned):  # first: a member that has announced only a version has no levels
                 group.announce(levels.name, levels.newest)
             group.announce(versioned.versions.name, versioned.versions.newest)
-        entry.life.suspend(self._doubts.reason)
+        entry.life.suspend(self._why_suspended())
         return group
 
     def add_node(self, id: int, address: str) -> None:
@@ -869,7 +878,15 @@ class Host:
         """Tell whether this node was started as a joiner, and no member of any group has written to it yet."""
         return bool(self.options.join) and not any(record.founding for record in self._store.groups.values())
 
-    def _suspend(self, reason: str) -> None:
+    def _note_verdict(self, id: int, refusal: Refusal | None) -> None:
+        self._doubts.note_verdict(id, refusal)
+        self._rivals.note_verdict(id, refusal)
+
+    def _why_suspended(self) -> str:
+        return self._doubts.reason or self._rivals.reason
+
+    def _suspend(self) -> None:
+        reason = self._why_suspended()
         for group in self._groups.values():
             group.life.suspend(reason)
             group.wake()

@@ -153,6 +153,7 @@ class NodeTable:
         self._was_full = False
         self._watchers: list[Callable[[], None]] = []
         self._address_watchers: list[Callable[[int], None]] = []
+        self._other_cluster_watchers: list[Callable[[Node], None]] = []
         self._joiner_watchers: list[Callable[[int, str], None]] = []
 
     # -- what is known
@@ -187,6 +188,10 @@ class NodeTable:
     def watch(self, changed: Callable[[], None]) -> None:
         """Have `changed()` called, from within the call that did it, after each change that `encode` would show."""
         self._watchers.append(changed)
+
+    def watch_other_clusters(self, called: Callable[[Node], None]) -> None:
+        """Call `called(node)` whenever a node is refused because it is of another cluster with the same name."""
+        self._other_cluster_watchers.append(called)
 
     def watch_addresses(self, moved: Callable[[int], None]) -> None:
         """Have `moved(id)` called, from within the call that did it, when the address of node `id` has changed."""
@@ -348,6 +353,8 @@ class NodeTable:
                     "directory or one from before; start it with its directory of the new cluster, or add it under a "
                     "new id",
                 )
+            for watcher in self._other_cluster_watchers:
+                watcher(hello.node)
             raise PeerRefusedError(
                 Refusal.OTHER_CLUSTER,
                 f"{both}: compare the lists of initial members they were started with; if one of the two was meant to "

@@ -40,8 +40,8 @@ _ACCUSATIONS: Final = {
 class Doubts:
     """What other nodes hold against the directory of this one."""
 
-    def __init__(self, nodes: NodeTable, changed: Callable[[str], None]) -> None:
-        """Call `changed(reason)` whenever `reason` changes."""
+    def __init__(self, nodes: NodeTable, changed: Callable[[], None]) -> None:
+        """Call `changed()` whenever `reason` changes."""
         self.reason = ""
         """Why this node must not vote or serve, with the way out; empty if it may."""
         self._nodes = nodes
@@ -78,7 +78,7 @@ class Doubts:
             logger.error("%s", reason)
         else:
             logger.warning("no node objects to the data directory of this one any more: it votes and serves again")
-        self._changed(reason)
+        self._changed()
 
     def _explain(self, accuser: int) -> str:
         known, otherwise = _ACCUSATIONS[self._accusers[accuser]]
