@@ -344,7 +344,7 @@ class Applier:
     # -- digests
 
     def send_digest(self) -> None:
-        """Send the digest of the state as it is to the members that make theirs alike. Release 0.4 would compare any."""
+        """Send the digest of the state as it is to the members of this digest version: release 0.4 compares any."""
         replica, state = self._replica, self._state
         if state.unfinished is not None:
             return

@@ -145,8 +145,8 @@ class ReplicaState:
         self.requests_applied = 0
         """Requests that this process has given to the state machine."""
         self.replies_crc = 0
-        """A checksum of all replies of the state machine, which shows most differences if it has no `digest`. It is kept
-        in any case: a member with an earlier program or release compares what it gets in a snapshot.
+        """A checksum of all replies of the state machine, which shows most differences if it has no `digest`. It is
+        kept in any case: a member with an earlier program or release compares what it gets in a snapshot.
         """
         self.unfinished: Unfinished | None = None
         """While there is one, the state is that of no index, and nothing else may be applied or read."""
