@@ -8,6 +8,7 @@ Each call begins so, and then asks a node that has the group; if nothing has hap
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Mapping, Sequence
 from types import TracebackType
 from typing import Any, Final, TypeVar
@@ -20,12 +21,14 @@ from pyraft.admin.data import JobRow, KeyRow, Listing, LockRow
 from pyraft.admin.errors import AdminError, RefusedError, UnavailableError
 from pyraft.admin.paging import DEFAULT_ROWS
 from pyraft.admin.state import Change, Changed, NodeState, Upgraded
-from pyraft.admin.status import ClusterStatus, GroupSummary, NodeSummary, name_groups, summarize
+from pyraft.admin.status import ClusterStatus, GroupSummary, NodeSummary, Replica, name_groups, summarize
 from pyraft.host import Secret, TlsFiles
 from pyraft.host.backup import ArchiveError, Backup, SetWriter, save_archive
 from pyraft.user_input import StrPath, as_path, quoted, typed_list, typed_text
 
 T = TypeVar("T")
+
+logger = logging.getLogger(__name__)
 
 _GIVEN_SECONDS: Final = 5.0
 _LEARNED_SECONDS: Final = 2.0
@@ -485,7 +488,8 @@ class AdminClient:
         """Write a backup of one group to a local file.
 
         The backup contains every write that was acknowledged before the call. The file gets its final name only once it
-        is complete and verified.
+        is complete and verified. If the replicas differ, it comes from one that agrees with a quorum. If no such
+        replica serves, it comes from another one, and a warning is logged.
 
         Args:
             path: The file to write.
@@ -512,6 +516,7 @@ class AdminClient:
             raise RefusedError(f"{path.parent}: there is no such directory", "file")
         found = await self._find(group)
         query = {"group": found.name, "seconds": self._seconds, "stale": stale}
+        doubtful = {one.admin: one.node for one in found.replicas if not _agrees_with_quorum(one, found.voters)}
 
         async def pieces(url: str) -> AsyncGenerator[bytes, None]:
             seconds = self._seconds + _GRACE_SECONDS
@@ -521,12 +526,21 @@ class AdminClient:
 
         async def ask(url: str) -> Backup:
             try:
-                return await save_archive(pieces(url), path)
+                backup = await save_archive(pieces(url), path)
             except ArchiveError as error:
                 raise UnavailableError(f"the backup from {url} cannot be used: {error}", "damaged") from None
+            if url in doubtful:
+                logger.warning(
+                    "group %s: THE BACKUP MAY BE WRONG. The replicas differ, and none that agrees with a quorum has "
+                    "made one, so it has the state of node %d. Keep your earlier backups, and see `pyraft status`",
+                    found.name,
+                    doubtful[url],
+                )
+            return backup
 
         most = max(one.applied or 0 for one in found.replicas)
-        return await _at_any(found, ask, last=[one.node for one in found.replicas if stale and one.applied != most])
+        behind = [one.node for one in found.replicas if stale and one.applied != most]
+        return await _at_any(found, ask, last=behind, doubtful=doubtful.values())
 
     async def backup_all(
         self, directory: StrPath, *, stale: bool = False, progress: Callable[[int, int], None] | None = None
@@ -642,10 +656,21 @@ def only_group(groups: list[GroupSummary], way_out: str) -> GroupSummary:
     return groups[0]
 
 
-async def _at_any(group: GroupSummary, ask: Callable[[str], Awaitable[T]], last: Collection[int] = ()) -> T:
-    """Ask the nodes that have `group` until one serves; `last` and those that are no members come last."""
+def _agrees_with_quorum(replica: Replica, voters: list[int]) -> bool:
+    """Return False if the voters from which it is not known to differ are too few for a quorum."""
+    return not replica.differing or 2 * len(set(voters).difference(replica.differing)) > len(voters)
+
+
+async def _at_any(
+    group: GroupSummary, ask: Callable[[str], Awaitable[T]], last: Collection[int] = (), doubtful: Collection[int] = ()
+) -> T:
+    """Ask the nodes that have `group` until one serves; `last` and those that are no members come last.
+    Among members, the `doubtful` ones come after all others.
+    """
     able = [one for one in group.replicas if one.admin]
     able.sort(key=lambda one: (one.node in last, one.role in ("joining", "removed")))
+    if doubtful:
+        able.sort(key=lambda one: (one.role in ("joining", "removed"), one.node in doubtful))
     errors = []
     for one in able:
         try:

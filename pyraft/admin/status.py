@@ -63,6 +63,7 @@ class Replica(msgspec.Struct, frozen=True):
     Attributes:
         applied: The index of the last log entry that the node has applied, or None if the node has not answered.
         lag: The number of log entries by which the node is behind, or None if the number is unknown.
+        differing: The members whose state is known to differ from this node's.
     """
 
     node: int
@@ -70,6 +71,7 @@ class Replica(msgspec.Struct, frozen=True):
     admin: str
     applied: int | None
     lag: int | None
+    differing: tuple[int, ...] = ()
 
 
 class GroupSummary(msgspec.Struct, frozen=True):
@@ -155,7 +157,9 @@ def _group(views: Mapping[int, GroupState], urls: Mapping[int, str], up: set[int
         if id not in members:
             role = "joining" if view is not None and not view.voters else "removed"
         lag = 0 if id == leader else latest.lags.get(id, commit - view.commit if view else None)
-        replicas.append(Replica(id, role, urls[id] if view else "", view.applied if view else None, lag))
+        witnesses = {other for other, theirs in views.items() if id in theirs.differing}
+        differing = tuple(sorted(witnesses.union(view.differing if view else ())))
+        replicas.append(Replica(id, role, urls[id] if view else "", view.applied if view else None, lag, differing))
     return GroupSummary(
         name=newest.name,
         leader=leader,
@@ -216,7 +220,6 @@ def _own_problems(state: NodeState) -> Iterator[Problem]:
             unfit=(view.unfit or {}).get(state.id, ""),
             why_waiting=view.why_waiting,
             differing=view.differing,
-            voters=view.voters,
             snapshot_problem=view.snapshot_problem,
         )
 
