@@ -28,7 +28,7 @@ from pyraft.host import (
     LogError,
     normalize_address,
 )
-from pyraft.host.support import has_log, refuse_traces
+from pyraft.host.support import disk_space, has_log, refuse_traces
 
 from .agent import Agent
 from .exits import as_system_error
@@ -170,6 +170,8 @@ class Node:
         if host.failure.done():
             problem = f"it has failed: {host.failure.result()}"
         notes = [self.states.shortage, self.why_not_ready(), *self.agent.refused_changes.values()]
+        if (space := disk_space(host)) is not None:
+            notes.append(space.problem)
         refusals = {id: "" if peer.connected else peer.problem or "no connection" for id, peer in host.peers().items()}
         ports = [*(f"{kind} port {address}" for kind, address in host.open_ports), *self.other_open_ports]
         return Report(host.node, problem, "; ".join(filter(None, notes)), groups, refusals, ports)

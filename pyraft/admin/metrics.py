@@ -31,6 +31,7 @@ from pyraft import __version__
 from pyraft.admin.directory import in_turns
 from pyraft.admin.state import lags_of
 from pyraft.host import Group, GroupStatus, Host
+from pyraft.host.support import disk_space
 
 T = TypeVar("T")
 
@@ -50,6 +51,7 @@ class _Moment:
         self.host = host
         self.groups = groups
         self.size = size
+        self.space = disk_space(host)
         self.figures = host.figures()
         self.peers = host.peers()
 
@@ -142,6 +144,18 @@ _HOST_GAUGES: Final[tuple[Row[_Moment], ...]] = (
         lambda at: [((str(id),), peer.connected) for id, peer in at.peers.items()],
     ),
     ("data_dir_bytes", "The size of the data directory.", (), lambda at: at.size),
+    (
+        "disk_free_bytes",
+        "The free space of the node's disk, if it has one.",
+        (),
+        lambda at: at.space.free if at.space else (),
+    ),
+    (
+        "disk_needed_bytes",
+        "The free space that its log and snapshots need.",
+        (),
+        lambda at: at.space.needed if at.space else (),
+    ),
 )
 
 _HOST_COUNTERS: Final[tuple[Row[_Moment], ...]] = (

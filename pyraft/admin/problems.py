@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 
 from pyraft.host import Group, Host
-from pyraft.host.support import differing_from, quorum_against
+from pyraft.host.support import differing_from, disk_space, quorum_against
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +37,8 @@ def node_problems(host: Host, application: str = "") -> list[Problem]:
     problems = judge_node(application, repr(host.failure.result()) if host.failure.done() else "")
     if host.cluster_conflict:
         problems.append(Problem("other_cluster", host.cluster_conflict, bars_serving=False))
+    if (space := disk_space(host)) is not None and space.is_low:
+        problems.append(Problem("low_space", space.problem, bars_serving=False))
     if host.is_draining:
         problems.append(Problem("draining", "this node is draining", bars_stopping=False))
     if all(group.is_removed for group in host.groups.values()):

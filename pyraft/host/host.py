@@ -65,6 +65,7 @@ from pyraft.host.runtime.rest import Rest
 from pyraft.host.runtime.rivals import Rivals
 from pyraft.host.runtime.routing import Routing
 from pyraft.host.runtime.slowness import Slowness
+from pyraft.host.snapshots.space import DiskSpace
 from pyraft.host.snapshots.store import SnapshotStore, snapshots_in
 from pyraft.host.versions import HasVersions, Versions, levels_of
 from raftpb import Message, Snapshot
@@ -932,3 +933,8 @@ class Host:
 
     def _make_scope(self) -> Scope:
         return Scope(self._workers, self._turns.fail)
+
+
+def disk_space(host: Host) -> DiskSpace | None:
+    """Return the `free` and `needed` bytes of the disk that has the host's snapshots; None if there is no disk."""
+    return host._snapshots.space.measure()

@@ -8,6 +8,7 @@ errno_of, is_of_disk                                  what is behind an error of
 crc32                                                 zlib's checksum, faster with the extra `fast`
 FailedRequestError, open_store                        for `pyraft.service` alone: a skipped command, a directory's id
 differing_from, quorum_against                        the members whose states differ, by their announcements
+disk_space                                            the free bytes of a host's disk, and those that it needs
 LATE_MILLISECONDS                                     the buckets of late ticks in `Host.figures`
 HELLO_BYTES, decode_hello, split_frame, Kind, Lane    what nodes send each other (docs/wire.md)
 """
@@ -17,6 +18,7 @@ from pyraft.host.base.checksum import crc32
 from pyraft.host.base.figures import LATE_MILLISECONDS
 from pyraft.host.base.workers import outlive
 from pyraft.host.errors import FailedRequestError
+from pyraft.host.host import disk_space
 from pyraft.host.log.directory import errno_of, has_log, is_of_disk, kind_of, refuse_traces, sync_directory
 from pyraft.host.net.client_frames import MAX_ANSWER_BYTES
 from pyraft.host.net.frames import HELLO_BYTES, Kind, Lane, decode_hello, split_frame
@@ -39,6 +41,7 @@ __all__ = [
     "crc32",
     "decode_hello",
     "differing_from",
+    "disk_space",
     "errno_of",
     "has_log",
     "is_loopback",

@@ -61,6 +61,15 @@ class SnapshotPolicy:
         replay_seconds = apply_seconds + entries * _READ_SECONDS_PER_ENTRY + size / _READ_BYTES_PER_SECOND
         return size >= LOG_PER_SNAPSHOT * snapshot_size or replay_seconds >= REPLAY_SECONDS
 
+    def estimate_freed(self, entries: int, size: int, lag: int) -> int:
+        """Return the bytes that a snapshot frees of `entries` of `size` bytes, if a follower lacks the last `lag`.
+
+        All entries are taken to be equally long, so that the log need not be read.
+        """
+        near = min(self.catch_up_bytes, size * min(self.catch_up_entries, entries) // entries)
+        awaited = min(self.slow_follower_bytes, size * min(lag, entries) // entries)
+        return size - max(near, awaited)
+
     def search_compaction(self, storage: Storage, index: int, needed: int) -> Iterator[int]:
         """Find up to where the log may go after a snapshot at `index`, if followers need the entries from `needed` on.
 

@@ -45,12 +45,14 @@ from pyraft.host.snapshots.manifest import (
 )
 from pyraft.host.snapshots.marks import Marks
 from pyraft.host.snapshots.partial import Partial
+from pyraft.host.snapshots.policy import Unset
+from pyraft.host.snapshots.space import Space
 from pyraft.user_input import StrPath, as_path
 from raftpb import Snapshot, SnapshotMetadata
 
 MANIFEST_FILE: Final = "manifest.json"
-FREE_BYTES: Final = 256 << 20
-"""Space of the disk that no incoming snapshot may use: the log needs it."""
+FREE_BYTES: Final[int] = Unset(256 << 20)
+"""An incoming snapshot leaves so many bytes free for the log, or a quarter of its own size if that is less."""
 
 _PACE_SECONDS: Final = 0.1
 
@@ -65,11 +67,13 @@ class SnapshotStore:
     """Stores the snapshot files of all groups on a node. The Raft log holds only a reference to these files."""
 
     def __init__(self, files: Files | None = None, *, free_bytes: int = FREE_BYTES, bytes_per_second: int = 0) -> None:
-        """Keep them in `files`; without it, in memory. `free_bytes`: what an incoming snapshot must leave free.
+        """Keep them in `files`; without it, in memory. `free_bytes`: what an incoming snapshot must leave free;
+        if you leave it unset, a quarter of the snapshot's size is enough.
         `bytes_per_second`: how fast snapshots are made; 0: as fast as the disk is.
         """
         self._files: Files = MemoryFiles() if files is None else files
         self.marks = Marks(self._files)
+        self.space = Space(self._files)
         self._free_bytes = free_bytes
         self._bytes_per_second = bytes_per_second
         self._free_at = 0.0
@@ -247,13 +251,15 @@ class SnapshotStore:
 
     def _reserve(self, directory: str, partial: Partial) -> None:
         group, missing = int(directory.partition("/")[0]), partial.missing_bytes
-        copy = sum(file.size for file in partial.manifest.files) if group in self.copied else 0
+        size = sum(file.size for file in partial.manifest.files)
+        copy = size if group in self.copied else 0
         needed = missing + copy
+        reserve = min(self._free_bytes, size // 4) if isinstance(self._free_bytes, Unset) else self._free_bytes
         with self._lock:
             self._copies.pop(group, None)
             free = self._files.free() - sum(self._expected.values()) - sum(self._copies.values())
-            if needed and free - needed < self._free_bytes:
-                text = f"a snapshot needs {needed} bytes more; of the {free} that are free, {self._free_bytes} stay"
+            if needed and free - needed < reserve:
+                text = f"a snapshot needs {needed} bytes more; of the {free} that are free, {reserve} stay"
                 raise OSError(errno.ENOSPC, text)
             self._expected[directory] = missing
             if copy:
@@ -402,6 +408,8 @@ class SnapshotWriter:
         """Those that are taken, in small letters: some file systems take two spellings for one name."""
         self._made: list[File] = []
         self._written = 0
+        self.most_bytes = 0
+        """Writing more than this raises OSError; 0 means no limit. The host sets it when disk space is low."""
         self.is_wanted = is_wanted
         """Once it says no, writing raises OSError: a process that is to end does not wait for the thread."""
 
@@ -509,6 +517,8 @@ class SnapshotWriter:
         """
         self._check_wanted()
         self._written += size
+        if 0 < self.most_bytes < self._written:
+            raise OSError(errno.ENOSPC, f"space is low, and the snapshot takes more than {self.most_bytes} bytes")
         check_space(self._files.free() - size, self._written)
         self._store.pace(size, self.is_wanted)
         self._check_wanted()

@@ -28,11 +28,14 @@ class Captured:
     host: bytes
     machine: Capture | None
 
-    def write(self, store: SnapshotStore, group: int, is_wanted: Callable[[], bool] = lambda: True) -> Snapshot:
+    def write(
+        self, store: SnapshotStore, group: int, is_wanted: Callable[[], bool] = lambda: True, most_bytes: int = 0
+    ) -> Snapshot:
         """Make a snapshot of it; return what the log shall name. Works in another thread. Raises what the state machine
-        does, OSError, also as soon as it is not wanted any more.
+        does, OSError, also as soon as it is not wanted any more, or exceeds a `most_bytes` other than 0.
         """
         writer = store.begin(group, is_wanted)
+        writer.most_bytes = most_bytes
         try:
             if self.machine is not None:
                 self.machine.write(writer)

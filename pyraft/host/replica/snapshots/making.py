@@ -7,11 +7,15 @@ synced its own, and `state_files` makes files of the whole state when a follower
 
 `pyraft.host.snapshots.policy` has the rules. The log grows in proportion to the last snapshot only where a long log
 costs no memory, and where a snapshot is a copy of the state.
+
+When disk space is low (`pyraft.host.snapshots.space`), one is made early. That is only an attempt: if it turns out
+larger than the log that it would free, it is given up, and the next regular one comes when it would have come.
 """
 
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 from collections.abc import Callable
 from typing import Final, Protocol
@@ -27,9 +31,11 @@ from pyraft.host.options import GroupOptions
 from pyraft.host.replica.machine.capture import Captured
 from pyraft.host.replica.machine.machine_owner import MachineOwner
 from pyraft.host.replica.snapshots.state_files import KEPT_SECONDS, StateFiles
+from pyraft.host.snapshots.inline import is_inline
 from pyraft.host.snapshots.manifest import Reference
 from pyraft.host.snapshots.policy import SnapshotPolicy
 from pyraft.host.snapshots.saved import SavedState
+from pyraft.host.snapshots.space import is_worth_making
 from pyraft.host.snapshots.store import SnapshotStore
 from raftpb import Entry, Snapshot
 
@@ -128,7 +134,13 @@ class Snapshots:
             group, owner, storage, store, life, lambda: self._task is None and not self.is_installing
         )
         named = storage.snapshot()
-        self._last_size = self._size_of(named)
+        self._last_size = 0
+        """The bytes of the last one, if the log grows in proportion to them."""
+        self._expected_size = 0
+        """The bytes of the last one, or those that an early one has exceeded since."""
+        self._early_bytes = 0
+        """The most that the early one may take which is due or being made; 0 if there is none."""
+        self._note_size(named)
         self._names_copy = self._state.durable is not None and not named.is_empty() and self.files.has_files(named)
         """The last one is a whole copy of a durable state, from a leader or a backup. The next one frees its space."""
         self._uncounted = range(storage.snapshot().metadata.index + 1, self._state.index + 1)
@@ -186,8 +198,9 @@ class Snapshots:
 
     def is_due(self) -> bool:
         """Return True if it is time for another."""
-        if not (self.wanted or self._is_log_long()):
-            return False
+        return (self.wanted or self._early_bytes > 0 or self._is_log_long()) and self._can_begin()
+
+    def _can_begin(self) -> bool:
         if self._task is not None or self.is_installing or self.files.is_clearing or self._pause_ticks > 0:
             return False
         return self._state.index > self._storage.snapshot().metadata.index
@@ -196,14 +209,33 @@ class Snapshots:
         """Return True if the entries since the last one call for another."""
         return self._policy.is_log_long(self._entries, self._bytes, self._last_size, self._apply_seconds)
 
-    def _size_of(self, snapshot: Snapshot) -> int:
-        """Return the bytes of the files of `snapshot`, if the next one depends on them; 0 otherwise."""
-        return Reference.decode(snapshot.data).size if self._is_in_proportion and not snapshot.is_empty() else 0
+    def _note_size(self, snapshot: Snapshot) -> None:
+        """Expect the next one to be as large as `snapshot`. That of a durable state machine holds no state."""
+        is_copy = self._state.durable is None and not snapshot.is_empty() and not is_inline(snapshot)
+        size = Reference.decode(snapshot.data).size if is_copy else 0
+        self._last_size = size if self._is_in_proportion else 0
+        self._expected_size = size
+        self._store.space.note_size(self._group, size)
+
+    def _plan_early(self) -> None:
+        """Let one become due if space is low, and it would save some."""
+        if self._early_bytes or self._uncounted or not self._can_begin():
+            return
+        lag = self._state.index + 1 - self._needed_from()
+        freed = self._policy.estimate_freed(self._entries, self._bytes, lag)
+        now = asyncio.get_running_loop().time()
+        self._early_bytes = self._store.space.begin_early(self._group, self._expected_size, freed, now)
+
+    def _end_early(self) -> None:
+        self._early_bytes = 0
+        self._store.space.end_early(self._group)
 
     def on_ticks(self, ticks: int) -> None:
         """Time passed."""
         self._pause_ticks = max(0, self._pause_ticks - ticks)
         self.files.begun.on_ticks(ticks)
+        if is_worth_making(self._expected_size, self._bytes):
+            self._plan_early()
         if self._store.awaits_copy(self._group) and self._owner.access.admits_readers:
             self._unused_ticks += 1
             if self._unused_ticks >= _UNUSED_TICKS:
@@ -213,7 +245,8 @@ class Snapshots:
 
     def begin(self, ended: Callable[[], None]) -> None:
         """Make one of the state as it is now; `ended` is called when there is more to do: `end`."""
-        self._restart()
+        if self.wanted or self._is_log_long() or not self._early_bytes:
+            self._restart()
         if self._state.durable is None and self._state.captures_in_thread:
             self._task = self._scope.start(self._capture_and_make())
         else:
@@ -239,7 +272,8 @@ class Snapshots:
         except Exception as error:
             self._add_note(error)
             raise
-        self._restart()
+        if not self._early_bytes:
+            self._restart()
         return await self._make(captured)
 
     def _note_failure(self, index: int, error: OSError) -> None:
@@ -262,6 +296,7 @@ class Snapshots:
         if self._task is None or not self._task.done():
             return 0
         task, self._task = self._task, None
+        self._end_early()
         self.made.set()
         return task.result()
 
@@ -272,12 +307,14 @@ class Snapshots:
             self._unwritten = None
         self._restart()
         self.files.close()
+        self._store.space.forget(self._group)
         self._store.end_copy(self._group)
 
     def _restart(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+        self._end_early()
         self.wanted = False
         self._names_copy = False
         self._uncounted = range(0)
@@ -289,12 +326,17 @@ class Snapshots:
         """Return its index, or 0 if one of the leader came first, or the disk did not take it."""
         index = captured.index
         storage = self._storage
+        most_bytes = self._early_bytes
+        entries, size, seconds = self._entries, self._bytes, self._apply_seconds
         if captured.machine is None and not await self._owner.save():  # all that the log may lose
             return 0
         try:
-            snapshot = await self._write(captured)
+            snapshot = await self._write(captured, most_bytes)
         except OSError as error:
-            self._note_failure(index, error)
+            if most_bytes and error.errno == errno.ENOSPC:
+                self._expected_size = most_bytes
+            else:
+                self._note_failure(index, error)
             return 0
         except Exception as error:
             self._add_note(error)
@@ -305,7 +347,11 @@ class Snapshots:
             compact_to = max(compact_to, skipped)
         if self._is_overtaken(index):
             return 0
-        self._last_size = self._size_of(snapshot)
+        self._note_size(snapshot)
+        if most_bytes:  # The counts went on, in case it was given up.
+            self._entries -= entries
+            self._bytes -= size
+            self._apply_seconds -= seconds
         # Its files are durable. The core has it before entries go: a log may read them from the disk, and a follower
         # that needs one which is gone has to be sent something.
         storage.create_snapshot(index, snapshot.metadata.conf_state, snapshot.data)
@@ -322,13 +368,13 @@ class Snapshots:
         await self.sweep()
         return index
 
-    async def _write(self, captured: Captured) -> Snapshot:
+    async def _write(self, captured: Captured, most_bytes: int) -> Snapshot:
         """Write the files in a thread. What was captured is let go when the thread is through, whoever still waits."""
 
         def work() -> Snapshot:
             if captured.machine is None and self._state.durable is not None:
                 _sync(self._state.durable)
-            return captured.write(self._store, self._group, self._is_open)
+            return captured.write(self._store, self._group, self._is_open, most_bytes)
 
         self._unwritten = None
         return await self._scope.run(_WRITING, work, is_long=True, ended=captured.close)
@@ -385,7 +431,7 @@ class Snapshots:
         self.made.set()
         self._failure = ""
         self._restart()
-        self._last_size = self._size_of(self._storage.snapshot())
+        self._note_size(self._storage.snapshot())
         self._names_copy = self._state.durable is not None
 
     def request(self) -> None:
