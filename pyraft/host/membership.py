@@ -336,7 +336,7 @@ class Wish:
         if strangers := self.remove - known:
             raise ChangeRefusedError(f"{', '.join(map(str, sorted(strangers)))}: not a member")
         if self._gives_up(members):
-            voters |= frozenset(state.voters)
+            voters = voters.union(state.voters)
             learners -= voters
         staying = (voters | learners | self.add.keys() | self.learners.keys()) - self.remove
         return Goal(

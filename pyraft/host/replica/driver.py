@@ -136,7 +136,7 @@ class Driver(Duties):
         self.applier = Applier(
             replica, self._driven, turns, log, snapshots, self.requests, self._note_members, skipper, self._announce_own
         )
-        self.elections = Elections(replica)
+        self.elections = Elections(replica, self.change_role)
         levels = {PROMISE: self.elections.promise, DIGEST_VERSION: replica.state.digest_version}
         self.sender = Sender(replica, self.applier.snapshots.files, levels)
         self.transfers = Transfers(replica)

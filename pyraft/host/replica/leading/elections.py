@@ -7,11 +7,11 @@ The core counts ticks, and knows nothing of slow disks and links or of a process
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
-from pyraft import CampaignRefusal, ProgressState, StepError
+from pyraft import CampaignRefusal, ProgressState, Role, SoftState, StepError
 from pyraft.host.base.announcements import PROMISE
 from pyraft.host.errors import ChangeRefusedError
 from pyraft.host.replica.leading.election_clock import ElectionClock
@@ -23,14 +23,15 @@ from raftpb import Message
 from raftpb.enums import MSG_APP, MSG_HEARTBEAT, MSG_SNAP
 
 _SILENT_TIMEOUTS: Final = 2
-"""Election timeouts after which a learner forgets a silent leader. A voter has campaigned by then."""
+"""Election timeouts after which a learner gives up on a silent leader. A voter has campaigned by then."""
 _FROM_LEADER: Final = (MSG_APP, MSG_HEARTBEAT, MSG_SNAP)
 
 
 class Elections:
     """The campaigns and leases of one group on this node."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: Replica, report: Callable[[SoftState], None]) -> None:
+        """`report` tells the group's parts who leads, as a Ready does."""
         options = replica.options
         self.has_leases = options.lease_reads or options.promise_lease
         self.last_leader = 0
@@ -39,6 +40,7 @@ class Elections:
         """`campaign` was called since the last tick: pre-votes are not those of a timeout."""
         self.lease_clock = LeaseClock(replica.tick_seconds, options)
         self._replica = replica
+        self._report = report
         self._clock = ElectionClock(replica.node, options.election_ticks)
         self._promises = Promises(replica.name, replica.node, replica.tick_seconds, options)
         self._signs = SignsOfLife(replica.id, options.election_ticks)
@@ -77,7 +79,7 @@ class Elections:
         return None if self._clock.is_slow else self._replica.node.campaign()
 
     def forget_leader(self) -> None:
-        """Go on without the leader, whose process has ended or which is silent."""
+        """Go on without the leader, whose process has ended."""
         self._replica.node.forget_leader()
         self._replica.wake()
 
@@ -119,15 +121,21 @@ class Elections:
         return self.lease_clock.tick(replica.node, missed, count, due) if count else []
 
     def _watch_leader(self, ticks: int) -> None:
-        """Forget a silent leader on a node that never campaigns. The core keeps the promise of a lease regardless."""
+        """On a node that never campaigns, report no leader once it is silent. The core keeps it, as leases require."""
         replica = self._replica
-        if not replica.leadership.leader or replica.id in replica.state.members.conf_state.voters:
-            self._silent_ticks = 0
+        if replica.leads or not replica.leadership.leader or replica.id in replica.state.members.voters:
             return
         self._silent_ticks += ticks
         if self._silent_ticks > _SILENT_TIMEOUTS * replica.options.election_ticks:
-            self._silent_ticks = 0
-            self.forget_leader()
+            self._report(SoftState(0, Role.StateFollower))
+
+    def _end_silence(self, leader: int) -> None:
+        """Take note that a leader was heard. If the core has known it all along, no Ready will name it."""
+        self._silent_ticks = 0
+        if not self._replica.leadership.leader:
+            soft_state = self._replica.node.basic_status().soft_state
+            if soft_state.leader == leader == self.last_leader:
+                self._report(soft_state)
 
     def holds(self, message: Message) -> bool:
         """Look at a message before the core does; return True, and keep it, if it has to wait for a tick."""
@@ -136,7 +144,7 @@ class Elections:
                 return True
             self._promises.before_step(message)
         if self._silent_ticks and message.type in _FROM_LEADER and message.term >= self._replica.leadership.term:
-            self._silent_ticks = 0
+            self._end_silence(message.from_)
         if self._signs.silences:
             self._signs.note(message)
         return False
