@@ -29,6 +29,7 @@ from typing import Final, TypeVar
 from pyraft.host.base import forks
 from pyraft.host.durable_connection import StateConnection
 from pyraft.host.durable_settings import Query
+from pyraft.host.durable_warnings import ReplicaWarnings
 from pyraft.host.log.directory import DataDirectoryError, holds_data, sync_directory
 from pyraft.host.log.watch import FileWatch
 from pyraft.host.machine import Request
@@ -120,6 +121,9 @@ class SqliteStateMachine(ABC):
             raise
         self.connection: sqlite3.Connection = self._database.connection
         """For reading, on the event loop. What it shows is applied, and may not be on the disk yet."""
+        # A subclass with its own `apply` or `save` may rightly write there.
+        is_plain = type(self).apply is SqliteStateMachine.apply and type(self).save is SqliteStateMachine.save
+        self._database.report_to(ReplicaWarnings(watches_rows=is_plain))
 
     def _open(self) -> _Database:
         """Open the state that counts; then remove what is left over."""
@@ -187,7 +191,13 @@ class SqliteStateMachine(ABC):
             self._database.is_read = False
             connection.finish_cursors()
         connection.hold()
-        return [connection.run_request(self.apply_request, request, self.reply_to_violation) for request in requests]
+        replies = [connection.run_request(self.apply_request, request, self.reply_to_violation) for request in requests]
+        warnings = self._database.warnings
+        if not requests:  # The caller has only opened the transaction, and applies its requests itself.
+            warnings.watches_rows = False
+        if not warnings.is_schema_known:
+            warnings.check_schema(connection.query, connection.has_function)
+        return replies
 
     def saved(self) -> bytes:
         """Return the host's metadata that was stored with the last database commit, or `b""` for a new state."""
@@ -286,6 +296,7 @@ class SqliteStateMachine(ABC):
         self._database.check_files()
         path = self._place.replace_state(make, _remove)
         replaced, self._database = self._database, _Database(path, self, self._database.connection)
+        self._database.report_to(replaced.warnings)
         self.connection = self._database.connection
         self._replaced.readable.append(replaced)
 
@@ -346,6 +357,11 @@ class _Database:
         except BaseException:
             self.close()
             raise
+
+    def report_to(self, warnings: ReplicaWarnings) -> None:
+        """Have the schema checked, and the application's statements from now on."""
+        self.warnings = self.connection.warnings = warnings
+        warnings.check_schema(self.connection.query, self.connection.has_function)
 
     def check_files(self) -> None:
         """Raise DataDirectoryError if its files were deleted, renamed or replaced while it is open."""

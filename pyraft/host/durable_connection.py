@@ -33,6 +33,7 @@ from weakref import WeakSet
 
 from pyraft.host.base import forks
 from pyraft.host.durable_settings import ConnectionSettings, temporary_tables
+from pyraft.host.durable_warnings import ReplicaWarnings, random_functions
 
 logger = logging.getLogger("pyraft.host")
 
@@ -113,6 +114,8 @@ def _lasting(name: str, keys: int) -> Any:
 class StateConnection(sqlite3.Connection):
     """An ordinary connection, except between `hold` and `save`."""
 
+    warnings: ReplicaWarnings | None = None
+    """None while the database is set up or rebuilt."""
     _is_held = False
     """The host's transaction is open, and its commit has not begun."""
     _is_saving = False
@@ -358,7 +361,12 @@ class StateConnection(sqlite3.Connection):
 
     def prepare(self, sql: str) -> str:
         """Do what has to come before a statement of the application; return its first word."""
-        verb, names_temp, asks_rowid = _kind(sql)
+        verb, names_temp, asks_rowid, random = _kind(sql)
+        if self.warnings is not None:
+            if random and self._is_applying:
+                self.warnings.note_random(random, self.has_function)
+            if verb in ("CREATE", "ALTER", "DROP"):
+                self.warnings.is_schema_known = False
         if asks_rowid and self._is_applying and not self.total_changes:
             self._warn(_NO_ROWID)
         if verb == "SELECT":
@@ -377,6 +385,22 @@ class StateConnection(sqlite3.Connection):
         elif verb in _DEFINING:
             self._temporary = None
         return verb
+
+    def count_before(self) -> int | None:
+        """Return the count of changes for `note_changes`; None if the next statement is free to change rows."""
+        if self._is_applying or self.warnings is None or not self.warnings.watches_rows:
+            return None
+        return self.total_changes
+
+    def note_changes(self, script: str, count_before: int) -> None:
+        """Take note of statements that have run outside a request."""
+        if self.warnings is not None and self.total_changes != count_before:
+            for statement in _statements(script):
+                self.warnings.note_change(statement)
+
+    def has_function(self, name: str) -> bool:
+        """Return whether the application has registered an SQL function. `name` is in lower case."""
+        return any(key[0] == "create_function" and str(key[1]).lower() == name for key in self.calls)
 
     def _names_temporary(self, sql: str) -> bool:
         if self._temporary is None:
@@ -535,6 +559,7 @@ class _Cursor(sqlite3.Cursor):
             if connection.take_control(sql):
                 return self
             verb = connection.prepare(sql)
+            count = None if verb == "SELECT" else connection.count_before()
             super().execute(sql, parameters)
         except (sqlite3.Error, MemoryError) as error:
             connection.note_error(error, verb)
@@ -543,6 +568,8 @@ class _Cursor(sqlite3.Cursor):
             self.pyraft_request = connection.watch(self)
             if verb != "SELECT" and (verb != "WITH" or "returning" in sql.lower()):
                 self.read_ahead()  # no savepoint can end beside an unfinished write
+        if count is not None:
+            connection.note_changes(sql, count)
         return self
 
     def executemany(self, sql: str, parameters: Any, /) -> Self:
@@ -550,16 +577,24 @@ class _Cursor(sqlite3.Cursor):
         try:
             connection.check()
             connection.prepare(sql)
-            return super().executemany(sql, parameters)
+            count = connection.count_before()
+            super().executemany(sql, parameters)
         except (sqlite3.Error, MemoryError) as error:
             connection.note_error(error)
             raise
+        if count is not None:
+            connection.note_changes(sql, count)
+        return self
 
     def executescript(self, script: str, /) -> sqlite3.Cursor:
         connection = self._pyraft_begin()
         if not connection.take_control("COMMIT"):
             connection.prepare("CREATE")  # it may
-            return super().executescript(script)
+            count = connection.count_before()
+            super().executescript(script)
+            if count is not None:
+                connection.note_changes(script, count)
+            return self
         for statement in _statements(script):
             _Cursor.execute(self, statement).fetchall()
         return self
@@ -604,12 +639,14 @@ def _violation() -> sqlite3.IntegrityError:
 
 
 @lru_cache(maxsize=256)
-def _kind(sql: str) -> tuple[str, bool, bool]:
-    """Return the first word of a statement, whether it has the word TEMP, and whether it asks for the last rowid."""
+def _kind(sql: str) -> tuple[str, bool, bool, tuple[str, ...]]:
+    """Return the first word of a statement, whether it has the word TEMP, whether it asks for the last rowid, and the
+    random functions that it calls.
+    """
     found = _VERB.match(sql)
     verb = found[1].upper() if found else ""
     asks_rowid = verb not in _DEFINING and "last_insert_rowid" in sql.lower()
-    return verb, _TEMP.search(sql) is not None, asks_rowid
+    return verb, _TEMP.search(sql) is not None, asks_rowid, random_functions(sql)
 
 
 @lru_cache(maxsize=64)
