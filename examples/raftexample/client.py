@@ -6,6 +6,7 @@ happened, or may yet. Nothing is sent twice behind the caller's back. To send a 
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
 from dataclasses import dataclass
@@ -152,6 +153,7 @@ class Client:
         """
         self._urls = urls
         self._is_secret = bool(token and urls) and all(map(_is_encrypted, urls.values()))
+        self._seconds = seconds
         self._connect_seconds = seconds / 2
         trusted = renewing_context(lambda: client_context(authority), authority) if authority is not None else True
         self._session = aiohttp.ClientSession(
@@ -241,13 +243,9 @@ class Client:
         query: dict[str, object] = {"prefix": prefix, "from": since, "to": until}
         path = f"/-/watch?{urlencode({name: value for name, value in query.items() if value is not None})}"
         url = self._urls[node] + path
-        self._check_place(url)
-        timeout = aiohttp.ClientTimeout(total=None, sock_connect=self._connect_seconds, sock_read=SILENCE_SECONDS)
         revision = 0
         try:
-            async with self._session.get(url, timeout=timeout, read_bufsize=1 << 24) as response:
-                if response.status != HTTPStatus.OK:
-                    raise _error(url, response.status, await response.read())
+            async with await self._open_stream(url) as response:
                 async for line in response.content:
                     changes = _changes(url, line)
                     revision = changes.revision
@@ -256,6 +254,40 @@ class Client:
             raise UnavailableError(f"the watch at {url} has ended: {_reason(error)}") from error
         if until is None or revision < until:
             raise UnavailableError(f"the watch at {url} has ended")
+
+    async def _open_stream(self, url: str) -> aiohttp.ClientResponse:
+        """Return an answer that has to begin in the usual time, and may then go on for as long as lines come."""
+        self._check_place(url)
+        timeout = aiohttp.ClientTimeout(total=None, sock_connect=self._connect_seconds, sock_read=SILENCE_SECONDS)
+        async with asyncio.timeout(self._seconds):
+            response = await self._session.get(url, timeout=timeout, read_bufsize=1 << 24)
+        if response.status != HTTPStatus.OK:
+            async with response:
+                raise _error(url, response.status, await response.read())
+        return response
+
+    async def export(self, node: int) -> tuple[int, dict[bytes, bytes]]:
+        """Return a revision, and all keys with their values as of it, however quickly the store changes.
+
+        Raises BadRequestError if the node runs release 0.4 or an earlier one: use `read_all` there.
+        """
+        url = f"{self._urls[node]}/-/export"
+        values: dict[bytes, bytes] = {}
+        try:
+            async with await self._open_stream(url) as response:
+                head = json.loads(await response.content.readline())
+                revision, count = int(head["revision"]), int(head["keys"])
+                async for line in response.content:
+                    if line.endswith(b"\n"):
+                        said = json.loads(line)
+                        values[to_bytes(said["key"])] = to_bytes(said["value"])
+        except (aiohttp.ClientError, OSError, TimeoutError, _CutOffError) as error:
+            raise UnavailableError(f"{_node(url)} did not send its keys: {_reason(error)}") from error
+        except (ValueError, KeyError, TypeError, RecursionError) as error:
+            raise ProtocolError(f"expected the answer of a node at {url}: {error!r:.100}") from None
+        if len(values) != count:
+            raise UnavailableError(f"{_node(url)} has sent {len(values)} of its {count} keys")
+        return revision, values
 
     async def read_all(self, node: int, prefix: Key = b"") -> tuple[int, dict[bytes, bytes]]:
         """Return all keys below `prefix` with their values, as of one revision, and that revision.

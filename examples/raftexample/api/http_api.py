@@ -20,6 +20,7 @@ from ..store import Store
 from . import go_routes
 from .answers import ProblemError, answer_json, answer_problem, bad_request, not_allowed, problem_of
 from .asked import Asked, Uploads
+from .exports import Exports
 from .keys import Answer, KeysApi, key_of_put
 from .members import MembersApi
 from .status import describe
@@ -29,6 +30,7 @@ _ADMIN: Final = "/-/"
 
 _PARAMETERS: Final[Mapping[str, tuple[str, ...]]] = {
     "keys": ("prefix", "after", "limit", "values", "consistency", "max_age", "forward"),
+    "export": ("forward",),
     "txn": ("forward",),
     "sessions": (),
     "watch": ("prefix", "from", "to", "forward"),
@@ -74,6 +76,7 @@ class HttpApi:
         self._keys = KeysApi(group, store)
         self._handlers: Mapping[str, Mapping[str, Handler]] = {
             "keys": {"GET": self._keys.page},
+            "export": {"GET": Exports(group, store).serve},
             "txn": {"POST": self._keys.transaction},
             "sessions": {"POST": self._keys.register},
             "watch": {"GET": self.watches.serve},

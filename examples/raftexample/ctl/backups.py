@@ -6,12 +6,14 @@ import json
 import sys
 from argparse import Namespace
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
 from pyraft.user_input import printable
 
 from ..client import (
+    BadRequestError,
     HistoryLostError,
     Once,
     ProtocolError,
@@ -34,6 +36,8 @@ async def backup(cluster: Cluster, options: Namespace, output: Output) -> bool:
     """Write all keys, as of one revision, to a file that is complete or not there."""
 
     async def read(node: int) -> tuple[int, dict[bytes, bytes]]:
+        with suppress(BadRequestError):  # Release 0.4 and those before it have only pages.
+            return await cluster.client.export(node)
         try:
             return await cluster.client.read_all(node)
         except HistoryLostError as error:  # to be tried again

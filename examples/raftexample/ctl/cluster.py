@@ -26,6 +26,7 @@ T = TypeVar("T")
 
 _ATTEMPT_SECONDS: Final = 7.0
 """A node gives up after 5, and says why."""
+_LEAST_ATTEMPT_SECONDS: Final = 1.0
 _PAUSE_SECONDS: Final = 0.2
 _OF_THE_NODE: Final = (UnauthorizedError, ForbiddenError, BadRequestError)
 """Refusals that do not come from the log, and so say nothing about an earlier attempt."""
@@ -51,7 +52,9 @@ class Cluster:
         self, endpoints: Sequence[str], seconds: float, *, token: str = "", authority: Path | None = None
     ) -> None:
         self.urls = dict(enumerate(endpoints))
-        self.client = Client(self.urls, seconds=_ATTEMPT_SECONDS, token=token, authority=authority)
+        # A timeout of 0 asks each node once, and does not shorten the wait for its answer.
+        attempt = min(max(seconds, _LEAST_ATTEMPT_SECONDS), _ATTEMPT_SECONDS) if seconds > 0 else _ATTEMPT_SECONDS
+        self.client = Client(self.urls, seconds=attempt, token=token, authority=authority)
         self.has_changed = False
         """A request with an effect was done: a later failure does not mean that nothing was changed."""
         self._seconds = seconds
@@ -128,12 +131,16 @@ class Cluster:
         lines = list(dict.fromkeys(named))
         return lines[0] if len(lines) == 1 else "\n  ".join(["no node serves this now:", *lines])
 
+    def in_order(self) -> list[int]:
+        """Return the nodes, the one that has answered last first."""
+        return sorted(self.urls, key=lambda node: node != self._last)
+
     async def _turns(self) -> AsyncIterator[int]:
         """Yield the nodes again and again, the one that has answered last first, until the time is over."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._seconds
         while True:
-            for node in sorted(self.urls, key=lambda node: node != self._last):
+            for node in self.in_order():
                 yield node
             if loop.time() > deadline:
                 return

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from argparse import Namespace
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import Any, Final
 
 from pyraft.user_input import parse_json
@@ -13,8 +13,10 @@ from pyraft.user_input import parse_json
 from ..client import (
     Found,
     Page,
+    ProtocolError,
     RefusedError,
     UnavailableError,
+    UnknownOutcomeError,
     write_all,
 )
 from ..json_bytes import from_bytes
@@ -136,14 +138,27 @@ def _show_changes(revision: int, changes: Mapping[bytes, bytes | None], output: 
 
 
 async def members(cluster: Cluster, _: Namespace, output: Output) -> bool:
-    """Print the members."""
-    said = await cluster.ask(cluster.client.members)
+    """Print the members as a quorum confirms them; without one, the newest list that an endpoint has."""
+    client = cluster.client
+    lists = [await cluster.ask(client.members)]
+    for node in cluster.in_order():
+        with suppress(RefusedError, UnknownOutcomeError, ProtocolError):
+            lists.append(await client.members(node))
+            if lists[-1]["leader"]:
+                await client.find(node, b"ctl members")  # A node that was removed or is cut off cannot read.
+                _show_members(await client.members(node), output)
+                return True
+    print("ctl: warning: no quorum has confirmed this list, so it may be out of date", file=sys.stderr)
+    _show_members(max(lists, key=lambda said: said["version"]), output)
+    return True
+
+
+def _show_members(said: Mapping[str, Any], output: Output) -> None:
     rows = [
         (one["id"], "leader" if one["id"] == said["leader"] else one["role"], one["url"], one["client_url"])
         for one in said["members"]
     ]
     output.show(said, f"{table(('ID', 'ROLE', 'URL', 'CLIENTS'), rows)}\nversion {said['version']}")
-    return True
 
 
 async def add(cluster: Cluster, options: Namespace, output: Output) -> bool:
@@ -165,10 +180,10 @@ async def _change_members(cluster: Cluster, options: Namespace, output: Output, 
     effect = Effect.REPEATED if options.version is None else Effect.UNSAFE
     await cluster.ask(lambda node: cluster.client.change_members(node, **change), effect)
     try:
-        return await members(cluster, options, output)
+        _show_members(await cluster.ask(cluster.client.members), output)
     except UnavailableError as error:
         output.show({"changed": True}, f"the members have changed, and cannot be listed now: {error}")
-        return True
+    return True
 
 
 async def transfer(cluster: Cluster, options: Namespace, output: Output) -> bool:

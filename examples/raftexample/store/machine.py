@@ -24,7 +24,7 @@ from .commands import (
     decode_put,
     done,
 )
-from .contents import FIRST_REVISION, Contents
+from .contents import FIRST_REVISION, Contents, Pair
 
 _FORMAT: Final = bytes((FORMAT,))
 _REVISION_BYTES: Final = 8
@@ -117,6 +117,11 @@ class Store:
             found.append(Found(key, value, revision))
             size += len(key) + len(value)
         return Page(contents.revision, found, True)
+
+    def copy_pairs(self) -> tuple[int, dict[bytes, Pair]]:
+        """Return the revision, and all pairs as of it. Their keys and values are shared with the store."""
+        contents = self._contents
+        return contents.revision, contents.pairs.copy()
 
     def changes(self, since: int, count: int) -> list[Event]:
         """Return about `count` changes from revision `since` on. Raises HistoryLostError."""

@@ -103,7 +103,11 @@ def test_a_backup_that_the_store_has_outrun_begins_again(tmp_path: Path) -> None
                 raise answer
             return answer
 
+        async def export(node):
+            raise BadRequestError("a node of release 0.4 has no such path")
+
         async with Cluster(["http://a:1"], 10) as cluster:
+            cluster.client.export = export
             cluster.client.read_all = read_all  # type: ignore[method-assign, assignment]
             assert await backup(cluster, Namespace(file=tmp_path / "file"), Output(is_json=False))
 
