@@ -29,7 +29,16 @@ from pathlib import Path
 from random import SystemRandom
 from typing import Final, Generic, Protocol, Self, TypeVar
 
-__all__ = ["LOOPBACK", "Child", "NodeDiedError", "Process", "Supervisor", "free_ports"]
+__all__ = [
+    "LOOPBACK",
+    "Child",
+    "NodeDiedError",
+    "Process",
+    "Supervisor",
+    "check_one_cluster",
+    "free_ports",
+    "is_port_free",
+]
 
 LOOPBACK: Final = "127.0.0.1"
 
@@ -73,7 +82,7 @@ def free_ports(count: int) -> list[int]:
     for _ in range(1000):
         with suppress(OSError):
             ports = _pool_of(os.getpid()).take(count)
-            if set(ports).isdisjoint(_recent_ports) and all(map(_is_free, ports)):
+            if set(ports).isdisjoint(_recent_ports) and all(map(is_port_free, ports)):
                 _recent_ports.extend(ports)
                 return ports
     raise OSError(f"found no {count} free ports at {LOOPBACK}")
@@ -121,12 +130,29 @@ def _pool_of(pid: int) -> _PortPool:
     return _PortPool()
 
 
-def _is_free(port: int) -> bool:
+def is_port_free(port: int) -> bool:
+    """Return whether a server could listen at this port of the loopback address now."""
     try:
         socket.create_server((LOOPBACK, port)).close()
-    except OSError:
+    except (OSError, OverflowError):
         return False
     return True
+
+
+def check_one_cluster(directory: Path, count: int) -> None:
+    """Check that nodes 1 to `count`, started as initial members, cannot form a new cluster beside an existing one.
+
+    Args:
+        directory: The directory in which node N keeps its data in `node-N`.
+        count: The number of nodes to start.
+
+    Raises:
+        ValueError: Some of these nodes have data, and those without data are a majority.
+    """
+    empty = [id for id in range(1, count + 1) if not any(directory.glob(f"node-{id}/*"))]
+    if count / 2 < len(empty) < count:
+        names = ", ".join(map(str, empty))
+        raise ValueError(f"{directory} has a cluster, and nodes {names}, which have no data, would form a second one")
 
 
 @dataclass

@@ -15,7 +15,7 @@ from typing import Final
 
 from pyraft.admin import read_secret
 from pyraft.command import command_line, import_root
-from pyraft.processes import Child, Process, Supervisor
+from pyraft.processes import Child, Process, Supervisor, check_one_cluster, is_port_free
 from pyraft.user_input import argument, typed_path
 
 from .client import Client, ProtocolError, RefusedError, UnknownOutcomeError
@@ -50,6 +50,13 @@ def main(arguments: list[str]) -> int:
     options, rest = parser.parse_known_args(arguments)
     if not 1 <= options.nodes <= MOST_NODES:
         parser.error(f"-n {options.nodes}: expected a number from 1 to {MOST_NODES}")
+    try:
+        check_one_cluster(options.data_dir, options.nodes)
+    except ValueError as error:
+        parser.error(
+            f"-n {options.nodes}: {error}. To grow the cluster, start it with its old -n, start each new node with "
+            "`raftexample serve --join`, and run `raftexample ctl add`. For a new cluster, use another --data-dir"
+        )
     return asyncio.run(_run(options, rest))
 
 
@@ -68,7 +75,9 @@ async def _run(options: argparse.Namespace, rest: Sequence[str]) -> int:
         own += _credentials(certs, id) if certs is not None else []
         nodes[id] = Child([sys.executable, "-m", __package__, "serve", *own, "--cluster", peers, *rest], cwd=SOURCE)
     cluster = Supervisor(nodes)
-    return await cluster.run(lambda: _greet(urls, {id: cluster.process(id) for id in ids}, certs))
+    # A node whose port is taken says so and ends. Until then, whoever has the port would answer in its place.
+    asked = [id for id in ids if is_port_free(options.port + id - 1)]
+    return await cluster.run(lambda: _greet(urls, {id: cluster.process(id) for id in asked}, certs))
 
 
 def _make_certificates(directory: Path) -> Path:

@@ -13,6 +13,7 @@ from typing import Final
 
 from pyraft.command import command_line, what_is_missing
 from pyraft.host import new_event_loop
+from pyraft.processes import check_one_cluster, is_port_free
 from pyraft.user_input import argument, typed_path
 
 from . import settings
@@ -38,6 +39,16 @@ def main(arguments: list[str]) -> int:
     given = parser.parse_args(arguments)
     if not 1 <= given.hosts <= MOST_HOSTS or given.groups < 1:
         parser.error(f"expected 1 to {MOST_HOSTS} hosts and 1 group at least, got {given.hosts} and {given.groups}")
+    try:
+        check_one_cluster(given.data_dir, given.hosts)
+    except ValueError as error:
+        parser.error(
+            f"--hosts {given.hosts}: {error}. To grow the cluster, start it with its old --hosts, start each new node "
+            "with `shardkv serve` and the old --cluster, and run `shardkv ctl members`. For a new cluster, use "
+            "another --data-dir"
+        )
+    if not any(map(is_port_free, range(given.port, given.port + given.hosts))):
+        parser.exit(1, f"{parser.prog}: no node can listen at its port: stop what runs there, or use another --port\n")
     if given.http is None:
         given.http = _default_page_port()
     elif given.http:
