@@ -25,6 +25,7 @@ from pathlib import Path
 from typing import Any, Final, Generic, TypeVar
 
 from pyraft.user_input import InputError, StrPath, decode_text, printable
+from pyraft.util.secret_files import read_limited
 
 __all__ = [
     "Reloading",
@@ -132,7 +133,8 @@ def why_not_trusted(certificate: Mapping[str, Any] | None, host: str, node_name:
 
 def read_pem(path: StrPath, kind: str) -> bytes:
     """Return the blocks of a file in the strict form of PEM. One must be of `kind`: CERTIFICATE or PRIVATE KEY."""
-    return _clean(Path(path).read_bytes(), path, kind)
+    with Path(path).open("rb") as source:
+        return _clean(read_limited(source), path, kind)
 
 
 def split_pem(text: str, name: str) -> tuple[bytes, bytes, bytes]:
@@ -248,7 +250,8 @@ def _clean(data: bytes, path: StrPath, kind: str) -> bytes:
 @contextmanager
 def _clean_file(path: StrPath, kind: str) -> Iterator[StrPath]:
     """Yield a file with the strict form, because `ssl` takes keys only from files. On Linux no copy reaches a disk."""
-    data = Path(path).read_bytes()
+    with Path(path).open("rb") as source:
+        data = read_limited(source)
     clean = _clean(data, path, kind)
     if clean == data and Path(path).is_file():
         yield path

@@ -49,12 +49,22 @@ def run(options: Namespace) -> int:
         return 141
     except (AdminError, ArchiveError, ValueError, OSError) as error:
         result = _failed(None, error)
-        if result.code in _HINTS:
+        if result.code == "unauthorized" and _has_two_tokens(options):
+            result.text += (
+                "; $PYRAFT_ADMIN_TOKEN and $PYRAFT_ADMIN_TOKEN_FILE are both set: a node uses the first and this "
+                "command the second, so unset one"
+            )
+        elif result.code in _HINTS:
             result.text += f"; {_HINTS[result.code]}"
         complain(result.text)
         if options.json:
             print_json({"outcome": result.outcome, "error": result.text, "code": result.code, "results": []})
         return _EXIT_CODES[result.outcome]
+
+
+def _has_two_tokens(options: Namespace) -> bool:
+    names = ("PYRAFT_ADMIN_TOKEN", "PYRAFT_ADMIN_TOKEN_FILE")
+    return options.token_file is None and all(typed_text(os.environ.get(name, "")) for name in names)
 
 
 def _client(options: Namespace) -> AdminClient:

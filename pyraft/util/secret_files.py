@@ -12,18 +12,21 @@ Symbolic links are followed.
 
 from __future__ import annotations
 
+import io
 import logging
 import os
 import stat
 import sys
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
-from pyraft.user_input import StrPath, decode_text, printable
+from pyraft.user_input import InputError, StrPath, decode_text, printable
 
 __all__ = ["check_secret", "read_secret", "write_secret"]
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("pyraft.secret_files")
+
+_MAX_BYTES: Final = 16 << 20
 
 _warned: Final[set[tuple[str, int]]] = set()
 """Paths and their modes. Some files are read again and again."""
@@ -33,7 +36,17 @@ def read_secret(path: StrPath) -> str:
     """Return the text of a file with secrets. Raises OSError; ValueError if anybody may change it, or it is no text."""
     with Path(path).open("rb") as file:
         _check(os.fspath(path), os.fstat(file.fileno()))
-        return decode_text(file.read(), os.fspath(path))
+        return decode_text(read_limited(file), os.fspath(path))
+
+
+def read_limited(file: BinaryIO) -> bytes:
+    """Return all of an open file with secrets or certificates. Raises OSError; InputError if it is too large."""
+    data = bytearray()
+    while piece := file.read(io.DEFAULT_BUFFER_SIZE):
+        data += piece
+        if len(data) > _MAX_BYTES:
+            raise InputError(f"expected at most {_MAX_BYTES >> 20} MiB of secrets or certificates", str(file.name))
+    return bytes(data)
 
 
 def check_secret(path: StrPath) -> None:
