@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Generic, Literal, Protocol, TypeVar
+from typing import Any, Generic, Literal, Protocol, TypeVar, runtime_checkable
 
 import msgspec
 
@@ -100,4 +100,13 @@ class ServiceData(Protocol):
 
     def jobs(self, wanted: Wanted, *, has_errors: bool) -> tuple[list[JobRow], str | None]:
         """Return a page of jobs."""
+        ...
+
+
+@runtime_checkable
+class HasHints(Protocol):
+    """A `ServiceData` that also has advice for operators."""
+
+    def hints(self) -> list[str]:
+        """Return what `pyraft status` prints about this node without failing the check."""
         ...

@@ -56,6 +56,7 @@ class Operations:
     ) -> None:
         self.listed = listed
         self.problem = problem
+        self.hints: Callable[[], list[str]] = list
         self._host = host
         self._refuse_changes = refuse_changes
 
@@ -74,7 +75,8 @@ class Operations:
     async def status(self, _: web.Request, query: Query, url: str) -> web.Response:
         """Answer with what this node knows, also without a quorum. `url`: where the admin port listens."""
         names = () if query.group is None else [query.group]
-        return answer_json(await describe(self._host, names, self.problem(), url, self.listed))
+        state = await describe(self._host, names, self.problem(), url, self.listed)
+        return answer_json(msgspec.structs.replace(state, hints=self.hints()))
 
     async def members(self, _: web.Request, query: Query) -> web.Response:
         """Answer with the members, as a quorum has confirmed them."""

@@ -19,7 +19,7 @@ from pyraft.admin.access import AccessRefusedError
 from pyraft.admin.addresses import is_loopback, join_address, split
 from pyraft.admin.answers import ProblemError, answer_json
 from pyraft.admin.dashboard import Dashboard
-from pyraft.admin.data import ServiceData
+from pyraft.admin.data import HasHints, ServiceData
 from pyraft.admin.data_operations import DATA_PATHS, DataOperations
 from pyraft.admin.directory import announce
 from pyraft.admin.guard import PortGuard
@@ -153,6 +153,8 @@ class AdminServer:
         self._host = host
         self._guard = guard
         self._operations = operations
+        if isinstance(data, HasHints):
+            operations.hints = data.hints
         self._data = DataOperations(host, data)
         self._overview = AdminOverview(host, tls, operations.problem, operations.listed)
         self._port = HttpPort(tls=guard.context)

@@ -121,6 +121,8 @@ class NodeState(msgspec.Struct, frozen=True):
     """All that is wrong with this node and these groups; None from release 0.4 and before."""
     listed: list[str] = []
     """The addresses at which this node expects the voters; empty if it has no such list."""
+    hints: list[str] = []
+    """Advice for operators, which fails no check."""
 
 
 async def describe(

@@ -139,7 +139,8 @@ def summarize(states: Mapping[str, NodeState], asked: list[int], failures: Mappi
     ]
     removed = {id: address for state in states.values() for id, address in state.removed.items()}
     cluster = next(iter(states.values())).cluster
-    return ClusterStatus(cluster, asked, nodes, groups, problems, list(_hints(groups)), removed)
+    hints = [*_hints(groups), *(f"node {state.id}: {hint}" for state in states.values() for hint in state.hints)]
+    return ClusterStatus(cluster, asked, nodes, groups, problems, hints, removed)
 
 
 def _group(views: Mapping[int, GroupState], urls: Mapping[int, str], up: set[int]) -> GroupSummary:

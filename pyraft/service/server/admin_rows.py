@@ -15,6 +15,7 @@ from pyraft.admin import Claimant, JobRow, KeyRow, LockRow, TurnRow
 from pyraft.admin.support import Wanted, cursor_of
 from pyraft.host import Group
 from pyraft.service.server.admin_json import VALUE_BYTES, json_form
+from pyraft.service.server.token_floor import clock_hints
 from pyraft.service.store.lock_metadata import Ending, TurnNote
 from pyraft.service.store.state import _JOB, _KEY, _LOCK, PartsState
 
@@ -34,6 +35,10 @@ class Rows:
     def __init__(self, group: Group, state: Callable[[], PartsState]) -> None:
         self.group = group
         self._state = state
+
+    def hints(self) -> list[str]:
+        """See `pyraft.admin.data.HasHints`."""
+        return clock_hints(self._state())
 
     def keys(self, wanted: Wanted, *, has_values: bool) -> tuple[list[KeyRow], str | None]:
         """See `ServiceData`."""

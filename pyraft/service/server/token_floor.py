@@ -25,6 +25,17 @@ def has_floor(machine: Machine, term: int) -> bool:
     return machine.format_level < FLOOR_LEVEL or _parts(machine).floor.term >= term
 
 
+def clock_hints(state: PartsState) -> list[str]:
+    """Return what `pyraft status` says if the tokens are far ahead of this node's clock."""
+    ahead = state.token // 1_000_000 - int(WALL_CLOCK.get()())
+    if ahead <= TOLERATED_SECONDS:
+        return []
+    return [
+        f"fencing tokens are {ahead} s ahead of its clock, so they may fall after a restore: check the clocks, "
+        "take a new backup, and set PYRAFT_EPOCH when you restore"
+    ]
+
+
 async def raise_floor(group: Group, machine: Machine, term: int) -> None:
     """Log this node's clock in `term`, unless `has_floor`. Raises TermChangedError, NotServedError, RemovedError."""
     if has_floor(machine, term):
