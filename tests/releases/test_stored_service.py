@@ -66,7 +66,7 @@ def test_a_whole_log_with_a_verdict_of_founders_without_ids(tmp_path, release):
 
 @pytest.mark.parametrize("release", LEVELS)
 def test_the_same_log_gives_the_same_digest(tmp_path, release):
-    """Otherwise a cluster of both versions reports that its states differ. The digest covers all replies, too."""
+    """A cluster of both versions does not compare its states, so this test does, and all replies too."""
     addresses = [f"127.0.0.1:{free_ports(1)[0]}"]
     (written,) = depot(release, "write", tmp_path, "digest", addresses)
     assert written["index"] == 1024
@@ -116,8 +116,8 @@ def test_a_directory_that_the_release_has_restored_from_a_list_without_ids(writt
     assert depot(TODAY, "read", tmp_path, "log", [address]) == [seen]
 
 
-def test_the_same_class_announces_the_same_digest_version(tmp_path):
-    """Otherwise the members of a cluster of both versions would not compare their states."""
+def test_the_same_class_announces_another_digest_version(tmp_path):
+    """The release's digest covers the replies, so it must not be compared with today's."""
     program = DEPOT.with_name("own_digest.py")
     old, new = (int(run(version, program, tmp_path).splitlines()[-1]) for version in (FIFTH, TODAY))
-    assert old == new != 0
+    assert old == new - 2**62 != 0

@@ -4,11 +4,12 @@
     depot.py read FOLDER FORM ADDRESS...     prints what each node shows
 
 With the form `snapshots`, the founders have ids, and their directories a snapshot and later entries. With `log`, they
-have no ids and no snapshot, so all entries are applied again. With `digest`, one node shows the first digest that it
-would send to other members.
+have no ids and no snapshot, so all entries are applied again. With `digest`, one node shows the parts of its first
+digest, and the checksum of all replies up to it.
 """
 
 import asyncio
+import gc
 import os
 import sys
 from contextlib import AsyncExitStack, suppress
@@ -26,6 +27,7 @@ import pydantic
 from pyraft.admin import AdminClient
 from pyraft.host import Credential, GroupOptions, Secret
 from pyraft.service import AsyncClient, CommandError, Service, Settings, State, Table, command, query
+from pyraft.service.machine import Machine
 
 MODE, FOLDER, FORM, ADDRESSES = sys.argv[1], Path(sys.argv[2]), sys.argv[3], sys.argv[4:]
 DAY = 86400
@@ -219,7 +221,21 @@ async def write(apps):
     return seen, held, waiter, call
 
 
-async def first_digest(app):
+def record_digests():
+    """Return a list that gets what the host knows at each digest, even while the node replays its log."""
+    recorded, digest = [], Machine.digest
+
+    def recording(machine):
+        (state,) = [one for one in gc.get_objects() if type(one).__name__ == "ReplicaState" and one.machine is machine]
+        parts = [digest(machine), state.members.encode(), state.processes.summary(), state.clients.summary()]
+        recorded.append({"index": state.index, "replies": state.replies_crc, "parts": parts})
+        return parts[0]
+
+    Machine.digest = recording
+    return recorded
+
+
+async def first_digest(app, recorded):
     held, group = AsyncExitStack(), app.node.group
     await group.campaign()  # its ticks are slow
     if MODE == "write":
@@ -228,7 +244,7 @@ async def first_digest(app):
             number = group.status().applied
             await (app.kv.set(f"many/{number}", number) if number % 3 else app.call(Depot.note, str(number), 3))
     await group.read()
-    return [{"index": group.status().digest_index, "digest": group.status().digest}], held
+    return recorded[-1:], held
 
 
 async def main():
@@ -238,11 +254,12 @@ async def main():
             (FOLDER / name).touch(0o600)
             (FOLDER / name).write_text(content)
         (FOLDER / "authority").write_text(Secret(text).authority_pem())
+    recorded = record_digests() if FORM == "digest" else []
     apps = [service(number) for number in range(1, len(ADDRESSES) + 1)]
     async with asyncio.timeout(100):
         nodes.extend(await asyncio.gather(*(app.start() for app in apps)))
         if FORM == "digest":
-            seen, *_in_use = await first_digest(*apps)
+            seen, *_in_use = await first_digest(*apps, recorded)
         elif MODE == "write":
             seen, *_in_use = await write(apps)
         else:
