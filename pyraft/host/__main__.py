@@ -5,6 +5,7 @@ backup, or start a new cluster from it (`pyraft.host.backup`).
 from __future__ import annotations
 
 import argparse
+import dataclasses
 import shlex
 import sys
 import time
@@ -240,7 +241,8 @@ def _restore(options: Namespace) -> int:
     elif options.keep_voters:
         raise ValueError(f"--keep-voters is for the directory of `backup --all`, and {options.backup} is none")
     else:
-        _say(f"restored {_describe(restore(options.backup, directory, **new))}")
+        backup = restore(options.backup, directory, **new)
+        _say(f"restored {_describe(dataclasses.replace(backup, cluster=options.name))}")
     if isinstance(founders, dict):
         _say(f"do the same for each founder; then start node {node} with {directory}, as a founder")
     else:

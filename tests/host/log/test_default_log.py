@@ -97,13 +97,14 @@ def test_a_file_in_place_of_the_directory_is_refused(nodes: Cluster, tmp_path: P
 
 
 @pytest.mark.slow
-def test_a_restore_makes_segments_unless_it_is_told_otherwise(nodes: Cluster, tmp_path: Path) -> None:
+def test_a_restore_makes_segments_unless_it_is_told_otherwise(nodes: Cluster, tmp_path: Path, capsys) -> None:
     add_line(nodes, log="sqlite")
     archive = tmp_path / "backup.tar"
     backup.restore(archive, tmp_path / "called", cluster="new", node=1, founders=FOUNDERS)
     for name, *more in (["typed"], ["chosen", "--log", "sqlite"]):
         words = ["restore", str(archive), str(tmp_path / name), "--name", "new", "--node", "1", *more]
         assert pyraft([*words, "1=127.0.0.1:1"]) == 0
+        assert " of cluster new, " in capsys.readouterr().out
     assert [kind_of(tmp_path / name) for name in ("called", "typed", "chosen")] == ["segments", "segments", "sqlite"]
 
 
