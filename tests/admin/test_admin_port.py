@@ -91,6 +91,9 @@ def test_tokens_have_roles_and_are_read_again(tmp_path, monkeypatch, caplog):
             assert "grafana has the role read" in (await nodes.at(1, "backup", tmp_path / "b")).err
             (tmp_path / "tokens").write_text(f"ann admin {TOKEN}\n")
             assert (await nodes.at(1, "backup", tmp_path / "b")).code == 0
+            write_secret(tmp_path / "other", f"other-{TOKEN}".encode())
+            monkeypatch.setenv("PYRAFT_ADMIN_TOKEN_FILE", str(tmp_path / "other"))
+            assert "are both set" in (await nodes.at(1, "status")).err
 
     with caplog.at_level(logging.INFO, "pyraft.admin"):
         run(scenario())

@@ -10,6 +10,7 @@ import pytest
 from real_hosts import cluster, run
 
 from pyraft.admin import AdminClient, RefusedError, TokenFile, serve_admin
+from pyraft.pem_files import read_pem
 from pyraft.util.secret_files import check_secret, read_secret, write_secret
 
 OLD, NEW = "old-0123456789abcdef", "new-0123456789abcdef"
@@ -122,3 +123,18 @@ def test_a_pipe_is_read_once():
     tokens = TokenFile(Path(f"/dev/fd/{reading}"), is_single=True)
     os.close(reading)
     assert tokens.caller(OLD)
+
+
+@pytest.mark.parametrize("read", [read_secret, TokenFile, lambda path: read_pem(path, "PRIVATE KEY")])
+def test_a_huge_file_is_refused(tmp_path, read):
+    write_secret(tmp_path / "huge", b"")
+    os.truncate(tmp_path / "huge", (16 << 20) + 1)
+    with pytest.raises(ValueError, match=r"huge.*at most 16 MiB"):
+        read(tmp_path / "huge")
+
+
+def test_the_logger_keeps_its_name(tmp_path, caplog):
+    write_secret(tmp_path / "token", OLD.encode())
+    (tmp_path / "token").chmod(0o644)
+    read_secret(tmp_path / "token")
+    assert [record.name for record in caplog.records] == ["pyraft.secret_files"]

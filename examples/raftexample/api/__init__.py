@@ -7,6 +7,7 @@ Its modules:
     conditions    If-Match and If-None-Match
     transactions  several writes under conditions, in JSON
     watches       streams of changes
+    exports       streams of all keys as of one revision
     members       members, leadership
     go_routes     the paths of etcd's raftexample
     changes       membership changes in JSON

@@ -279,3 +279,13 @@ def test_some_commands_need_no_cluster(tmp_path: Path, capsys: pytest.CaptureFix
 def test_an_unknown_command_is_named(capsys: pytest.CaptureFixture[str]) -> None:
     assert raftexample(["loacl"]) == 2
     assert capsys.readouterr().err.startswith("raftexample: there is no command loacl: expected one of serve, local, ")
+
+
+@pytest.mark.long
+def test_a_second_local_does_not_take_the_first_for_its_own(endpoints, tmp_path):
+    port = endpoints.partition(",")[0].rpartition(":")[2]
+    command = [sys.executable, "-m", "examples.raftexample", "local", "-n", "1", "--port", port]
+    command += ["--peer-port", str(free_ports(1)[0]), "--data-dir", str(tmp_path)]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode == 1
+    assert "nodes serve" not in done.stdout

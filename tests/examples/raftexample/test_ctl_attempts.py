@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from argparse import Namespace
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -25,7 +26,7 @@ from examples.raftexample.client import (
 from examples.raftexample.ctl import backup_file, main
 from examples.raftexample.ctl.backups import backup
 from examples.raftexample.ctl.cluster import Cluster, Effect
-from examples.raftexample.ctl.commands import status, watch
+from examples.raftexample.ctl.commands import COMMANDS, status, watch
 from examples.raftexample.ctl.output import Output
 
 LOST = UnknownOutcomeError("no answer")
@@ -197,3 +198,49 @@ def test_status_fails_unless_the_others_can_count_on_each_member(changes, behind
     assert not status_of(changes, behind=behind)
     (line,) = capsys.readouterr().err.splitlines()
     assert words in line
+
+
+@pytest.mark.parametrize("has_quorum", [True, False])
+def test_the_members_are_not_those_that_a_removed_endpoint_remembers(capsys, has_quorum):
+    async def members(node):
+        return {"leader": 2, "version": 5 + node, "members": []}
+
+    async def find(node, key):
+        if node == 0 or not has_quorum:
+            raise AWAY
+
+    async def scenario():
+        async with Cluster(["http://a:1", "http://b:1"], 0) as cluster:
+            cluster.client.members, cluster.client.find = members, find
+            assert await COMMANDS["members"](cluster, Namespace(), Output(is_json=True))
+
+    asyncio.run(scenario())
+    out, err = capsys.readouterr()
+    assert json.loads(out)["version"] == 6
+    assert ("out of date" in err) != has_quorum
+
+
+@pytest.mark.parametrize("call", ["members", "export"])
+def test_a_hung_endpoint_is_given_up_after_the_timeout(call):
+    async def scenario():
+        loop = asyncio.get_running_loop()
+        now = loop.time()
+        loop.time = lambda: now
+
+        async def answer_late(reader, writer):
+            nonlocal now
+            await reader.readline()
+            now += 3
+            for _ in range(10):  # The timers that are due run first.
+                await asyncio.sleep(0)
+            writer.close()
+            closed.set()
+
+        closed = asyncio.Event()
+        async with await asyncio.start_server(answer_late, "127.0.0.1", 0) as server:
+            async with Cluster([f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"], 2) as cluster:
+                with pytest.raises(UnavailableError, match="no answer in time"):
+                    await cluster.ask(getattr(cluster.client, call))
+            await closed.wait()
+
+    asyncio.run(scenario())

@@ -13,6 +13,8 @@ from urllib.error import HTTPError
 import pytest
 from store_cluster import StoreCluster
 
+from examples.raftexample.api import exports
+from examples.raftexample.client import Client, UnavailableError
 from examples.raftexample.ctl import backup_file, main
 from examples.raftexample.lost_revisions import note_origin, was_recovered
 from examples.raftexample.revisions import revision_beyond
@@ -205,3 +207,35 @@ def test_a_later_restore_of_one_file_begins_higher_by_any_clock(monkeypatch, kno
     monkeypatch.setattr("examples.raftexample.revisions.time_ns", lambda: next(clock))
     first, second = revision_beyond(known), revision_beyond(known)
     assert known + 10**6 < first < second - 10**6 < 2**53
+
+
+@pytest.mark.slow
+def test_an_export_has_one_revision_whatever_is_written_meanwhile(tmp_path, ctl, file):
+    values = {b"%02d" % number: b"x" * 500_000 for number in range(30)}
+    backup_file.write(file, 1, values)
+    with StoreCluster(tmp_path, 1) as cluster:
+        assert ctl(cluster, "restore", file)[0] == 0
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with opener.open(f"{cluster.url(1)}/-/export", timeout=30) as stream:
+            assert json.loads(stream.readline()) == {"revision": cluster.nodes[1].store.revision, "keys": 30}
+            assert ask(cluster, "DELETE", "/29") == 204
+            sent = {line["key"].encode(): line["value"].encode() for line in map(json.loads, stream)}
+    assert sent.keys() == values.keys()
+    assert set(sent.values()) == {values[b"29"]}
+
+
+@pytest.mark.slow
+def test_a_backup_needs_no_pages_and_takes_no_part_for_the_whole(tmp_path, ctl, file, monkeypatch):
+    async def export(cluster):
+        async with Client(cluster.urls()) as client:
+            await client.export(1)
+
+    monkeypatch.delattr(Client, "page")
+    with StoreCluster(tmp_path, 1) as cluster:
+        assert ctl(cluster, "restore", file)[0] == 0
+        assert ctl(cluster, "backup", tmp_path / "new")[0] == 0
+        assert dict(backup_file.read(tmp_path / "new").pairs) == VALUES
+        pieces = exports._pieces
+        monkeypatch.setattr(exports, "_pieces", lambda *copy: [b"".join(pieces(*copy))[:-5]])
+        with pytest.raises(UnavailableError, match="3 of its 4 keys"):
+            asyncio.run(export(cluster))

@@ -167,3 +167,8 @@ def test_free_pages_count_for_up_to_half_of_the_space_that_is_needed(tmp_path, m
         monkeypatch.setattr(SqliteDatabase, "reusable_bytes", lambda _: 5000)
         states.measure()
         assert bool(states.shortage) == is_short
+
+
+def test_the_writes_of_a_shard_get_no_warning(open_shard, caplog):
+    own(open_shard("state"))
+    assert caplog.messages == []

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from pyraft.admin import AdminClient
 from pyraft.host import Group, Request
 from pyraft.host.backup import restore, save
 from pyraft.processes import free_ports
@@ -253,3 +254,22 @@ def test_founders_of_two_releases_begin_at_the_level_that_all_know(monkeypatch):
     monkeypatch.setattr(virtual, "LEVELS", replace(LEVELS, newest=2))
     monkeypatch.setattr(Machine, "__init__", make_older_once)
     run(main())
+
+
+@pytest.mark.slow
+def test_tokens_far_ahead_of_the_clock_are_a_hint_and_no_problem(tmp_path):
+    peer, admin = (f"127.0.0.1:{port}" for port in free_ports(2))
+    settings = Settings(data_dir=tmp_path, listen=peer, client_listen="", admin_listen=admin, tick_seconds=0.01)
+
+    async def scenario():
+        now = TODAY
+        WALL_CLOCK.set(lambda: now)
+        async with Service(settings=settings) as service, AdminClient([admin]) as client:
+            await token(service)
+            assert (await client.status()).hints == []
+            now -= 7200
+            status = await client.status()
+            assert "ahead of its clock" in status.hints[0]
+            assert status.problems == []
+
+    asyncio.run(scenario())

@@ -1,0 +1,40 @@
+"""`local` of either store founds no second cluster, and takes no other nodes for its own."""
+
+import socket
+
+import pytest
+
+from examples.raftexample.local import main as raftexample
+from examples.shardkv.local import main as shardkv
+from pyraft.processes import check_one_cluster
+
+
+def give_data(directory, count):
+    for id in range(1, count + 1):
+        (directory / f"node-{id}").mkdir()
+        (directory / f"node-{id}" / "raft.kind").touch()
+
+
+@pytest.mark.parametrize(("before", "most"), [(1, 2), (2, 4), (3, 6)])
+def test_only_a_majority_without_data_is_refused(tmp_path, before, most):
+    check_one_cluster(tmp_path, most + 1)
+    give_data(tmp_path, before)
+    for count in range(1, most + 1):
+        check_one_cluster(tmp_path, count)
+    with pytest.raises(ValueError, match="second one"):
+        check_one_cluster(tmp_path, most + 1)
+
+
+@pytest.mark.parametrize(("local", "flag"), [(raftexample, "-n"), (shardkv, "--hosts")])
+def test_the_refusal_names_the_way_to_grow(tmp_path, capsys, local, flag):
+    give_data(tmp_path, 1)
+    with pytest.raises(SystemExit, match="2"):
+        local([flag, "3", "--data-dir", str(tmp_path)])
+    assert "To grow the cluster" in capsys.readouterr().err
+    assert not (tmp_path / "node-2").exists()
+
+
+def test_shardkv_does_not_start_on_the_ports_of_another_cluster(tmp_path, capsys):
+    with socket.create_server(("127.0.0.1", 0)) as other, pytest.raises(SystemExit, match="1"):
+        shardkv(["--hosts", "1", "--port", str(other.getsockname()[1]), "--data-dir", str(tmp_path)])
+    assert "another --port" in capsys.readouterr().err
