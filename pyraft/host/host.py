@@ -661,6 +661,7 @@ class Host:
 
     def _forget_group(self, number: int) -> None:
         """Tell the other nodes that a group has stopped here, unless the whole host has."""
+        self._rivals.note_closing(number)
         if not self._life.reason:
             self._routing.rest.forget(number)
             self._clock.remove(number)

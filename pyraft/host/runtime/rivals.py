@@ -71,7 +71,7 @@ class Rivals:
             self._judge()
 
     def note_caller(self, node: Node) -> None:
-        """Take note that a node of another cluster has called. Its id alone says nothing: each cluster has a node 1."""
+        """Take note that a node of another cluster has called. Its id alone says nothing: clusters share ids."""
         known = self._nodes.get(node.id)
         if known is not None and known.address == node.address:
             self._add(node.id)
@@ -83,8 +83,7 @@ class Rivals:
 
     def note_closing(self, number: int) -> None:
         """Remember whether a group that is about to be closed has a history."""
-        group = self._groups.get(number)
-        if group is not None and _has_history(group):
+        if _has_history(self._groups[number]):
             self._closed_with_history.add(number)
 
     def _add(self, id: int) -> None:
@@ -123,6 +122,6 @@ class Rivals:
 def _has_history(group: Driver) -> bool:
     """Return True if the group has had a leader here, in any process, or began with a state, as after a restore."""
     storage = group.storage
-    if group.elections.last_leader or not storage.snapshot().is_empty():
+    if group.elections.last_leader or group.life.cause is not None:  # The log of a failed group may be unreadable.
         return True
-    return storage.term(storage.last_index()) > _BOOTSTRAP_TERM
+    return not storage.snapshot().is_empty() or storage.term(storage.last_index()) > _BOOTSTRAP_TERM

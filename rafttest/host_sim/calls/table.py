@@ -116,6 +116,7 @@ REASONS: Final[Mapping[str, str]] = {
         "a service calls them: `sim-host --parts` draws its watches and levels"
     ),
     "Host.ask_to_join() Host.find_refusals() Host.found()": "a service calls them: `sim-host --replicas` draws that",
+    "Host.cluster_conflict()": "all simulated founders have the same list",
     "Host.open_ports()": "a simulated network has no open ports",
     "Host.release_of(id)": "all simulated hosts are of one release",
     "HostOptions(cluster node founders join listen advertise client_address)": "they say which node it is, and where",
