@@ -149,6 +149,45 @@ def test_a_learner_that_never_starts(seconds: float) -> None:
     simulate(scenario())
 
 
+def test_a_stalled_replacement_harms_nobody_else() -> None:
+    async def scenario(hosts: Hosts) -> None:
+        await hosts.start_all("main")
+        group = hosts.group(1)
+        with pytest.raises(NotServedError, match="waits for node 4 to catch up"):
+            await hosts.on(1, group.change(add=addresses(4), remove=[2], seconds=2.0))
+        assert (await hosts.on(1, group.change(learners=addresses(5), seconds=2.0))).learners == {4, 5}
+        assert (await hosts.on(1, group.change(remove=[5], seconds=2.0))).learners == {4}
+        members = await hosts.on(1, group.change(remove=[4], seconds=2.0))
+        assert (members.voters, members.learners, members.goal) == ({1, 2}, set(), None)
+
+    play(scenario, size=2)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [GroupOptions(idle_ticks=0), GroupOptions(idle_ticks=5), GroupOptions(lease_reads=True)],
+    ids=["awake", "resting", "leases"],
+)
+def test_a_learner_reports_a_leader_only_while_it_hears_one(options: GroupOptions) -> None:
+    async def scenario(hosts: Hosts) -> None:
+        await hosts.start_all("main", options=options)
+        await hosts.start(3, "main", options=options)
+        await hosts.lead(1)
+        await hosts.on(1, hosts.group(1).change(learners=addresses(3)))
+        learner = hosts.group(3)
+        await asyncio.sleep(8)
+        assert (learner.leader, learner.status().events["following_stopped"]) == (1, 0)
+        hosts.cut_off(3)
+        await hosts.until(lambda: not learner.leader, seconds=4)
+        hosts.network.cut.clear()
+        await hosts.until(lambda: learner.leader == 1)
+        await hosts.propose(3)
+        hosts.kill(2)
+        await hosts.until(lambda: not learner.leader, seconds=6)
+
+    play(scenario, size=2)
+
+
 def test_who_joins_after_the_snapshot_gets_one_that_lists_it() -> None:
     async def scenario() -> None:
         cluster = await Cluster.open(options=FEW)

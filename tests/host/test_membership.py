@@ -73,7 +73,20 @@ def test_a_wish_is_added_to_the_goal_under_way() -> None:
     assert second.learners == {5}
     assert second.addresses == {4: "d:1", 5: "e:1"}
     third = Wish({}, {}, frozenset({4})).goal_after(THREE.with_goal(first))  # it has not even joined
-    assert third.voters == {1, 2}
+    assert third.voters == {1, 2, 3}
+
+
+@pytest.mark.parametrize(
+    ("wish", "voters"),
+    [
+        (Wish({}, {4: ""}, frozenset()), {1, 2, 3}),
+        (Wish({}, {}, frozenset({3, 4})), {1, 2}),
+        (Wish({5: "e:1"}, {}, frozenset({4})), {1, 2, 5}),
+    ],
+)
+def test_a_replaced_voter_leaves_only_if_it_is_named_or_has_another_successor(wish: Wish, voters: set[int]) -> None:
+    replacing = THREE.with_goal(Wish({4: "d:1"}, {}, frozenset({3})).goal_after(THREE))
+    assert wish.goal_after(replacing).voters == voters
 
 
 def test_a_wish_during_a_joint_configuration_leaves_out_those_who_leave() -> None:

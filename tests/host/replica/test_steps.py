@@ -80,7 +80,7 @@ def test_every_goal_is_reached_from_everywhere(start: Roles) -> None:
             members, steps, _ = follow(members_of(start, goal), leader)
             assert (members.goal, members.voters, members.learners) == (None, of(goal, "v"), of(goal, "l"))
             assert members.removed == {id for id in range(1, 5) if start[id - 1] != "-" == goal[id - 1]}
-            assert len(steps) <= 3
+            assert len(steps) <= 3 + bool(of(start, "l") & members.removed)
 
 
 @pytest.mark.parametrize("start", STARTS, ids="".join)
@@ -90,7 +90,9 @@ def test_no_voter_changes_before_the_new_ones_have_caught_up(start: Roles) -> No
         members = members_of(start, goal)
         if new and of(goal, "v") | of(goal, "l") <= members.ids:
             for leader in members.voters:
-                assert next_step(members, leader, frozenset()) == Wait(new)
+                unwanted = sorted(of(start, "l") & of(goal, "-"))
+                removals = tuple((ConfChangeType.ConfChangeRemoveNode, id) for id in unwanted)
+                assert next_step(members, leader, frozenset()) == (removals or Wait(new))
 
 
 @pytest.mark.parametrize(

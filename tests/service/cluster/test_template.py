@@ -595,3 +595,16 @@ async def test_a_replica_that_has_joined_under_a_wrong_address_replaces_its_pred
     one.settings = right
     await one.restart()
     await check_whole(cluster)
+
+
+@pytest.mark.slow
+@virtual
+async def test_voters_that_restart_during_a_stalled_replacement_are_ready():
+    cluster = await founded()
+    cluster[3].empty()
+    await kill_once_it_is_being_added(cluster, cluster[3])
+    for replica in cluster.all[:2]:
+        replica.kill()
+        await replica.restart()
+        await ready(cluster, cluster.all[:2])
+    assert cluster.members().goal is not None
