@@ -34,6 +34,7 @@ from pyraft.host.identity import MAX_ID, cluster_id, founding_number, group_numb
 from pyraft.host.log.directory import DataDirectoryError, is_of_disk
 from pyraft.host.log.interface import Admission, GroupRecord, LogStore, NodesRecord
 from pyraft.host.log.memory import MemoryLog
+from pyraft.host.log.segments.store import SegmentLog
 from pyraft.host.log.watch import HasFiles
 from pyraft.host.log.writer import LogWriter
 from pyraft.host.machine import Listener
@@ -279,6 +280,8 @@ class Host:
         others = [address for id, address in self.options.founders.items() if id != self.node]
         self._transport.introduce(self.options.join or others)
         self._serve(self._clock.run(self.options.tick_seconds, self._figures, self._life.scope), "clock")
+        if isinstance(self._store, SegmentLog):
+            self._store.is_space_low = self._snapshots.space.was_low
         if isinstance(self._store, HasFiles):
             self._serve(self._log.watch_files(self._store), "watch of the log's files")
         self._life.advance(Phase.SERVING)

@@ -50,7 +50,7 @@ def is_worth_making(size: int, freed: int) -> bool:
 
 
 class Space:
-    """The disk space of one node. For the event loop only."""
+    """The disk space of one node. Other threads than that of the event loop may call `measure` and `was_low`."""
 
     def __init__(self, files: Files) -> None:
         self._files = files
@@ -60,6 +60,11 @@ class Space:
         """The group that makes a snapshot early. Two at a time would count on the same free bytes."""
         self._measured: DiskSpace | None = None
         self._measured_at = -math.inf
+
+    def was_low(self) -> bool:
+        """Return True if space was low when a group last asked for an early snapshot."""
+        measured = self._measured
+        return measured is not None and measured.is_low
 
     def note_size(self, group: int, size: int) -> None:
         """Take the size of a group's last snapshot."""

@@ -9,6 +9,7 @@ commit, so that no commit waits long for it, and the segment goes. Those that ar
 because a file that is overwritten is synced faster than a new one. They are deleted as far as all segments have more
 than KEPT_AT times what is needed now, or what was needed at the end of the last cycle (`_Cycles`) if that is more.
 After a group was destroyed, that work goes on without commits, so an idle node gives the space back too.
+While the disk's space is low, none is kept for reuse: the next snapshot needs the room.
 
 Errors of the file system pass through as they are; `pyraft.host.log.writer` decides what they mean. After the first,
 the store neither writes nor reads any more until it is opened again.
@@ -121,6 +122,8 @@ class SegmentLog(CheckedStore, HasFiles):
         self._handle = forks.Handle(self)
         forks.own(self._handle)
         self.path = directory.database
+        self.is_space_low: Callable[[], bool] = lambda: False
+        """The host replaces it. It is called with each commit, so it must not ask the disk."""
         self._directory = directory
         self._resources = resources
         self._chain = Chain(directory.database, found, lambda bits: int(random(bits)))
@@ -247,6 +250,9 @@ class SegmentLog(CheckedStore, HasFiles):
         self._written = 0
         if self._cycles.last < cycle:
             self._choose_length()
+        if self.is_space_low():
+            for segment in self._free_segments():
+                self._delete(segment)
         needed = max(2 * self._full_at, needed)
         size = sum(segment.size for segment in chain.segments)
         if size <= COPY_AT * needed:
@@ -255,8 +261,7 @@ class SegmentLog(CheckedStore, HasFiles):
         for segment in self._free_segments():
             if size > kept:
                 size -= segment.size
-                self._take(segment).close()
-                segment.path.unlink()
+                self._delete(segment)
         if size > kept and any(not live.get(number) for number in self._held):
             self._begin_segment()  # its head names them no more, and then they can go
             return True
@@ -274,6 +279,10 @@ class SegmentLog(CheckedStore, HasFiles):
         """Return the segments of which nothing is needed, and that the last head does not name."""
         live, held = self._locations.live, self._held
         return [one for one in self._chain.segments[:-1] if not live.get(one.number) and one.number not in held]
+
+    def _delete(self, segment: Segment) -> None:
+        self._take(segment).close()
+        segment.path.unlink()
 
     def _take(self, segment: Segment) -> Segment:
         """Take a segment of which nothing is needed out of the log, once no power failure can change that."""
