@@ -24,7 +24,7 @@ from pyraft.host.base.figures import Figures
 from pyraft.host.base.flag import Flag
 from pyraft.host.base.workers import in_thread
 from pyraft.host.errors import LogError
-from pyraft.host.log.interface import LogStore, Record
+from pyraft.host.log.interface import LogStore, Record, log_error
 from pyraft.host.log.thread import LogThread
 from pyraft.host.log.transaction import needs_sync
 from pyraft.host.log.watch import HasFiles
@@ -181,7 +181,7 @@ class LogWriter:
             batch, self._waiting = batch + self._waiting, []
         for _, done in batch:
             try:
-                done(failure if failure is None else LogError(failure.place, failure.problem))
+                done(failure if failure is None else log_error(self.store, failure.problem))
             except Exception as problem:  # the others have to hear of it all the same
                 text = "what followed a write to the log has failed"
                 loop.call_exception_handler({"message": text, "exception": problem})
@@ -219,7 +219,7 @@ class LogWriter:
 
     def _check_open(self) -> None:
         if self._problem is not None:
-            raise LogError(self.store.place, f"stopped at an earlier error: {self._problem}")
+            raise log_error(self.store, f"stopped at an earlier error: {self._problem}")
         if self._closed:
             raise RuntimeError("the log is closed")
 
@@ -233,4 +233,4 @@ class LogWriter:
     def _fail(self, error: BaseException) -> LogError:
         name = getattr(error, "sqlite_errorname", type(error).__name__)
         self._problem = f"{error} ({name})"
-        return LogError(self.store.place, self._problem)
+        return log_error(self.store, self._problem)

@@ -74,8 +74,9 @@ class Routing:
         """Return the group that something is for; None if it is not to be taken. Raises GroupNotHereError."""
         here = self._groups.get(group)
         if here is None:
-            record = self._log.store.groups.get(group)
-            state = "not open" if record is None or not record.is_destroyed else "destroyed"
+            # Compiled code would check for a bool, and a user's store may return 0 or 1 from its database.
+            is_destroyed: object = getattr(self._log.store.groups.get(group), "is_destroyed", None)
+            state = "destroyed" if is_destroyed else "not open"
             raise GroupNotHereError(f"the group is {state} on node {self._node}")
         if sender in here.members.removed:
             # It was not there when its removal was committed, and nobody sends it the log any more.
