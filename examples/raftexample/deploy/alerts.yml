@@ -52,6 +52,14 @@ groups:
           summary: "{{ $labels.instance }} takes {{ $value | humanizeDuration }} to write to its disk"
           action: "Every write waits for a majority of the disks: give the node a faster one"
 
+      - alert: RaftexampleDiskSpaceLow
+        expr: raftexample_disk_free_bytes < raftexample_disk_needed_bytes
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B free; a node stops when its disk is full"
+          action: "Enlarge the volume, or delete other files on it; the other nodes need as much"
+
       # Without probes and scrapes: they would page for one node that is not ready, and hide the failures of few clients.
       - alert: RaftexampleRequestsFail
         expr: >-
