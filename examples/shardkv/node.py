@@ -172,6 +172,7 @@ class Node:
         notes = [self.states.shortage, self.why_not_ready(), *self.agent.refused_changes.values()]
         if (space := disk_space(host)) is not None:
             notes.append(space.problem)
+        notes.append(host.cluster_conflict)
         refusals = {id: "" if peer.connected else peer.problem or "no connection" for id, peer in host.peers().items()}
         ports = [*(f"{kind} port {address}" for kind, address in host.open_ports), *self.other_open_ports]
         return Report(host.node, problem, "; ".join(filter(None, notes)), groups, refusals, ports)
