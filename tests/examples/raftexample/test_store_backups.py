@@ -230,7 +230,7 @@ def test_a_backup_needs_no_pages_and_takes_no_part_for_the_whole(tmp_path, ctl, 
         async with Client(cluster.urls()) as client:
             await client.export(1)
 
-    monkeypatch.delattr(Client, "page")
+    monkeypatch.delattr(Client, "read_all")
     with StoreCluster(tmp_path, 1) as cluster:
         assert ctl(cluster, "restore", file)[0] == 0
         assert ctl(cluster, "backup", tmp_path / "new")[0] == 0
