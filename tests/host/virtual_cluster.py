@@ -30,8 +30,8 @@ TICK_SECONDS = 0.1
 PACKET_BYTES = 1400
 NAME = "notebook"
 GROUP = group_number(NAME)
-DIGEST_NOTE, DIGEST = 1, struct.Struct(">QQ16s")
-"""The kind and the layout of a digest on the wire."""
+DIGEST_NOTES, DIGEST = (1, 21), struct.Struct(">QQ16s")
+"""The kinds and the layout of a digest on the wire."""
 
 
 class Disk:
@@ -233,7 +233,7 @@ class Cluster:
                 transport._reports.unreachable(group, message.to)
 
         def see_note(to, kind, data):
-            if kind == DIGEST_NOTE:
+            if kind in DIGEST_NOTES:
                 _, index, digest = DIGEST.unpack(data)
                 self.digests.setdefault(index, set()).add(digest)
             send_note(to, kind, data)

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from pyraft import StepError
-from pyraft.host.base.announcements import ANNOUNCE, Announcements
+from pyraft.host.base.announcements import ANNOUNCE, DIGEST_VERSION, STATE_DIGEST, Announcements
 from pyraft.host.base.lifecycle import Lifecycle
 from pyraft.host.errors import LogError
 from pyraft.host.log.interface import GroupRecord
@@ -29,6 +29,10 @@ _DIGEST_NOTE: Final = 1
 _REMOVAL_NOTE: Final = 2
 _DROP_NOTE: Final = 20
 """A forwarded proposal was dropped. Nodes that do not know this note ignore it, and ask again after their back-off."""
+_STATE_DIGEST_NOTE: Final = 21
+"""A digest without replies. A node that has just gone back to release 0.4 can get a note that was meant for its last
+process, and would compare a `_DIGEST_NOTE` of any version.
+"""
 _GROUP: Final = struct.Struct(">Q")
 _DIGEST: Final = struct.Struct(">QQ16s")
 
@@ -161,7 +165,7 @@ class Routing:
 
     def take_note(self, sender: int, kind: int, data: bytes) -> None:
         """Take a note; what makes no sense is ignored."""
-        if kind == _DIGEST_NOTE and len(data) == _DIGEST.size:
+        if kind in (_DIGEST_NOTE, _STATE_DIGEST_NOTE) and len(data) == _DIGEST.size:
             number, index, digest = _DIGEST.unpack(data)
             group = self._groups.get(number)
             if group is not None and sender in group.members.ids:
@@ -198,4 +202,5 @@ class Routing:
         """Send the digest of this node's state to `members`, or lose it."""
         note = _DIGEST.pack(group, index, digest)
         for id in members:
-            self._send_note(id, _DIGEST_NOTE, note)
+            version = self._announcements.of(group, id).get(DIGEST_VERSION, 0)
+            self._send_note(id, _STATE_DIGEST_NOTE if version >= STATE_DIGEST else _DIGEST_NOTE, note)
