@@ -79,12 +79,15 @@ def test_they_stop_beside_a_cluster_that_an_earlier_release_has_restored() -> No
     play(scenario)
 
 
-def test_a_founder_that_began_with_a_wrong_list_stops_nobody() -> None:
+def test_a_founder_that_began_with_a_wrong_list_stops_no_cluster_that_has_had_a_leader() -> None:
     async def scenario(hosts: Hosts) -> None:
         give_cluster_id(hosts, 3, "of another list")
-        await hosts.start_all("main")
+        for id in (1, 2):
+            await hosts.start(id, "main")
+        await hosts.propose(2)
+        await hosts.start(3, "main")
         await asyncio.sleep(10)
-        assert await hosts.propose(1) == b"1"
+        assert await hosts.propose(1) == b"2"
 
     play(scenario)
 
@@ -93,14 +96,35 @@ def test_a_node_of_the_old_cluster_does_not_stop_the_restored_one() -> None:
     async def scenario(hosts: Hosts) -> None:
         await hosts.start_all("main")
         await hosts.propose(3)
+        hosts.kill(3)
         for id in (1, 2):
             hosts.kill(id)
             give_cluster_id(hosts, id, "restored")
             await hosts.start(id, "main")
+        await hosts.propose(2)  # These disks lack the state that a restore leaves.
+        await hosts.start(3, "main")
         await asyncio.sleep(10)
-        assert await hosts.propose(1) == b"1"
+        assert await hosts.propose(1) == b"2"
 
     play(scenario)
+
+
+@pytest.mark.slow
+def test_restored_nodes_elect_their_first_leader_beside_a_node_of_the_old_cluster(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with cluster(tmp_path, "main") as nodes:
+            await nodes.group(3).propose(b"kept")
+            await save(nodes.group(3), tmp_path / "backup")
+            for id in (1, 2):
+                await nodes.stop(id)
+                shutil.rmtree(tmp_path / str(id))
+                restore(tmp_path / "backup", tmp_path / str(id), cluster="test", node=id, founders=nodes.founders)
+            await nodes.start(1, "main")
+            await until(lambda: nodes.hosts[1].cluster_conflict)
+            await nodes.start(2, "main")
+            assert await nodes.group(1).propose(b"x") == b"2"
+
+    run(scenario())
 
 
 # -- joiners
