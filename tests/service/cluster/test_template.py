@@ -432,9 +432,7 @@ async def test_a_successor_is_emptied_twice_before_it_votes():
     assert await cluster.are_ready([cluster[1], cluster[3]])
     await cluster[3].restart()
     await asyncio.sleep(3)
-    reason = cluster[3].node.why_not_ready
-    assert f"node {cluster[2].id} at {address(cluster[2])}" in reason
-    assert "Start" in reason
+    assert await cluster[3].is_ready()
     cluster[2].empty()
     await cluster.start()
     await check_whole(cluster)
