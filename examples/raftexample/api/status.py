@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import asdict
 
 import pyraft
-from pyraft.admin import group_problems
+from pyraft.admin import Problem, group_problems
 from pyraft.host import Group, Host
 
 from .. import store as kv
@@ -17,6 +17,9 @@ def describe(host: Host, group: Group, store: kv.Store, members: MembersApi, wat
     """Return the status of a node."""
     status = group.status()
     core = status.core
+    problems = group_problems(group)
+    if host.cluster_conflict:
+        problems.append(Problem("other_cluster", host.cluster_conflict, bars_serving=False))
     return {
         "id": core.id,
         "version": pyraft.__version__,
@@ -33,7 +36,7 @@ def describe(host: Host, group: Group, store: kv.Store, members: MembersApi, wat
         "waiting_requests": status.waiting_requests,
         "waiting_reads": status.waiting_reads,
         "why_waiting": status.why_waiting,
-        "problems": [asdict(problem) for problem in group_problems(group)],
+        "problems": [asdict(problem) for problem in problems],
         "why_unfit": group.why_unfit(),
         "snapshot_problem": status.snapshot_problem,
         "dropped_proposals": status.dropped_proposals,
