@@ -18,6 +18,7 @@ import asyncio
 import errno
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final, Protocol
 
 from pyraft import WritableStorage
@@ -31,7 +32,6 @@ from pyraft.host.options import GroupOptions
 from pyraft.host.replica.machine.capture import Captured
 from pyraft.host.replica.machine.machine_owner import MachineOwner
 from pyraft.host.replica.snapshots.state_files import KEPT_SECONDS, StateFiles
-from pyraft.host.snapshots.inline import is_inline
 from pyraft.host.snapshots.manifest import Reference
 from pyraft.host.snapshots.policy import SnapshotPolicy
 from pyraft.host.snapshots.saved import SavedState
@@ -211,8 +211,10 @@ class Snapshots:
 
     def _note_size(self, snapshot: Snapshot) -> None:
         """Expect the next one to be as large as `snapshot`. That of a durable state machine holds no state."""
-        is_copy = self._state.durable is None and not snapshot.is_empty() and not is_inline(snapshot)
-        size = Reference.decode(snapshot.data).size if is_copy else 0
+        size = 0
+        if self._state.durable is None:
+            with suppress(ValueError):  # It is empty, or has no files.
+                size = Reference.decode(snapshot.data).size
         self._last_size = size if self._is_in_proportion else 0
         self._expected_size = size
         self._store.space.note_size(self._group, size)
