@@ -23,9 +23,17 @@ class Threshold:
     values: tuple[int, ...]
     modules: tuple[str, ...]
 
+    def at(self, value: int) -> dict[str, int]:
+        """Return what `lowered` needs to give the constant this value."""
+        return {f"pyraft.host.{module}.{self.name}": value for module in self.modules}
+
 
 _USERS_OF_BLOCKS: Final = tuple(
     f"snapshots.{name}" for name in ("manifest", "file_writer", "partial", "store", "archive")
+)
+
+DIGEST_INTERVAL: Final = Threshold(
+    "EVERY", (3, 16), ("replica.machine.digests", "replica.applier", "replica.skipping.twin")
 )
 
 THRESHOLDS: Final = (
@@ -42,7 +50,7 @@ THRESHOLDS: Final = (
     Threshold("_PAGE_ENTRIES", (1, 3), ("replica.snapshots.making",)),
     Threshold("_PAGE_BYTES", (1, 200), ("recovery",)),
     # Applying and reading
-    Threshold("EVERY", (3, 16), ("replica.machine.digests", "replica.applier", "replica.skipping.twin")),
+    DIGEST_INTERVAL,
     Threshold("_ENTRIES", (1, 5), ("replica.machine.machine_owner",)),
     Threshold("_APPLIED_BYTES", (1, 200), ("replica.core_config",)),
     Threshold("_READYS", (1, 2), ("base.turns",)),
@@ -80,8 +88,7 @@ def draw_thresholds(seed: int) -> dict[str, int]:
     for one in THRESHOLDS:
         random = Random(f"{seed} threshold {one.name}")  # A new row leaves the others as they are.
         if random.random() < _SHARE:
-            value = random.choice(one.values)
-            values |= {f"pyraft.host.{module}.{one.name}": value for module in one.modules}
+            values |= one.at(random.choice(one.values))
     return values
 
 

@@ -54,6 +54,12 @@ async def check(cluster: Replicas, asked: Replica) -> list[str]:
     return summarize(states, [first.id], failures).problems
 
 
+async def problem_codes(replica: Replica) -> set[str]:
+    """Return the codes of the problems that a replica reports of itself; none if it does not answer."""
+    state = await _report(replica)
+    return set() if state is None else {problem.code for problem in state.problems or ()}
+
+
 async def _report(replica: Replica) -> NodeState | None:
     with suppress(HostError, TimeoutError):
         node = replica.node

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from random import Random
 from typing import Final
@@ -28,6 +28,7 @@ class Nemesis(NodeFaults[Replica]):
     def __init__(self, cluster: Replicas, judge: Judge, names: Names, tasks: asyncio.TaskGroup, random: Random) -> None:
         super().__init__(cluster, judge, tasks, random)
         self.copies = Copies(cluster, judge)
+        self.before_start: Callable[[Replica], None] = lambda _: None
         self._cluster = cluster
         self._judge = judge
         self._names = names
@@ -75,6 +76,7 @@ class Nemesis(NodeFaults[Replica]):
             others = [one for one in self._cluster.all if one is not node]
             self.run_beside(self._withhold_records(others, self._random.uniform(1.0, 4.0)))
         points = self._reloads.points_of_start(node.volume)
+        self.before_start(node)
         await node.restart()
         for reached in points.values():
             self._judge.counts.update(reached)

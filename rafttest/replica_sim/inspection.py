@@ -73,11 +73,18 @@ async def _stop_one(site: Site, load: Load, asked: Replica) -> None:
     stopped = site.random.choice(spare)
     site.judge.note(f"kill {stopped} as the check passes", "replicas stopped as the check passed")
     async with site.stopped([stopped]):
-        try:
-            async with asyncio.timeout(_SERVE_SECONDS):
-                await asyncio.gather(*(_until_served(load, one) for one in members if one is not stopped))
-        except TimeoutError:
+        if not await do_all_serve(load, [one for one in members if one is not stopped]):
             site.judge.report("T10", f"the check was green at {asked}; without {stopped}, not all others serve")
+
+
+async def do_all_serve(load: Load, replicas: list[Replica]) -> bool:
+    """Return True if each of the replicas soon serves a write and a read."""
+    try:
+        async with asyncio.timeout(_SERVE_SECONDS):
+            await asyncio.gather(*(_until_served(load, one) for one in replicas))
+    except TimeoutError:
+        return False
+    return True
 
 
 async def _until_served(load: Load, replica: Replica) -> None:

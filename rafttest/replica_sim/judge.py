@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from typing import cast
 
+from pyraft.admin.problems import Problem
 from pyraft.host import Members
 from pyraft.host.log.interface import Admission, Record
 from rafttest.host_sim.system.disk import VirtualDisk
@@ -29,6 +30,8 @@ class Judge(Trace):
         """The clusters that have `Exemption.OLD_COPY`."""
         self.may_be_removed: set[int] = set()
         """The nodes whose volumes were taken away once, and those that the operator has tried to remove."""
+        self.wrong: set[int] = set()
+        """The nodes whose state the simulator has damaged. All others are right."""
         self._is_careless = is_careless
         self._clusters: set[str] = set()
         self._tokens: set[int] = set()
@@ -127,6 +130,13 @@ class Judge(Trace):
         settings, state = replica.node.settings, replica.node.group.members.conf_state
         if settings.advertise in settings.listed and replica.id not in (state.voters_outgoing or state.voters):
             self.report("T4", f"{replica} is ready before its own change has ended: {state}")
+
+    def see_problems(self, replica: Replica, problems: Sequence[Problem]) -> None:
+        """Check the problems that a replica has in its group."""
+        if replica.id not in self.wrong and replica.cluster_id not in self.with_old_copy:
+            for problem in problems:
+                if problem.bars_serving and problem.code.startswith("differs"):
+                    self.report("T13", f"{replica} has the right state, and is not ready: {problem.text}")
 
     def see_members(self, cluster: Replicas) -> None:
         """Check who was removed. After a mistake, two replicas may claim one address, and either may win."""

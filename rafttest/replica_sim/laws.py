@@ -27,6 +27,12 @@ LAWS: Final = {
     "T10": "While `status --check` passes, it is safe to stop any learner, or any one voter if there are at least "
     "three.",
     "T11": "While the operator follows the manual, the member with the newest volume at an address is never replaced.",
+    "T12": "While a quorum of replicas with the right state is running, at least one of them is ready. They have 15 s "
+    "after the last fault or restart. This holds during a deploy, and beside a replica whose state is wrong.",
+    "T13": "A replica with the right state is never taken out of service for its state, whichever compatible versions "
+    "of the application the replicas run or have run.",
+    "T14": "Low disk space fails `status --check` within 15 s. All replicas of a healthy cluster are still ready, and "
+    "serve writes.",
 }
 
 
@@ -40,7 +46,7 @@ class Exemption(Enum):
     ABSENT_REPLICA = "Whether an absent replica will return."
     """From T5: the check may fail until the operator removes a member that has no replica."""
     OLD_COPY = "Whether a volume is an old copy of a present member's."
-    """From T2, T3, T5 and T6, in that cluster: the copy runs, and not all other volumes know of a later start."""
+    """From T2, T3, T5, T6 and T13, in that cluster: the copy runs, and not all other volumes know of a later start."""
 
     @property
     def point(self) -> str:
@@ -72,6 +78,13 @@ COVERAGE_POINTS: Final = {
     "tokens given": "a caller held the lock",
     "checks red after mistakes": "the check failed on what a careless operator had left",
     "replicas stopped as the check passed": "and the others served",
+    "versions rolled out": "a deploy of a newer, compatible version began",
+    "versions rolled back": "a deploy of an older one began",
+    "snapshots during deploys": "a replica made a snapshot just before it got another version",
+    "calls among mixed versions": "a command was served while the replicas ran different versions",
+    "wrong states noticed": "all others saw that the state of one replica was damaged",
+    "volumes filled": "a volume had little or no space left",
+    "checks red for low space": "and all replicas were ready, and served",
     **reload_points("files"),
     **{one.point: one.value for one in Exemption},
 }

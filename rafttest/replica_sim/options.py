@@ -39,7 +39,9 @@ MISTAKES: Final = {
 _USUAL: Final = {**COMMON_SHARES, **_NAMES, **_PROCEDURES, "careless": 0.45, **MISTAKES}
 _SMALL: Final = {"thresholds": 1.0, "reload": 1.0}
 """Only the seeds of `thresholds.is_small` have these."""
-FAULTS: Final = {**_USUAL, **_SMALL}
+_APART: Final = {"deploy": 0.25, "small-disk": 0.2}
+"""Each of these is drawn from a random stream of its own, and leaves the seeds without it as they are."""
+FAULTS: Final = {**_USUAL, **_SMALL, **_APART}
 """Each kind, and the share of the seeds that have it."""
 
 
@@ -65,6 +67,12 @@ class Options:
 def with_small_sizes(options: Options) -> Options:
     """Return the options with small thresholds, frequent snapshots, and restarts after them."""
     return replace(options, snapshot_entries=8, faults=(*options.faults, *_SMALL))
+
+
+def with_deploys_and_disks(options: Options, seed: int) -> Options:
+    """Return the options with `deploy` and `small-disk`, as far as the seed has them."""
+    drawn = [name for name, share in _APART.items() if Random(f"{seed} has {name}").random() < share]
+    return replace(options, faults=(*options.faults, *drawn))
 
 
 def draw_options(random: Random) -> Options:

@@ -1,11 +1,13 @@
 """Run: one seed from beginning to end, and the search for a smaller run that fails.
 
-faults and the operator's work ─> inspection of what mistakes have left ─> repair ─> inspection
+faults and the operator's work ─> inspection of what mistakes have left ─> repair
+    ─> low space, a deploy and a damaged state, if the seed has them, each followed by a repair ─> inspection
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
 from random import Random
@@ -13,15 +15,25 @@ from typing import Final, cast
 
 from pyraft.host import GroupOptions
 from pyraft.service import Service
-from rafttest.host_sim.thresholds import draw_thresholds, is_small, lowered
+from rafttest.host_sim.thresholds import DIGEST_INTERVAL, draw_thresholds, is_small, lowered
+from rafttest.replica_sim.deploys import Deploys
+from rafttest.replica_sim.disks import Disks
 from rafttest.replica_sim.faults import Nemesis
 from rafttest.replica_sim.inspection import inspect
 from rafttest.replica_sim.judge import Judge
 from rafttest.replica_sim.load import Load, Numbers
 from rafttest.replica_sim.mistakes import Mistakes
 from rafttest.replica_sim.names import Names
-from rafttest.replica_sim.options import FAULTS, TICK_SECONDS, Options, draw_options, with_small_sizes
+from rafttest.replica_sim.options import (
+    FAULTS,
+    TICK_SECONDS,
+    Options,
+    draw_options,
+    with_deploys_and_disks,
+    with_small_sizes,
+)
 from rafttest.replica_sim.procedures import Procedures
+from rafttest.replica_sim.readiness import expect_one_ready, watch_problems
 from rafttest.replica_sim.repair import Repair, explain
 from rafttest.replica_sim.site import Site
 from rafttest.service.cluster import _Loop
@@ -33,7 +45,14 @@ from rafttest.sim.seed import Seed
 _FAULTS_END_SECONDS: Final = 90.0
 _SETTLE_SECONDS: Final = 2.0
 _CALLERS: Final = 2
+_DIGEST_ENTRIES: Final = 16
+"""With deploys, members compare their states this often. A run is too short for the real interval."""
+_EARLY_SNAPSHOTS: Final = {"pyraft.host.snapshots.space.LEAST_FREED_BYTES": 100}
+"""With small disks, the short log of a run is enough for an early snapshot."""
 _MOST_RUNS: Final = 30
+
+_Trial = Callable[[], Awaitable[None]]
+"""Does something to a healthy cluster at a time without faults, and checks the outcome."""
 
 
 class ReplicasRun(Seed):
@@ -44,6 +63,7 @@ class ReplicasRun(Seed):
         drawn = draw_options(Random(f"{self.seed} options"))
         if is_small(self.seed):
             drawn = with_small_sizes(drawn)
+        drawn = with_deploys_and_disks(drawn, self.seed)
         seconds = self.seconds(drawn.seconds, TICK_SECONDS)
         return replace(drawn, seconds=seconds, faults=self.faults(drawn.faults, FAULTS))
 
@@ -55,6 +75,10 @@ def simulate(one: ReplicasRun, keeps_all: bool = False) -> Result:
     names = Names(Random(f"{one.seed} names"))
     play = partial(_play, one.seed, options, judge, names)
     thresholds = draw_thresholds(one.seed) if "thresholds" in options.faults else {}
+    if "deploy" in options.faults:
+        thresholds = DIGEST_INTERVAL.at(_DIGEST_ENTRIES) | thresholds
+    if "small-disk" in options.faults:
+        thresholds |= _EARLY_SNAPSHOTS
     with names.in_use(), lowered(thresholds):
         return run_judged(
             play, judge, options, law_of=lambda _: "T6", keeps_all=keeps_all, seed=one.seed, latency=options.latency
@@ -76,12 +100,20 @@ async def _play(seed: int, options: Options, judge: Judge, names: Names) -> None
         site = Site(cluster, judge, nemesis, Random(f"{seed} operator"))
         callers = [tasks.create_task(load.call_at_random(Random(f"{seed} {n}"))) for n in range(_CALLERS)]
         callers.append(tasks.create_task(load.probe()))
-        await _operate(site, load, options)
+        callers.append(tasks.create_task(watch_problems(site)))
+        trials: list[_Trial] = []
+        if "small-disk" in options.faults:
+            trials.append(partial(Disks(site, Random(f"{seed} disks")).inspect, load))
+        if "deploy" in options.faults:
+            deploys = Deploys(site, Random(f"{seed} deploys"))
+            callers.append(tasks.create_task(deploys.call_at_random()))
+            trials += (deploys.deploy, deploys.damage_one)
+        await _operate(site, load, options, trials)
         for caller in callers:
             caller.cancel()
 
 
-async def _operate(site: Site, load: Load, options: Options) -> None:
+async def _operate(site: Site, load: Load, options: Options, trials: list[_Trial]) -> None:
     Procedures(site, options.is_careless)
     if options.is_careless:
         Mistakes(site)
@@ -95,10 +127,17 @@ async def _operate(site: Site, load: Load, options: Options) -> None:
         await asyncio.sleep(_SETTLE_SECONDS)
         if not await inspect(site, load):
             site.judge.note("the check is red", "checks red after mistakes")
-    if await Repair(site, options.is_careless).run():
-        for replica in site.cluster.all:
-            await load.read(replica)
-        await inspect(site, load)
+    else:
+        await expect_one_ready(site)
+    if not await Repair(site, options.is_careless).run():
+        return
+    for trial in trials:
+        await trial()
+        if not await Repair(site, is_careless=False).run():
+            return
+    for replica in site.cluster.all:
+        await load.read(replica)
+    await inspect(site, load)
 
 
 def shrink(one: ReplicasRun, law: str) -> ReplicasRun:

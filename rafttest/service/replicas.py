@@ -115,6 +115,12 @@ class Replicas(Cluster):
         for one in self.all:
             one.settings = replace(one.settings, founders=founders)
 
+    def set_service(self, service: Service) -> None:
+        """Let all replicas run this version of the application, each from its next start on."""
+        self._service = service
+        for one in self.all:
+            one.service = service
+
     def scale_up(self) -> Replica:
         """Return a further replica, with an empty volume, which is not started yet."""
         number = len(self.all) + 1

@@ -51,6 +51,8 @@ class VirtualFiles:
     """Works like MemoryFiles, and adds `lose_power`."""
 
     def __init__(self) -> None:
+        self.free_bytes = PLENTY
+        """What `free` returns. It limits no write."""
         self._root = _Directory()
 
     def copy(self) -> VirtualFiles:
@@ -116,7 +118,7 @@ class VirtualFiles:
 
     def free(self) -> int:
         """As in Files."""
-        return PLENTY
+        return self.free_bytes
 
     def _find(self, path: str) -> _File | _Directory | None:
         found: _File | _Directory | None = self._root

@@ -1,12 +1,15 @@
 """`rafttest sim-host --replicas`: its laws hold, and each of them fails for a planted bug."""
 
 import re
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from pyraft.admin import state, status
+from pyraft.admin import health, problems, state, status
 from pyraft.host import Host, NotServedError
+from pyraft.host.snapshots.space import DiskSpace
+from pyraft.host.support import disk_space
 from pyraft.service.cluster.bootstrap import Template
 from pyraft.service.server import token_floor
 from pyraft.service.server.node import Node
@@ -93,11 +96,56 @@ def a_late_request_replaces_the_successor(patch):
     patch.setattr(Template, "add", add_at_any_version)
 
 
+def the_probe_fails_for_any_difference(patch):
+    def strict(group):
+        return [replace(one, bars_serving=True) for one in problems.group_problems(group)]
+
+    patch.setattr(health, "group_problems", strict)
+
+
+def the_digest_depends_on_the_program(patch):
+    digest = Machine.digest
+
+    def with_class_name(self, **options):
+        return digest(self, **options) + self.schema.classes[""].__name__.encode()
+
+    patch.setattr(Machine, "digest", with_class_name)
+
+
+def one_wrong_replica_counts_as_a_quorum(patch):
+    patch.setattr(problems, "quorum_against", lambda member, voters, announced: list(voters))
+
+
+def space_is_never_low(patch):
+    patch.setattr(DiskSpace, "is_low", False)
+
+
+def low_space_fails_the_probe(patch):
+    def strict(*arguments):
+        return [replace(one, bars_serving=True) for one in problems.node_problems(*arguments)]
+
+    patch.setattr(health, "node_problems", strict)
+
+
+def low_space_refuses_writes(patch):
+    send = Node._prepare_and_send
+
+    async def wary(self, method, request):
+        space = disk_space(self.host)
+        if space is not None and space.is_low and not method.is_query:
+            raise NotServedError("space is low", may_still_happen=False)
+        return await send(self, method, request)
+
+    patch.setattr(Node, "_prepare_and_send", wary)
+
+
 def only(*faults):
     return tuple(name for name in FAULTS if name not in faults)
 
 
 VOLUMES = only("pause", "cut", "empty", "return")
+DEPLOYS = ReplicasRun(1004, only("deploy"), 80)
+SMALL_DISKS = ReplicasRun(8, only("small-disk"), 30)
 BUGS = [
     ("T1", silence_counts_as_empty, ReplicasRun(11, only("name-missing", "empty"), 80)),
     ("T2", a_query_does_not_wait_for_the_leader, ReplicasRun(1, VOLUMES, 80)),
@@ -110,6 +158,12 @@ BUGS = [
     ("T9", the_check_ignores_the_list, ReplicasRun(49, only("careless", "other-list"), 60)),
     ("T10", a_call_needs_every_member, ReplicasRun(1, only(), 5)),
     ("T11", a_late_request_replaces_the_successor, ReplicasRun(9, only("late-request"), 120)),
+    ("T12", the_probe_fails_for_any_difference, DEPLOYS),
+    ("T13", the_digest_depends_on_the_program, DEPLOYS),
+    ("T13", one_wrong_replica_counts_as_a_quorum, DEPLOYS),
+    ("T14", space_is_never_low, SMALL_DISKS),
+    ("T14", low_space_fails_the_probe, SMALL_DISKS),
+    ("T14", low_space_refuses_writes, SMALL_DISKS),
 ]
 
 
@@ -140,6 +194,26 @@ def test_a_seed_that_has_shown_a_bug_passes(run, point):
     result = simulate(run)
     assert result.violation is None
     assert result.counts[point] > 0
+
+
+@pytest.mark.slow
+def test_right_replicas_stay_ready_through_deploys():
+    result = simulate(DEPLOYS)
+    assert result.violation is None
+    assert result.counts.keys() >= {
+        "versions rolled out",
+        "versions rolled back",
+        "snapshots during deploys",
+        "calls among mixed versions",
+        "wrong states noticed",
+    }
+
+
+@pytest.mark.slow
+def test_low_space_fails_only_the_check():
+    result = simulate(SMALL_DISKS)
+    assert result.violation is None
+    assert result.counts.keys() >= {"volumes filled", "checks red for low space"}
 
 
 @pytest.mark.slow
