@@ -14,7 +14,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, ExitStack
-from types import AsyncGeneratorType, CoroutineType, FrameType, GeneratorType
+from types import AsyncGeneratorType, CoroutineType, FrameType, FunctionType, GeneratorType, ModuleType
 from typing import Any, Final
 
 LOOK_AGAIN_SECONDS: Final = 0.05
@@ -34,7 +34,7 @@ class Holder:
         self._positions = {id(one): one.f_lasti for one in _callers(frame)}
         """Where each caller was at the entry. It has no frames, whose variables would stay alive."""
         self._takers = [taker for one in _callers(frame) if (taker := _taker(one)) and not _is_pool(taker)]
-        self._stacks = [_Stack(one) for one in _callers(frame) if one.f_code in _STACK_METHODS]
+        self._stacks = [_Stack(one, runner) for one in _callers(frame) if one.f_code in _STACK_METHODS]
 
     def _frames(self) -> set[FrameType]:
         """Return the functions in which the runner is inside the block. Some may have returned."""
@@ -46,7 +46,7 @@ class Holder:
             return False
         # A function that is back at the call that took the lock has passed it on: a `with` would have ended by then.
         frames = [one for one in self._takers if asker._positions.get(id(one)) != self._positions[id(one)]]
-        frames += [one for stack in self._stacks if not stack.is_popped for one in stack.keepers()]
+        frames += [one for stack in self._stacks for one in stack.sole_keepers(self._runner)]
         return any(self._is_held_up(frame, asker) for frame in frames)
 
     def _is_held_up(self, frame: FrameType, asker: Holder) -> bool:
@@ -107,12 +107,24 @@ class ThreadHolder(Holder):
 class _Stack:
     """An exit stack on which a lock was entered, with the functions that had it then."""
 
-    def __init__(self, entering: FrameType) -> None:
+    def __init__(self, entering: FrameType, runner: object) -> None:
         self._stack = entering.f_locals["self"]
         self._callbacks = self._stack._exit_callbacks
         """`pop_all` moves this object to a new stack. Nothing public tells which stack has the lock."""
-        callers = (one for one in _callers(entering.f_back) if not _is_pool(one))
-        self._frames = [one for one in callers if one is entering.f_back or self._is_kept_by(one)]
+        self._keepers: list[FrameType] = []
+        self._users: list[FrameType] = []
+        """The function that entered the lock, if it reaches the stack in another way, such as through a global."""
+        outermost = getattr(runner.get_coro(), "cr_frame", None) if isinstance(runner, asyncio.Task) else None
+        for frame in _callers(entering.f_back):
+            if _is_pool(frame):
+                continue
+            if self._is_kept_by(frame):
+                self._keepers.append(frame)
+            elif frame is entering.f_back:
+                self._users.append(frame)
+            _drop_copy_of_variables(frame)
+            if frame is outermost:
+                break
 
     @property
     def is_popped(self) -> bool:
@@ -120,24 +132,49 @@ class _Stack:
         return self._stack._exit_callbacks is not self._callbacks
 
     def frames(self) -> list[FrameType]:
-        """Return the functions, without those that have passed the lock on with `pop_all`."""
-        return self.keepers() if self.is_popped else self._frames
+        """Return the functions, without those that have given up the stack or passed the lock on with `pop_all`."""
+        return self.keepers() if self.is_popped else self.keepers() + self._users
 
     def keepers(self) -> list[FrameType]:
         """Return those of the functions that have the lock's stack now."""
-        return [frame for frame in self._frames if self._is_kept_by(frame)]
+        return [frame for frame in self._keepers + self._users if self._is_kept_by(frame)]
+
+    def sole_keepers(self, runner: object) -> list[FrameType]:
+        """Return the `keepers`, unless the lock was popped or another task has the stack, and so may close it."""
+        keepers = [] if self.is_popped else self.keepers()
+        if keepers and isinstance(runner, asyncio.Task):
+            others = [task.get_coro() for task in asyncio.all_tasks() if task is not runner]
+            if any(variable is self._stack for variable in gc.get_referents(*others)):
+                return []
+        return keepers
 
     def _is_kept_by(self, frame: FrameType) -> bool:
-        return any(
-            getattr(value, "_exit_callbacks", None) is self._callbacks
-            for variable in list(frame.f_locals.values())
-            for value in (variable, *_attributes(variable))
-            if issubclass(type(value), (ExitStack, AsyncExitStack))  # `isinstance` would evaluate a lazy proxy
-        )
+        variables = list(frame.f_locals.values())
+        return self._is_among(variables) or any(map(self._is_among, filter(None, map(_attributes, variables))))
+
+    def _is_among(self, values: list[Any]) -> bool:
+        kind = type(self._stack)  # `pop_all` keeps the class
+        return any(getattr(one, "_exit_callbacks", None) is self._callbacks for one in values if type(one) is kind)
+
+
+def _drop_copy_of_variables(frame: FrameType) -> None:
+    """Before Python 3.13, `f_locals` leaves a copy in a function's frame, which keeps deleted variables alive.
+
+    The frame must be of this thread. The next use of `f_locals` or `locals()` fills the copy again.
+    """
+    code = frame.f_code
+    if sys.version_info < (3, 13) and code.co_flags & inspect.CO_OPTIMIZED:
+        copy = frame.f_locals
+        if sys.getrefcount(copy) == 3:  # The frame, `copy` and the argument: no debugger or program uses it.
+            for name in code.co_varnames + code.co_cellvars + code.co_freevars:
+                copy.pop(name, None)
 
 
 def _attributes(value: object) -> list[Any]:
-    """Return what an object has in its `__dict__` and its slots, without running its properties."""
+    """Return what an instance has in its `__dict__` and its slots, without running its properties."""
+    kind = type(value)
+    if issubclass(kind, (type, ModuleType, FunctionType)) or not (kind.__dictoffset__ or hasattr(kind, "__slots__")):
+        return []
     try:
         state: Any = object.__getstate__(value)
     except Exception:  # a proxy may raise anything

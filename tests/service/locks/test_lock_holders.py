@@ -3,6 +3,7 @@
 # ruff: noqa: PT012
 import asyncio
 import pickle
+import weakref
 from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 
 import pytest
@@ -314,6 +315,52 @@ def test_a_function_that_has_given_its_stack_away_is_not_interrupted():
         await asyncio.wait([closing])
         assert isinstance(closing.exception(), LockLostError)
         nodes[1].resume()
+
+    on_node(test)
+
+
+def test_a_function_that_no_longer_has_its_stack_is_not_interrupted():
+    async def test(nodes):
+        stack = AsyncExitStack()
+        await stack.enter_async_context(nodes.client().lock("a", ttl=1))
+        closing = asyncio.create_task(close_later(stack.aclose))
+        del stack
+        nodes[1].pause()
+        await asyncio.wait([closing])
+        assert isinstance(closing.exception(), LockLostError)
+        nodes[1].resume()
+
+    on_node(test)
+
+
+@pytest.mark.parametrize("has_started", [True, False])
+def test_a_function_waits_for_the_task_that_it_has_given_its_stack(has_started):
+    async def work(stack):
+        async with stack:
+            await asyncio.sleep(1)
+
+    async def test(nodes):
+        stack = AsyncExitStack()
+        await stack.enter_async_context(nodes[1].lock("a"))
+        working = asyncio.create_task(work(stack))
+        if has_started:
+            await asyncio.sleep(0)
+        async with nodes[1].lock("a"):
+            assert working.done()
+
+    on_node(test)
+
+
+def test_a_lock_on_a_stack_leaves_the_variables_of_callers_alone():
+    async def test(nodes):
+        value = {1}
+        reference = weakref.ref(value)
+        await in_dependency(nodes[1].lock("a"), lambda: asyncio.sleep(0))
+        del value
+        assert reference() is None
+        variables = locals()
+        await in_dependency(nodes[1].lock("a"), lambda: asyncio.sleep(0))
+        assert variables["nodes"] is nodes
 
     on_node(test)
 
