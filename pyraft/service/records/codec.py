@@ -21,7 +21,7 @@ from msgspec.msgpack import Decoder, Encoder, decode, encode
 
 from pyraft.service.encoding.value_types import check_depth, types_in
 from pyraft.service.records.aliases import has_field, respelled
-from pyraft.service.records.field_names import ignores_unknown, spelling
+from pyraft.service.records.field_names import ignores_unknown, is_attrs, spelling
 from pyraft.service.store.errors import StoredValueError
 
 logger = logging.getLogger(__name__)
@@ -62,6 +62,9 @@ class Codec:
         self.hides_removed = bool(removed) and not all(map(ignores_unknown, self.record_kinds))
         """True if a class would refuse or keep a removed field, so that it must not see one."""
         self.is_strict = is_strict
+        self.is_lenient = not is_strict and _has_only_attrs(annotation)
+        """True if no write is refused, and a record is overwritten without a read (see `matching`)."""
+        self._takes_attributes = any(kind.__dictoffset__ for kind in self.record_kinds)
         self._warned: set[str] = set()
 
     def warn_once(self, subject: str, message: str) -> None:
@@ -99,9 +102,9 @@ class Codec:
                 data = encoder(value)
                 decode(data)  # as `kv` and the operators' tools do
                 check_depth(data)
-                lost: list[str] = []
+                lost: list[str] | None = [] if self._takes_attributes else None
                 if not (found := difference(value, self.load(data), lost)):
-                    for name in lost:
+                    for name in lost or ():
                         self.warn_once(
                             name, f"the attribute {name} is no field, so a read of {key!r} will not return it"
                         )
@@ -182,14 +185,16 @@ def difference(given: Any, back: Any, lost: list[str] | None = None) -> str:
             one, other = getattr(given, name, UNSET), getattr(back, name, UNSET)
             if one is not other and (found := difference(one, other, lost)):
                 return f".{name}{found}"
-        if lost is not None and hasattr(given, "__dict__"):
+        if lost is not None and kind.__dictoffset__ and len(given.__dict__) > len(back.__dict__):
             lost += _lost_attributes(given, back, names)
         return ""
-    if lost is not None and hasattr(kind, "__attrs_attrs__"):
+    if lost is not None and is_attrs(kind):
         names = tuple(field.name for field in kind.__attrs_attrs__)
-        lost += _lost_attributes(given, back, names)
+        if kind.__dictoffset__ and len(given.__dict__) > len(back.__dict__):
+            lost += _lost_attributes(given, back, names)
         for name in names:  # This only fills `lost`: the class's own `==` decides below.
-            difference(getattr(given, name, UNSET), getattr(back, name, UNSET), lost)
+            if type(one := getattr(given, name, None)) not in _PLAIN:
+                difference(one, getattr(back, name, None), lost)
     if isinstance(given, dict | set | frozenset) and len(given) == len(back):
         keys = {key: key for key in back}
         for key in given:
@@ -202,17 +207,13 @@ def difference(given: Any, back: Any, lost: list[str] | None = None) -> str:
 
 
 def _lost_attributes(given: object, back: object, fields: tuple[str, ...]) -> list[str]:
-    """Return the attributes that are no fields, except for those that the class computes again."""
+    """Return the attributes that are no fields, except for those that the class sets again."""
     kind = type(given)
-    lost = []
-    for name, value in getattr(given, "__dict__", {}).items():
-        if name in fields or name.startswith("__") or isinstance(getattr(kind, name, None), cached_property):
-            continue
-        with suppress(Exception):  # The attribute may be absent, and its `==` may raise.
-            if getattr(back, name) == value:
-                continue
-        lost.append(f"{kind.__name__}.{name}")
-    return lost
+    return [
+        f"{kind.__name__}.{name}"
+        for name in sorted(vars(given).keys() - vars(back).keys() - set(fields))
+        if not name.startswith("__") and not isinstance(getattr(kind, name, None), cached_property)
+    ]
 
 
 @lru_cache(maxsize=1024)
@@ -244,6 +245,13 @@ def _parts(annotation: Any, seen: set[int]) -> Iterator[Any]:
         inner += [field.annotation for field in fields.values()]
     for one in inner:
         yield from _parts(one, seen)
+
+
+def _has_only_attrs(annotation: Any) -> bool:
+    """Return True if each record in a value of this type is an attrs object, or lies within one."""
+    attrs_classes = {id(part) for part in _parts(annotation, set()) if is_attrs(part)}
+    outermost = filter(_is_record, _parts(annotation, seen=attrs_classes))
+    return all(map(is_attrs, outermost))
 
 
 def _needs_pydantic(part: Any) -> bool:

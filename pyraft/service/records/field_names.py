@@ -38,7 +38,7 @@ def fields_of(kind: Any) -> tuple[Field, ...] | None:
         return tuple(_pydantic_field(attribute, info) for attribute, info in declared.items())
     if dataclasses.is_dataclass(kind):
         return tuple(Field.named(field.name) for field in dataclasses.fields(kind))
-    if hasattr(kind, "__attrs_attrs__"):
+    if is_attrs(kind):
         return tuple(Field.named(field.name) for field in kind.__attrs_attrs__)
     if issubclass(kind, tuple) and hasattr(kind, "_fields"):
         return tuple(Field.named(attribute) for attribute in kind._fields)
@@ -54,6 +54,11 @@ def _pydantic_field(attribute: str, info: Any) -> Field:
 def spelling(name: object) -> str:
     """Return what `seats_left`, `seatsLeft` and `Seats-Left` have in common."""
     return str(name).replace("_", "").replace("-", "").lower()
+
+
+def is_attrs(kind: Any) -> bool:
+    """Return True for a class that attrs has made."""
+    return hasattr(kind, "__attrs_attrs__")
 
 
 def has_model_validator(kind: Any) -> bool:

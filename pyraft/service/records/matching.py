@@ -8,6 +8,9 @@
 
 No library tells a copy from a new object. But a copy holds the very objects that were decoded for its original, such as
 its strings, and most of its fields are equal. Where that leaves a doubt about unknown fields, nothing is written.
+
+Attrs objects are lenient unless their table is strict, since programs rely on that: nothing is guessed for them, and in
+a doubt they are written without a source.
 """
 
 from __future__ import annotations
@@ -17,6 +20,7 @@ from collections.abc import Callable, Collection, Hashable, Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from pyraft.service.records.field_names import is_attrs
 from pyraft.service.records.stored_records import Stored
 from pyraft.service.records.value_trees import Part
 from pyraft.service.store.errors import UnknownFieldsError
@@ -45,9 +49,28 @@ class Written:
     is_after_delete: bool
     """The key was deleted first: the program wants none of its fields, and no question about them."""
     is_strict: bool
+    lenient: set[Part]
     sources: dict[Part, Stored] = field(default_factory=dict)
     guessed_key: str | None = None
     """Another key, from which it gets unknown fields because it resembles a record there."""
+    dropped: tuple[str, ...] = ()
+    """Unknown fields that a lenient part may lose."""
+
+    def refuse(self, part: Part, error: UnknownFieldsError) -> None:
+        """Raise `error`, or only note its fields if `part` is lenient."""
+        if part not in self.lenient:
+            raise error
+        self.dropped = error.fields
+
+
+def lenient_parts(part: Part, *, is_lenient: bool) -> set[Part]:
+    """Return the attrs objects in `part`, their collections and all within them; with `is_lenient`, every part."""
+    is_lenient = is_lenient or all(is_attrs(one.kind) for one in part.items or [part])
+    found = {part} if is_lenient else set()
+    for child in part.children():
+        if child.fields is not None or child.items is not None:
+            found |= lenient_parts(child, is_lenient=is_lenient)
+    return found
 
 
 class Sources:
@@ -92,7 +115,7 @@ class Sources:
         new = []
         while self._without_place:
             write, part = self._without_place.popleft()
-            original = self._original(write, part)
+            original = None if part in write.lenient else self._original(write, part)
             if original is not None and (carried := self._carried_from(original)):
                 if write.is_strict and write.is_after_delete:
                     original = None
@@ -116,6 +139,14 @@ class Sources:
 
     def _visit(self, write: Written, part: Part, replaced: Stored | None) -> None:
         """Find the source of `part`, which takes the place of `replaced`, and of all within it."""
+        try:
+            self._match(write, part, replaced)
+        except UnknownFieldsError as error:
+            write.refuse(part, error)
+            for child in part.children():
+                self._visit(write, child, None)
+
+    def _match(self, write: Written, part: Part, replaced: Stored | None) -> None:
         if part.items is not None:
             self._visit_items(write, part.items, replaced)
         elif part.fields is None:
@@ -206,12 +237,15 @@ class Sources:
             for kind, records in self._by_kind.items()
         }
         for write, part in new:
+            if write.dropped and part in write.lenient:
+                continue
             shared = self._sharing(write, part)
             for one in gone.get(part.kind, ()):
                 # A record of small numbers leaves no trace in a copy. Any dict is of the same class.
                 has_no_trace = not self._own_objects[one] and bool(part.names.keys() & one.part.names.keys())
                 if has_no_trace or one in shared or part.likeness(one.part) >= _ALIKE:
-                    raise _error(write, [one], f"a record may or may not continue one that is gone from {one.key!r}")
+                    problem = f"a record may or may not continue one that is gone from {one.key!r}"
+                    write.refuse(part, _error(write, [one], problem))
 
     def _sharing(self, write: Written, part: Part) -> list[Stored]:
         """Return the records whose own objects `part` holds, in the same fields."""

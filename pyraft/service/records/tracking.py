@@ -19,11 +19,11 @@ from msgspec.msgpack import decode
 
 from pyraft.service.records.codec import Codec
 from pyraft.service.records.field_names import spelling
-from pyraft.service.records.matching import Sources, Written
+from pyraft.service.records.matching import Sources, Written, lenient_parts
 from pyraft.service.records.origins import ORIGINS, Read, examine, read
 from pyraft.service.records.stored_records import ITEM, Stored, StoredValue
 from pyraft.service.records.unknown_fields import keep_unknown
-from pyraft.service.records.value_trees import Part, containers_in
+from pyraft.service.records.value_trees import Contents, Part, containers_in, contents_of
 from pyraft.service.store.errors import StoredValueError
 
 
@@ -35,8 +35,18 @@ class _Set(NamedTuple):
     earlier: _Set | None
     """The write of this transaction that it replaces."""
     is_after_delete: bool
-    tree: tuple[Part, dict[Part, object]] | None
-    """The parts and their objects at `tx.set`, if the transaction had met unknown fields by then."""
+    contents: Contents | None
+    """What the value held at `tx.set`, if the transaction had met unknown fields by then."""
+
+    def tree(self, rereads: dict[int, _Reread]) -> tuple[Part, dict[Part, object]]:
+        """Return the parts of the value. Its strings count as the same after a second read of the key."""
+        objects: dict[Part, object] = {}
+        root = Part(self.value, decode(self.data), objects, self.contents)
+        for part, one in objects.items():
+            reread = rereads.get(id(one))
+            if reread is not None and reread.write.key == self.key and part.fields is None:
+                objects[part] = reread.written
+        return root, objects
 
 
 class _Reread(NamedTuple):
@@ -60,6 +70,8 @@ class Records:
         """By identity, the objects within those."""
         self._plain_reads: set[str] = set()
         """The keys that were read with a type that has no records, and so no unknown fields."""
+        self._seen_keys: set[str] = set()
+        """The keys that were read, or get an object that was read. A lenient table looks at no others."""
         self._has_met_unknown = False
         self._sets: dict[str, _Set] = {}
         self._deleted: dict[str, Codec] = {}
@@ -84,6 +96,7 @@ class Records:
             return value
         result = read(codec, key, data)
         self._reads.append(result)
+        self._seen_keys.add(key)
         if result.found is not None or result.postponed is not None:
             self._has_met_unknown = True
         elif codec.has_inner_records:
@@ -91,31 +104,24 @@ class Records:
         return result.value
 
     def _note_reread(self, codec: Codec, value: object, write: _Set) -> None:
-        if write.tree is None:
+        if write.contents is None:
             return
-        written_root, written = write.tree
+        written_root, written = write.tree(self._rereads)
         objects: dict[Part, object] = {}
         root = Part(value, decode(codec.dump(value) or write.data), objects)
         for part, same in root.pairs(written_root):
             if objects[part] is not written[same]:
                 self._rereads[id(objects[part])] = _Reread(objects[part], written[same], write)
 
-    def _tree_of(self, key: str, value: object, data: bytes) -> tuple[Part, dict[Part, object]]:
-        """Return the parts of a written value. Its strings count as the same after a second read of the key."""
-        objects: dict[Part, object] = {}
-        root = Part(value, decode(data), objects)
-        for part, one in objects.items():
-            reread = self._rereads.get(id(one))
-            if reread is not None and reread.write.key == key and part.fields is None:
-                objects[part] = reread.written
-        return root, objects
-
     def note_set(self, codec: Codec, key: str, value: object, data: bytes) -> None:
         """Note that `value`, encoded as `data`, is written."""
         if codec.has_records:
-            self._has_met_unknown = self._has_met_unknown or ORIGINS.has_part_of(value)
-            tree = self._tree_of(key, value, data) if self._has_met_unknown and codec.has_inner_records else None
-            self._sets[key] = _Set(codec, key, data, value, self._sets.get(key), key in self._deleted, tree)
+            if (codec.is_lenient or not self._has_met_unknown) and ORIGINS.has_part_of(value):
+                self._has_met_unknown = True
+                self._seen_keys.add(key)
+            contents = contents_of(value) if self._has_met_unknown and codec.has_inner_records else None
+            earlier = self._sets[key]._replace(contents=None) if key in self._sets else None
+            self._sets[key] = _Set(codec, key, data, value, earlier, key in self._deleted, contents)
             self._written_kinds |= codec.record_kinds
         else:
             self._sets.pop(key, None)
@@ -127,10 +133,18 @@ class Records:
 
     def needed_keys(self) -> list[str]:
         """Return the keys whose stored values `finish` needs. A deleted record may be the original of a written one."""
-        replaced = [key for key, write in self._sets.items() if not write.is_after_delete]
+        replaced = [
+            key
+            for key, write in self._sets.items()
+            if not write.is_after_delete and (not write.codec.is_lenient or key in self._seen_keys)
+        ]
         if not self._deleted:
             return replaced
-        deleted = [key for key, codec in self._deleted.items() if key not in self._sets and self._is_related(codec)]
+        deleted = [
+            key
+            for key, codec in self._deleted.items()
+            if key not in self._sets and not codec.is_lenient and self._is_related(codec)
+        ]
         return replaced + deleted
 
     def _is_related(self, codec: Codec) -> bool:
@@ -152,6 +166,12 @@ class Records:
         writes = [matching.written(write) for write in self._sets.values()]
         matching.sources.find(writes)
         for write in writes:
+            if write.dropped:
+                message = (
+                    f"an attrs record at {write.key!r} may lose the unknown fields {list(write.dropped)}. Write the "
+                    "object that you have read, name them in `removed=`, or give the table `strict=True`"
+                )
+                self._sets[write.key].codec.warn_once("dropped", message)
             if write.guessed_key is not None:
                 message = (
                     f"a record at {write.key!r} gets the unknown fields of one at {write.guessed_key!r}, because it "
@@ -254,15 +274,16 @@ class _Matching:
     def written(self, write: _Set) -> Written:
         """Return a write with the parts of its value, as that was at `tx.set`."""
         codec = write.codec
-        if write.tree is not None:
-            root, objects = write.tree
+        if write.contents is not None:
+            root, objects = write.tree(self._rereads)
         else:
             value = write.value if codec.dump(write.value) == write.data else codec.load(write.data)
             objects = {}
             root = Part(value, decode(write.data), objects)
         origin = self._origin_of(write.value, write.key)
+        lenient = set() if codec.is_strict else lenient_parts(root, is_lenient=codec.is_lenient)
         return Written(
-            write.key, root, objects, self._replaced_by(write), origin, write.is_after_delete, codec.is_strict
+            write.key, root, objects, self._replaced_by(write), origin, write.is_after_delete, codec.is_strict, lenient
         )
 
     def _replaced_by(self, write: _Set) -> Stored | None:

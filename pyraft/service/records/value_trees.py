@@ -15,6 +15,9 @@ from pyraft.service.records.field_names import Field, fields_of, spelling
 _COLLECTIONS: Final = (list, tuple, set, frozenset, deque)
 _SCALARS: Final = frozenset((type(None), bool, int, float, str, bytes))
 
+Contents = dict[int, Any]
+"""By identity, what objects held at one time: a copy of a dict, the items of a collection, the values of a record."""
+
 
 class Part:
     """A record or a dict has `fields`, and a collection of them has `items`. Anything else has neither.
@@ -24,10 +27,14 @@ class Part:
 
     __slots__ = ("fields", "items", "kind", "names", "plain", "signature")
 
-    def __init__(self, value: object, plain: Any, objects: dict[Part, object]) -> None:
-        """`plain` is what `value` is encoded as. `objects` gets the object of each part."""
+    def __init__(self, value: object, plain: Any, objects: dict[Part, object], then: Contents | None = None) -> None:
+        """`plain` is what `value` is encoded as. `objects` gets the object of each part.
+
+        `then`: the contents of `value` when it was encoded, if it may have changed since.
+        """
         if getattr(value, "__pydantic_root_model__", False):
-            value = value.root  # type: ignore[attr-defined]
+            value = then[id(value)][0] if then else value.root  # type: ignore[attr-defined]
+        held: Any = then.get(id(value), value) if then else value
         objects[self] = value
         self.kind: type = type(value)
         self.plain = plain
@@ -39,13 +46,13 @@ class Part:
         self.signature: Hashable
         """Equal for equal values, in whatever order their sets are, and whatever names their fields have."""
 
-        if (inner := _fields_in(value, plain)) is not None:
+        if (inner := _fields_in(value, held, plain)) is not None:
             self.names = {field: name for field, name, _ in inner}
-            self.fields = {field: Part(one, plain[name], objects) for field, name, one in inner}
+            self.fields = {field: Part(one, plain[name], objects, then) for field, name, one in inner}
             self.signature = (self.kind, frozenset((field, part.signature) for field, part in self.fields.items()))
-        elif isinstance(value, _COLLECTIONS) and type(plain) is list and len(value) == len(plain):
+        elif isinstance(value, _COLLECTIONS) and type(plain) is list and len(held) == len(plain):
             if any(type(one) in (dict, list) for one in plain):
-                self.items = [Part(one, form, objects) for one, form in zip(value, plain, strict=True)]
+                self.items = [Part(one, form, objects, then) for one, form in zip(held, plain, strict=True)]
                 signatures = [item.signature for item in self.items]
             else:
                 signatures = plain
@@ -104,6 +111,28 @@ def containers_in(value: object) -> list[object]:
     return found
 
 
+def contents_of(value: object) -> Contents:
+    """Return what `value` and the objects within it hold now. That costs much less than a `Part`."""
+    contents: Contents = {}
+    objects = [value]
+    for one in objects:  # the list grows meanwhile
+        kind: Any = type(one)
+        if kind in _SCALARS or (number := id(one)) in contents:
+            continue
+        if (get_fields := _getter_of(kind)) is not None:
+            try:
+                inner = get_fields(one)
+            except AttributeError:
+                inner = [getattr(one, field.attribute, None) for field in fields_of(kind) or ()]
+        elif isinstance(one, _COLLECTIONS):
+            inner = list(one)
+        else:
+            continue
+        contents[number] = dict(one) if isinstance(one, dict) else inner
+        objects += inner
+    return contents
+
+
 def objects_in(value: object) -> tuple[list[object], list[object]] | None:
     """Return all objects in `value`, and the records and dicts among them, in the same order for each decoding.
 
@@ -141,14 +170,17 @@ def _getter_of(kind: Any) -> Callable[[Any], Iterable[object]] | None:
     return attrgetter(*names) if len(names) > 1 else lambda record: [getattr(record, name) for name in names]
 
 
-def _fields_in(value: object, plain: Any) -> list[tuple[Hashable, Any, object]] | None:
-    """Return each field of a record or a dict, with its key or position in `plain`, and its object."""
+def _fields_in(value: object, held: Any, plain: Any) -> list[tuple[Hashable, Any, object]] | None:
+    """Return each field of a record or a dict, with its key or position in `plain`, and its object.
+
+    `held` is `value` itself, or its entry in `Contents`.
+    """
     if isinstance(value, dict):
-        if type(plain) is not dict or len(plain) != len(value):
+        if type(plain) is not dict or len(plain) != len(held):
             return None
         # An encoder may convert or rename keys, but then it keeps their order.
-        names = list(value) if value.keys() == plain.keys() else list(plain)
-        return [(name, name, one) for name, one in zip(names, value.values(), strict=True)]
+        names = list(held) if held.keys() == plain.keys() else list(plain)
+        return [(name, name, one) for name, one in zip(names, held.values(), strict=True)]
     kind: Any = type(value)
     fields = fields_of(kind)
     if fields is None:
@@ -160,6 +192,8 @@ def _fields_in(value: object, plain: Any) -> list[tuple[Hashable, Any, object]] 
         named = [(field.attribute, position) for position, field in enumerate(fields, first) if position < len(plain)]
     else:
         return None
+    if held is not value:
+        return [(field, name, one) for (field, name), one in zip(named, held, strict=False) if name is not None]
     return [(attribute, name, getattr(value, attribute, None)) for attribute, name in named if name is not None]
 
 

@@ -107,8 +107,39 @@ def test_a_guess_is_refused_by_a_strict_table_and_logged_once_by_another(define,
             tx.set(table, key.upper(), copy(line))
 
     result = outcome(move_copies, {"a": TEA, "b": JAM})
+    if define is KINDS["attrs"] and not strict:
+        assert [set(line) for line in result.values()] == [{"item", "count"}] * 2
+        assert caplog.text.count("may lose") == 1
+        return
     assert "removed=" in str(result) if strict else result == {"A": TEA, "B": JAM}
     assert caplog.text.count("resembles") == (0 if strict else 1)
+
+
+@pytest.mark.parametrize("outer", ["attrs", "dataclass"])
+@pytest.mark.parametrize("strict", [True, False])
+def test_only_a_strict_table_refuses_a_copy_of_an_attrs_object(outer, strict, caplog):
+    order = KINDS[outer](lines=list[KINDS["attrs"](item=str, count=int)])
+    table = Table("t/", order, strict=strict)
+
+    async def change(tx):
+        tea, jam = (await tx.get(table, "a")).lines
+        tx.set(table, "a", order(lines=[attrs.evolve(tea, item="oil"), jam]))
+
+    result = outcome(change, {"a": {"lines": [TEA, JAM], "fax": 1}})
+    if strict:
+        assert type(result) is UnknownFieldsError
+    else:
+        assert result == {"a": {"lines": [{"item": "oil", "count": TEA["count"]}, JAM], "fax": 1}}
+        assert caplog.text.count("may lose") == 1
+
+
+def test_an_attrs_object_overwrites_a_record_that_its_class_cannot_read():
+    user = KINDS["attrs"](id=int, name=str)
+
+    async def write(tx):
+        tx.set(Table("t/", user), "a", user(id=1, name="Ada"))
+
+    assert outcome(write, {"a": {"id": 1, "title": "Ada"}}) == {"a": {"id": 1, "name": "Ada"}}
 
 
 def test_a_strict_table_takes_the_ways_out_that_its_error_names():
@@ -136,7 +167,11 @@ def test_a_migration_must_have_read_its_key_and_keeps_what_neither_class_knows(d
 
     async def migrate(tx):
         await tx.get(Table("t/", list[old] if in_a_list else old), read_key)
-        tx.set(Table("t/", list[new] if in_a_list else new), "a", wrap(new(id=1, first="Ada")))
+        tx.set(
+            Table("t/", list[new] if in_a_list else new, strict=define is KINDS["attrs"]),
+            "a",
+            wrap(new(id=1, first="Ada")),
+        )
 
     result = outcome(migrate, dict.fromkeys("ab", wrap({"id": 1, "name": "Ada L", "age": 36})))
     if read_key == "a":
@@ -204,6 +239,7 @@ def test_an_attribute_that_the_class_computes_is_not_logged(caplog):
 
         def __post_init__(self):
             self.around = 4 * self.side
+            self.marker = object()
 
         @cached_property
         def area(self):
