@@ -39,7 +39,7 @@ from pyraft.host.log.watch import HasFiles
 from pyraft.host.log.writer import LogWriter
 from pyraft.host.machine import Listener
 from pyraft.host.machine_checks import check_machine
-from pyraft.host.net.nodes import MAX_NAME_BYTES, NodeTable, PeerRefusedError, Refusal, Refusal
+from pyraft.host.net.nodes import MAX_NAME_BYTES, NodeTable, PeerRefusedError, Refusal
 from pyraft.host.net.snapshot_frames import Ask
 from pyraft.host.net.streams import Streams
 from pyraft.host.net.transport import PeerStatus, Transport
