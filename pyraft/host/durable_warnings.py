@@ -19,8 +19,8 @@ logger = logging.getLogger("pyraft.host")
 IsReplaced = Callable[[str], bool]
 """Tells whether the application has registered its own SQL function under a name."""
 
-_NAME: Final = r"""(?:"[^"]*+")++|`[^`]*+`|\[[^]]*+]"""
-_QUOTED: Final = re.compile(rf"(?P<name>{_NAME})|(?P<text>(?:'[^']*+')++)|--[^\n]*+|/\*.*?\*/", re.DOTALL)
+_NAME: Final = r"""(?:"[^"]*+")+|`[^`]*+`|\[[^]]*+]"""
+_QUOTED: Final = re.compile(rf"(?P<name>{_NAME})|(?P<text>(?:'[^']*+')+)|--[^\n]*+|/\*.*?\*/", re.DOTALL)
 _RANDOM: Final = re.compile(r"\b(?:random(?=\s*\(\s*\))|randomblob(?=\s*\())")
 _CLOCK: Final = re.compile(
     r"\b(?:current_(?:timestamp|date|time)\b"
