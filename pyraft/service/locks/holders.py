@@ -122,7 +122,6 @@ class _Stack:
                 self._keepers.append(frame)
             elif frame is entering.f_back:
                 self._users.append(frame)
-            _drop_copy_of_variables(frame)
             if frame is outermost:
                 break
 
@@ -155,19 +154,6 @@ class _Stack:
     def _is_among(self, values: list[Any]) -> bool:
         kind = type(self._stack)  # `pop_all` keeps the class
         return any(getattr(one, "_exit_callbacks", None) is self._callbacks for one in values if type(one) is kind)
-
-
-def _drop_copy_of_variables(frame: FrameType) -> None:
-    """Before Python 3.13, `f_locals` leaves a copy in a function's frame, which keeps deleted variables alive.
-
-    The frame must be of this thread. The next use of `f_locals` or `locals()` fills the copy again.
-    """
-    code = frame.f_code
-    if sys.version_info < (3, 13) and code.co_flags & inspect.CO_OPTIMIZED:
-        copy = frame.f_locals
-        if sys.getrefcount(copy) == 3:  # The frame, `copy` and the argument: no debugger or program uses it.
-            for name in code.co_varnames + code.co_cellvars + code.co_freevars:
-                copy.pop(name, None)
 
 
 def _attributes(value: object) -> list[Any]:

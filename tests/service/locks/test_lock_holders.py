@@ -3,7 +3,6 @@
 # ruff: noqa: PT012
 import asyncio
 import pickle
-import weakref
 from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 
 import pytest
@@ -347,20 +346,6 @@ def test_a_function_waits_for_the_task_that_it_has_given_its_stack(has_started):
             await asyncio.sleep(0)
         async with nodes[1].lock("a"):
             assert working.done()
-
-    on_node(test)
-
-
-def test_a_lock_on_a_stack_leaves_the_variables_of_callers_alone():
-    async def test(nodes):
-        value = {1}
-        reference = weakref.ref(value)
-        await in_dependency(nodes[1].lock("a"), lambda: asyncio.sleep(0))
-        del value
-        assert reference() is None
-        variables = locals()
-        await in_dependency(nodes[1].lock("a"), lambda: asyncio.sleep(0))
-        assert variables["nodes"] is nodes
 
     on_node(test)
 
