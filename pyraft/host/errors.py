@@ -132,6 +132,15 @@ class LogError(Exception):
     __reduce__ = reduce_error
 
 
+def log_error(store: object, problem: str) -> LogError:
+    """Return the error for a log store that has failed.
+
+    Only a failure reads `place`, so a user's store may have any value there, or none. Compiled code would check its
+    type, and lose the failure.
+    """
+    return LogError(getattr(store, "place", type(store).__name__), problem)
+
+
 class ApplyError(Exception):
     """Carries `error`, which the state machine of `group` has raised, out of a turn. The text says at which entries."""
 

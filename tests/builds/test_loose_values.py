@@ -26,6 +26,7 @@ ON_PUBLIC_NAMES = ("pyraft.admin", "pyraft.blocks", "pyraft.service", "pyraft.__
 """These reach compiled code only through the calls that are tried; `test_import_law.py` holds the first three to it."""
 
 NOT_TRIED = {
+    "It reads an attribute of the host, and calls no compiled code.": "disk_space",
     "Only the library makes these, and returns them.": """
         Anomalies Backup BasicStatus Choice Configuration CoreState DrivenNode Group GroupStatus Host LogWrite Members.*
         Migrated NodeAddresses PeerStatus Progress.* Recovered Request Status""",

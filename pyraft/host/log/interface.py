@@ -15,7 +15,6 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from pyraft import WritableStorage
-from pyraft.host.errors import LogError
 from pyraft.host.identity import Identity
 from raftpb import Entry, HardState, Snapshot
 
@@ -145,12 +144,3 @@ class LogStore(Protocol):
     def close(self) -> None:
         """Close the log store, and release its files, locks and other resources."""
         ...
-
-
-def log_error(store: LogStore, problem: str) -> LogError:
-    """Return the error for a store that has failed.
-
-    Only a failure reads `place`, so a user's store may have any value there, or none. Compiled code would check its
-    type, and lose the failure.
-    """
-    return LogError(getattr(store, "place", type(store).__name__), problem)

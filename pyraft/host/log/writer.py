@@ -23,8 +23,8 @@ from pyraft import WritableStorage
 from pyraft.host.base.figures import Figures
 from pyraft.host.base.flag import Flag
 from pyraft.host.base.workers import in_thread
-from pyraft.host.errors import LogError
-from pyraft.host.log.interface import LogStore, Record, log_error
+from pyraft.host.errors import LogError, log_error
+from pyraft.host.log.interface import LogStore, Record
 from pyraft.host.log.thread import LogThread
 from pyraft.host.log.transaction import needs_sync
 from pyraft.host.log.watch import HasFiles
