@@ -86,6 +86,8 @@ class Elections:
     def note_leader(self, leader: int) -> None:
         """Take the leader that a Ready names; 0 for none."""
         self.last_leader = leader or self.last_leader
+        if leader:
+            self._silent_ticks = 0
 
     def end(self) -> None:
         """Take note that an election has ended with a leader."""
@@ -130,12 +132,13 @@ class Elections:
             self._report(SoftState(0, Role.StateFollower))
 
     def _end_silence(self, leader: int) -> None:
-        """Take note that a leader was heard. If the core has known it all along, no Ready will name it."""
-        self._silent_ticks = 0
-        if not self._replica.leadership.leader:
-            soft_state = self._replica.node.basic_status().soft_state
-            if soft_state.leader == leader == self.last_leader:
-                self._report(soft_state)
+        """Take note that a leader was heard. If the last Ready has named it, no other will."""
+        if self._replica.leadership.leader:
+            self._silent_ticks = 0
+            return
+        soft_state = self._replica.node.basic_status().soft_state
+        if soft_state.leader == leader == self.last_leader:  # Otherwise a Ready or the next message ends the silence.
+            self._report(soft_state)
 
     def holds(self, message: Message) -> bool:
         """Look at a message before the core does; return True, and keep it, if it has to wait for a tick."""
