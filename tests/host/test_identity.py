@@ -148,8 +148,9 @@ def test_a_joiner_that_was_started_as_a_founder(tmp_path: Path, caplog: pytest.L
             await nodes.start(4, "main", founders=wrong, join=[])
             await nodes.group(1).change(add={4: nodes.addresses[4]}, wait=False)
             await until(lambda: sum("start it as a joiner" in record.message for record in caplog.records) >= 2)
-            with pytest.raises(TimeoutError):
-                await asyncio.wait_for(nodes.group(4).propose(b"x"), 30 * TICK)
+            await until(lambda: nodes.hosts[4].cluster_conflict)
+            with pytest.raises(NotServedError, match="belongs to another cluster"):
+                await nodes.group(4).propose(b"x")
             await nodes.stop(4)
             shutil.rmtree(tmp_path / "4")
             await nodes.start(4, "main")  # as the text says
