@@ -7,6 +7,7 @@ from dataclasses import asdict
 import pyraft
 from pyraft.admin import Problem, group_problems
 from pyraft.host import Group, Host
+from pyraft.host.support import disk_space
 
 from .. import store as kv
 from .members import MembersApi, url_of
@@ -20,6 +21,8 @@ def describe(host: Host, group: Group, store: kv.Store, members: MembersApi, wat
     problems = group_problems(group)
     if host.cluster_conflict:
         problems.append(Problem("other_cluster", host.cluster_conflict, bars_serving=False))
+    if (space := disk_space(host)) is not None and space.is_low:
+        problems.append(Problem("low_space", space.problem, bars_serving=False))
     return {
         "id": core.id,
         "version": pyraft.__version__,

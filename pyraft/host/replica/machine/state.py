@@ -340,7 +340,7 @@ class ReplicaState:
         """How `digest` is made: what it covers, and the version that the state machine names, if any."""
         version: Any = getattr(self.machine, "digest_version", 0)
         named = version if type(version) is int and version > 0 else 0
-        return STATE_DIGEST + named if has_digest(self.machine) else named
+        return STATE_DIGEST | named if has_digest(self.machine) else named
 
     @property
     def has_partial_digest(self) -> bool:
