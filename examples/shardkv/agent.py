@@ -270,7 +270,9 @@ class Agent:
         """Let a group have the members that the map wants. What fails is tried again, by whoever leads then."""
         members, nodes = group.members, {*wanted.nodes}
         coming = members.goal.voters | members.goal.learners if members.goal is not None else frozenset[int]()
-        new = {node: peers[node] for node in wanted.nodes if node not in members.voters}
+        # A voter that an unfinished change was to remove has to be asked for again.
+        staying = members.voters & members.goal.voters if members.goal is not None else members.voters
+        new = {node: "" if node in members.voters else peers[node] for node in wanted.nodes if node not in staying}
         try:
             # A later change may have ended by now, and its nodes cannot come back once they are removed: so the change
             # has to be the last one after its members were read, and is refused if they have changed since.

@@ -14,7 +14,7 @@ from examples.shardkv.meta import Meta
 from examples.shardkv.meta.cluster_map import ClusterMap, ShardGroup
 from examples.shardkv.routes import Routes
 from pyraft.host import GroupError, GroupOptions, Members
-from pyraft.host.membership import Goal
+from pyraft.host.membership import Goal, Wish
 from raftpb import ConfState
 
 
@@ -177,6 +177,23 @@ def test_a_change_of_members_that_another_one_has_followed_is_left_out() -> None
         assert not group.removed
 
     run(scenario())
+
+
+def test_a_voter_that_a_stalled_change_was_to_remove_stays_if_the_next_change_wants_it():
+    goals = []
+
+    async def change(*, add, remove, **_):
+        goals.append(Wish(add=add, learners={}, remove=frozenset(remove)).goal_after(group.members))
+
+    async def scenario():
+        wanted = ShardGroup((1, 3, 5), change=9)
+        agent = Agent(FakeHost(), FakeServer(), SettlingRoutes(wanted), GroupOptions())
+        await agent._change(7, wanted, group, {5: "e:1"})
+
+    group = ChangingGroup((1, 3, 5))
+    group.change = change
+    run(scenario())
+    assert [goal.voters for goal in goals] == [{1, 3, 5}]
 
 
 def test_a_member_of_the_meta_group_asks_nobody_for_the_map() -> None:
