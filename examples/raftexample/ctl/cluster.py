@@ -131,16 +131,12 @@ class Cluster:
         lines = list(dict.fromkeys(named))
         return lines[0] if len(lines) == 1 else "\n  ".join(["no node serves this now:", *lines])
 
-    def in_order(self) -> list[int]:
-        """Return the nodes, the one that has answered last first."""
-        return sorted(self.urls, key=lambda node: node != self._last)
-
     async def _turns(self) -> AsyncIterator[int]:
         """Yield the nodes again and again, the one that has answered last first, until the time is over."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._seconds
         while True:
-            for node in self.in_order():
+            for node in sorted(self.urls, key=lambda node: node != self._last):
                 yield node
             if loop.time() > deadline:
                 return

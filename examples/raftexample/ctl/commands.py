@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import sys
 from argparse import Namespace
 from collections.abc import Awaitable, Callable, Mapping
@@ -27,6 +28,8 @@ from .output import Output, readable, table
 from .status import status
 
 _PAGE_KEYS: Final = 1000
+_CONFIRM_SECONDS: Final = 2.0
+"""An operator needs the list of members most when there is no quorum, so `members` does not wait long for one."""
 
 Command = Callable[[Cluster, Namespace, Output], Awaitable[bool]]
 
@@ -141,13 +144,22 @@ async def members(cluster: Cluster, _: Namespace, output: Output) -> bool:
     """Print the members as a quorum confirms them; without one, the newest list that an endpoint has."""
     client = cluster.client
     lists = [await cluster.ask(client.members)]
-    for node in cluster.in_order():
-        with suppress(RefusedError, UnknownOutcomeError, ProtocolError):
-            lists.append(await client.members(node))
-            if lists[-1]["leader"]:
-                await client.find(node, b"ctl members")  # A node that was removed or is cut off cannot read.
-                _show_members(await client.members(node), output)
+
+    async def confirm(node: int) -> Mapping[str, Any]:
+        lists.append(await client.members(node))
+        await client.find(node, b"ctl members")  # A node that was removed or is cut off cannot read.
+        return await client.members(node)
+
+    attempts = [asyncio.create_task(confirm(node)) for node in cluster.urls]
+    try:
+        for attempt in asyncio.as_completed(attempts, timeout=_CONFIRM_SECONDS):
+            with suppress(RefusedError, UnknownOutcomeError, ProtocolError, TimeoutError):
+                _show_members(await attempt, output)
                 return True
+    finally:
+        for task in attempts:
+            task.cancel()
+        await asyncio.gather(*attempts, return_exceptions=True)
     print("ctl: warning: no quorum has confirmed this list, so it may be out of date", file=sys.stderr)
     _show_members(max(lists, key=lambda said: said["version"]), output)
     return True
