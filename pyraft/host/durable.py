@@ -361,6 +361,7 @@ class _Database:
     def report_to(self, warnings: ReplicaWarnings) -> None:
         """Have the schema checked, and the application's statements from now on."""
         self.warnings = self.connection.warnings = warnings
+        warnings.schema_version = -1  # The count of another file says nothing.
         warnings.check_schema(self.connection.query, self.connection.has_function)
 
     def check_files(self) -> None:

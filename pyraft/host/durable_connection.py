@@ -33,7 +33,7 @@ from weakref import WeakSet
 
 from pyraft.host.base import forks
 from pyraft.host.durable_settings import ConnectionSettings, temporary_tables
-from pyraft.host.durable_warnings import ReplicaWarnings, random_functions
+from pyraft.host.durable_warnings import ReplicaWarnings, random_functions, target_of
 
 logger = logging.getLogger("pyraft.host")
 
@@ -395,8 +395,8 @@ class StateConnection(sqlite3.Connection):
     def note_changes(self, script: str, count_before: int) -> None:
         """Take note of statements that have run outside a request."""
         if self.warnings is not None and self.total_changes != count_before:
-            for statement in _statements(script):
-                self.warnings.note_change(statement)
+            for table in _targets(script):
+                self.warnings.note_change(table)
 
     def has_function(self, name: str) -> bool:
         """Return whether the application has registered an SQL function. `name` is in lower case."""
@@ -663,6 +663,12 @@ def _control(sql: str) -> tuple[str, ...] | None:
     if found is None:
         return None
     return (_UNDO_REQUEST,) if found["rollback"] else (_END_REQUEST, _BEGIN_REQUEST)
+
+
+@lru_cache(maxsize=16)
+def _targets(script: str) -> tuple[str, ...]:
+    """Return the tables whose rows the statements of a script change."""
+    return tuple(map(target_of, _statements(script)))
 
 
 def _statements(script: str) -> Iterator[str]:

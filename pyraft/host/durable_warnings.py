@@ -54,6 +54,8 @@ class ReplicaWarnings:
         self.watches_rows = watches_rows
         """Rows that are changed outside a request are still to be reported."""
         self.is_schema_known = False
+        self.schema_version = -1
+        """SQLite's count of changes to the schema, at the last check."""
         self._tables: dict[str, str] = {}
         """The definitions of the database's ordinary tables, by their names in lower case."""
         self._logged: set[str] = set()
@@ -62,6 +64,10 @@ class ReplicaWarnings:
         """Check the defaults of the tables that are new or have changed."""
         self.is_schema_known = True
         with suppress(sqlite3.Error):  # The application's limits or its progress handler may refuse these queries.
+            [(version,)] = query("PRAGMA main.schema_version")
+            if version == self.schema_version:
+                return
+            self.schema_version = version
             tables = query("SELECT name, sql FROM main.sqlite_master WHERE type = 'table' AND rootpage > 0")
             for table, definition in tables:
                 if self._tables.get(table.lower()) != definition:
@@ -81,10 +87,9 @@ class ReplicaWarnings:
             if not is_replaced(name):
                 self._log(_DRAWN, name)
 
-    def note_change(self, sql: str) -> None:
-        """Take note of a statement that has changed rows outside a request. TEMP and attached tables do not count."""
-        found = _TARGET.match(_QUOTED.sub(lambda quoted: quoted["name"] or " ", sql.lower()))
-        if found is not None and (table := found["table"].strip('"`[]')) in self._tables:
+    def note_change(self, table: str) -> None:
+        """Take note that rows were changed outside a request. TEMP and attached tables do not count."""
+        if table in self._tables:
             self.watches_rows = False
             self._log(_OUTSIDE, table)
 
@@ -96,7 +101,15 @@ class ReplicaWarnings:
 
 def random_functions(sql: str) -> tuple[str, ...]:
     """Return the names of SQLite's random functions that a statement calls."""
-    return tuple(_RANDOM.findall(_code_of(sql))) if "random" in sql.lower() else ()
+    lower = sql.lower()
+    may_call = "random" in lower and _RANDOM.search(lower)
+    return tuple(_RANDOM.findall(_code_of(sql))) if may_call else ()
+
+
+def target_of(sql: str) -> str:
+    """Return the table whose rows a statement changes, in lower case; empty if it names none of the main database."""
+    found = _TARGET.match(_QUOTED.sub(lambda quoted: quoted["name"] or " ", sql.lower()))
+    return "" if found is None else found["table"].strip('"`[]')
 
 
 def _code_of(sql: str) -> str:
