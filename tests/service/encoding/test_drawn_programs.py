@@ -127,7 +127,7 @@ JUDGE = """
 import hashlib, json, logging, sys, types
 from pyraft.host import Request
 from pyraft.service import Service
-from pyraft.service.statemachine.machine import Machine, begin
+from pyraft.service.machine import Machine, begin
 logging.disable()
 def judge(text):
     module = sys.modules["drawn"] = types.ModuleType("drawn")
