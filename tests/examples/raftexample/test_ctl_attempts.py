@@ -243,4 +243,5 @@ def test_a_hung_endpoint_is_given_up_after_the_timeout(call):
                     await cluster.ask(getattr(cluster.client, call))
             await closed.wait()
 
-    asyncio.run(scenario())
+    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:  # uvloop's timers ignore a replaced clock
+        runner.run(scenario())
