@@ -54,8 +54,10 @@ async def measure(kind: type, record: dict[str, Any]) -> float:
         for prefix, seconds in (("known/", known), ("wider/", wider)):
             table: Table[Any] = Table(prefix, kind)
             began = time.process_time()
-            await node.table(table).items()
+            count = len(await node.table(table).items())
             seconds.append(time.process_time() - began)
+            if count != PAGES * PAGE_SIZE:
+                raise RuntimeError(f"{count} records were listed, not {PAGES * PAGE_SIZE}")
     ratio = median(slow / fast for slow, fast in zip(wider, known, strict=True))
     print(f"{kind.__name__}: {median(known):.3f} s without, {median(wider):.3f} s with; ratio {ratio:.2f}")
     return ratio

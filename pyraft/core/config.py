@@ -240,11 +240,6 @@ class Config:
     """A leader tries at each tick to leave a joint configuration that is to be left by itself. (etcd: only when it
     applies something, so that an idle group stays in it if the first attempt was dropped during a transfer.)"""
 
-    back_off_retries: bool = True
-    """Between two ticks, a leader sends again to a follower that makes no progress only at its 1st, 2nd, 4th, 8th...
-    answer. It also warns once if its snapshot does not list the follower. (etcd: sends again at every answer, so each
-    read can repeat an append or a snapshot.)"""
-
     random: RandomSource = field(default_factory=Random)
     """The only source of random numbers of the core. Default: seeded by the operating system."""
 
@@ -254,6 +249,12 @@ class Config:
     trace_logger: TraceLogger | None = None
     """The receiver of each step of the protocol, to be checked against a TLA+ specification (`TraceEvent`). None:
     nowhere, and at no cost."""
+
+    # A new field comes last, because a pickle holds the values by position.
+    back_off_retries: bool = True
+    """Between two ticks, a leader sends again to a follower that makes no progress only at its 1st, 2nd, 4th, 8th...
+    answer. It also warns once if its snapshot does not list the follower. (etcd: sends again at every answer, so each
+    read can repeat an append or a snapshot.)"""
 
     def __post_init__(self) -> None:
         self._check_types()

@@ -168,12 +168,9 @@ def _renamed_arguments(arguments: dict[str, Any]) -> dict[str, Any]:
 
 def _unpickle_config(config: Config, values: list[object]) -> None:
     """A pickle has the values in the order of the fields. One of 0.4 lacks `back_off_retries`, which is then off."""
-    names = [field.name for field in fields(Config)]
-    if len(values) < len(names):
-        names.remove("back_off_retries")
-        object.__setattr__(config, "back_off_retries", False)
-    for name, value in zip(names, values, strict=True):
-        object.__setattr__(config, name, value)
+    object.__setattr__(config, "back_off_retries", False)
+    for field, value in zip(fields(Config), values, strict=False):
+        object.__setattr__(config, field.name, value)
 
 
 def _accept(cls: Any, names: Mapping[str, str], convert: Callable[[dict[str, Any]], dict[str, Any]]) -> None:

@@ -108,7 +108,7 @@ async def give_group_options(trial):
 
 async def open_a_host(trial):
     log = trial.call(MemoryLog, cluster="c", cluster_id=cluster_id("c", FOUNDERS), node=1)
-    snapshots = trial.call(SnapshotStore, MemoryFiles())
+    snapshots = trial.call(SnapshotStore, MemoryFiles(), free_bytes=256 << 20)
     pair = await start_pair(await trial.call(Host.open, options_of(1), store=log, snapshots=snapshots))
     return await pair.finish(await pair.group.snapshot() > 0)
 

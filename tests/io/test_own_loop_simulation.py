@@ -60,7 +60,7 @@ def test_each_program_keeps_the_invariants(program):
 @pytest.mark.extended
 def test_drawn_seeds_keep_the_invariants_and_meet_every_coverage_point():
     counts = Counter()
-    for seed in range(1, 85):
+    for seed in range(1, 121):
         result = run(draw(seed))
         assert result.violation is None, f"python -m tests.io.simulation --seed {seed}"
         counts += result.counts

@@ -7,6 +7,7 @@ import inspect
 import itertools
 import logging
 import os
+from functools import cached_property
 from pathlib import Path
 from random import Random
 
@@ -64,7 +65,7 @@ def test_it_has_every_method_of_a_raw_node() -> None:
         if name.startswith("_") or name == "from_state":
             continue
         if not callable(getattr(RawNode, name)):
-            assert hasattr(RecordingNode, name), name
+            assert isinstance(getattr(RecordingNode, name), property | cached_property), name
             continue
         assert list(inspect.signature(getattr(RecordingNode, name)).parameters) == list(
             inspect.signature(getattr(RawNode, name)).parameters

@@ -131,3 +131,13 @@ def test_classes_with_an_old_path_have_their_source_and_type_hints():
     for cls in moved:
         assert f"class {cls.__name__}" in inspect.getsource(cls)
         assert typing.get_type_hints(cls).keys() >= inspect.get_annotations(cls).keys()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("writer", "reader"), [(FIFTH, TODAY), (TODAY, FIFTH)])
+def test_a_pickled_config_keeps_its_fields_in_both_directions(tmp_path, writer, reader):
+    begin = "import pathlib, pickle, sys, pyraft; path = pathlib.Path(sys.argv[1]); "
+    dump = "path.write_bytes(pickle.dumps(pyraft.Config(id=7, storage=pyraft.MemoryStorage())))"
+    load = "c = pickle.loads(path.read_bytes()); pyraft.RawNode(c); print(c.id, c.logger.name, c.trace_logger)"
+    run(writer, "-c", begin + dump, tmp_path / "config")
+    assert run(reader, "-c", begin + load, tmp_path / "config").split() == ["7", "pyraft", "None"]

@@ -32,6 +32,25 @@ def test_only_requests_of_clients_count_as_failed(tmp_path, each_minute, share):
     said = {"summary": f"{share} of the requests fail", "action": "Open the dashboard, /-/dashboard at any node"}
     alerts = [{"exp_labels": {"job": "j", "severity": "page"}, "exp_annotations": said}] if share else []
     check = {"eval_time": "15m", "alertname": "RaftexampleRequestsFail", "exp_alerts": alerts}
+    assert_alerts(tmp_path, series, check)
+
+
+@pytest.mark.skipif(shutil.which("promtool") is None, reason="there is no promtool")
+@pytest.mark.parametrize("free_mib", [10, 64])
+def test_less_free_space_than_a_node_needs_pages(tmp_path, free_mib):
+    series = [
+        {"series": f'raftexample_disk_{name}_bytes{{instance="a"}}', "values": f"{mib << 20}+0x5"}
+        for name, mib in (("free", free_mib), ("needed", 64))
+    ]
+    said = {
+        "summary": "a has 10MiB free; a node stops when its disk is full",
+        "action": "Enlarge the volume, or delete other files on it; the other nodes need as much",
+    }
+    alerts = [{"exp_labels": {"instance": "a", "severity": "page"}, "exp_annotations": said}] if free_mib < 64 else []
+    assert_alerts(tmp_path, series, {"eval_time": "5m", "alertname": "RaftexampleDiskSpaceLow", "exp_alerts": alerts})
+
+
+def assert_alerts(tmp_path, series, check):
     test = {"interval": "1m", "input_series": series, "alert_rule_test": [check]}
     (tmp_path / "test.yml").write_text(json.dumps({"rule_files": [str(DEPLOY / "alerts.yml")], "tests": [test]}))
     command = ["promtool", "test", "rules", "test.yml"]

@@ -15,11 +15,14 @@ from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 from store_cluster import StoreCluster
 from store_node import run, serving
+from waiting import blocking_until
 
-from examples.raftexample import clients
+from examples.raftexample import clients, ctl
 from examples.raftexample.client import Client, RefusedError, UnknownOutcomeError
 from examples.raftexample.operation import endpoints
 from examples.raftexample.security.authority import make
+from pyraft.host import Host
+from pyraft.host.snapshots.files import DiskFiles
 
 ROOT = Path(__file__).parents[3]
 PAGE = ROOT / "docs" / "metrics.md"
@@ -200,3 +203,17 @@ def test_an_address_that_is_none_ends_no_overview(tmp_path: Path, address: str) 
             assert await overview._ask({"id": 9, "client_url": address}, {}, "http") is None
 
     run(scenario())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("owner", "name", "value", "text"),
+    [(DiskFiles, "free", lambda _: 10 << 20, "10 MiB of free space"), (Host, "cluster_conflict", "a rival", "a rival")],
+    ids=["low_space", "other_cluster"],
+)
+def test_a_problem_of_the_node_fails_ctl_status(cluster, monkeypatch, capsys, owner, name, value, text):
+    status = ["--endpoints", ",".join(cluster.urls().values()), "status"]
+    blocking_until(lambda: ctl.main(status) == 0)
+    monkeypatch.setattr(owner, name, value)
+    assert ctl.main(status) == 1
+    assert text in "".join(capsys.readouterr())

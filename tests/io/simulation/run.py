@@ -8,7 +8,7 @@ import os
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -19,9 +19,10 @@ from unittest.mock import patch
 from pyraft.host import Limits
 from pyraft.host.base.system import System
 from pyraft.host.net.tcp import TcpStreams
-from pyraft.io import link, network, pieces, send_queue, snapshot_files, storage
+from pyraft.io import network
 from raftpb import ConfChange, ConfChangeType, ConfChangeV2
 from rafttest.host_sim.system.process import PROCESS
+from rafttest.host_sim.thresholds import lowered
 from rafttest.sim.checker.violation import Violation, demand
 
 from .cluster import Cluster
@@ -138,19 +139,17 @@ def _thresholds(options: Options) -> Iterator[None]:
     has_large_data = options.snapshot_bytes or "large-entry" in options.faults or options.burst_bytes >= 1000
     piece_bytes = 20_000 if has_large_data else 100
     has_large_snapshots = options.snapshot_bytes or (options.program == "example" and "large-entry" in options.faults)
-    small = [
-        (pieces, "PIECE_BYTES", piece_bytes),
-        (send_queue, "PIECE_BYTES", piece_bytes),
-        (link, "_BYTES_WITHOUT_PAUSE", 300),
-        (snapshot_files, "INLINE_BYTES", 40),
-        (snapshot_files, "SYNC_BLOCKS", 1),
-        (snapshot_files, "BLOCK_BYTES", 100_000 if has_large_snapshots else 32),
-        (storage, "_STEP_ENTRIES", 3),
-        (storage, "_STEP_BYTES", 1000),
-    ]
-    with ExitStack() as patches:
-        for module, name, value in small if options.has_small_thresholds else ():
-            patches.enter_context(patch.object(module, name, value))
+    small = {
+        "pyraft.io.pieces.PIECE_BYTES": piece_bytes,
+        "pyraft.io.send_queue.PIECE_BYTES": piece_bytes,
+        "pyraft.io.link._BYTES_WITHOUT_PAUSE": 300,
+        "pyraft.io.snapshot_files.INLINE_BYTES": 40,
+        "pyraft.io.snapshot_files.SYNC_BLOCKS": 1,
+        "pyraft.io.snapshot_files.BLOCK_BYTES": 100_000 if has_large_snapshots else 32,
+        "pyraft.io.storage._STEP_ENTRIES": 3,
+        "pyraft.io.storage._STEP_BYTES": 1000,
+    }
+    with lowered(small if options.has_small_thresholds else {}):
         yield
 
 
