@@ -76,6 +76,9 @@ class DrivenNode(Waker):
         """It is in the loop no more."""
         self.is_paused = False
         """Nothing is applied until `resume_applying`."""
+        self.joins_batches = False
+        """Set this to get all batches that have waited during `pause_applying` in one call of `apply`. It needs
+        `Config.async_storage_writes`, and `Config.max_committed_size_per_ready` limits their total size."""
         self._log = log
         self._duties = duties
         self._memory: MemoryStorage | None = log if isinstance(log, MemoryStorage) else None
@@ -124,6 +127,8 @@ class DrivenNode(Waker):
                 node._guard.open()
             if self._unapplied or self._reads:
                 self._stopped_at = 0
+                if self._unapplied:  # They may pause applying again, each time.
+                    self._answer_reads()
                 self._apply_rest()
                 self._answer_reads()
             if self._writes:
@@ -249,6 +254,8 @@ class DrivenNode(Waker):
     def _apply_rest(self) -> None:
         """Do the work of the apply thread, unless the application has paused it."""
         while self._unapplied and not self.is_paused and self._stopped_at == 0:
+            if self.joins_batches and len(self._unapplied) > 1:
+                self._unapplied = [_joined(self._unapplied)]
             request = self._unapplied.pop(0)
             applied = self._apply(request.entries)
             if self._stopped_at != 0 and self._keep_rest(request):
@@ -590,6 +597,13 @@ class DrivenNode(Waker):
 
 
 _NOWHERE: Final = Channel(0, len)  # to nodes that the application does not know: `len` sends nothing
+
+
+def _joined(requests: list[Message]) -> Message:
+    """Return requests to the apply thread as one."""
+    entries = [entry for request in requests for entry in request.entries]
+    responses = [response for request in requests for response in request.responses]
+    return Message(requests[0].type, entries=entries, responses=responses)
 
 
 def _lists(conf_state: ConfState, id: u64) -> bool:

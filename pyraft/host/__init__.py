@@ -51,6 +51,7 @@ from pyraft.host.log.interface import LogStore
 from pyraft.host.log.memory import MemoryLog
 from pyraft.host.log.sqlite import open_sqlite
 from pyraft.host.machine import (
+    AsyncStateMachine,
     Capture,
     DurableStateMachine,
     FileStateMachine,
@@ -78,6 +79,7 @@ keep_old_paths()
 escape_logs(__name__)  # names of groups, addresses and what peers say reach the log in many places
 
 __all__ = [
+    "AsyncStateMachine",
     "BlockingGroup",
     "BlockingHost",
     "Capture",

@@ -245,12 +245,12 @@ class ConnectedClient:
             return
         reader.add_done_callback(partial(self._end_reads, reads))
 
-    def _end_reads(self, reads: list[_Request], reader: asyncio.Future[None]) -> None:
+    def _end_reads(self, reads: list[_Request], reader: asyncio.Future[None], may_hold: bool = True) -> None:
         error = reader.exception()
         for read in reads:
             if isinstance(error, Exception):
                 read.set_exception(error)
-            elif read.is_held and read.code is None:
+            elif may_hold and read.is_held and read.code is None:
                 self._begin_holding(read)
             else:
                 self._answer_read(read)
@@ -311,16 +311,16 @@ class ConnectedClient:
         self._flush()
 
     def _defer_reads(self) -> None:
-        """Let the reads wait until a request is undone that has failed since they were confirmed."""
+        """Let the reads wait until the state is whole again."""
         reads = list(self._reads)
         self._reads.clear()
         try:
-            undone = self.group.driver.applier.wait_for_undo()
+            whole = self.group.driver.applier.wait_until_whole()
         except HostError as error:
             for read in reads:
                 read.set_exception(error)
             return
-        undone.add_done_callback(partial(self._end_reads, reads))
+        whole.add_done_callback(partial(self._end_reads, reads, may_hold=False))
 
     def _flush(self) -> None:
         """Send answers as long as the client reads them."""

@@ -346,20 +346,23 @@ class Group:
         """
         return int.from_bytes(await self._request(self._registration(), Kind.REGISTER_CLIENT))
 
-    async def read(self, *, max_age: float = 0.0, forward: bool = True) -> None:
+    async def read(self, *, max_age: float = 0.0, forward: bool = True, quorum: bool = False) -> None:
         """Wait until the local state machine includes every write that any node acknowledged before this call.
 
         Then read from your state machine directly, before the next `await`. When the call returns, no thread is saving
-        or replacing the state.
+        or replacing the state, and no call of `apply` is running.
 
         Args:
             max_age: Accept a state that is up to this many seconds old. `math.inf` accepts any state.
             forward: Whether a follower may serve the read by asking the leader.
+            quorum: Have a quorum confirm this read even with `GroupOptions.lease_reads`, so that it does not depend on
+                clocks. The read is refused if the leader runs a release without this argument.
 
         Raises:
             NotServedError: The read was refused or timed out.
             NotLeaderError: `forward` is false, and this node is not the leader.
             RemovedError: This node was removed from the group.
+            ValueError: Both `max_age` and `quorum` are given.
 
         Example:
             ```python
@@ -370,13 +373,15 @@ class Group:
         self._check_serving(forward)
         if max_age:
             check_is_number("max_age", max_age)
+            if quorum:
+                raise ValueError("max_age accepts an old state, and quorum=True demands the latest; pass only one")
         if max_age > 0 and asyncio.get_running_loop().time() - self._requests.reads.fresh_at <= max_age:
             if not self.driver.applier.is_readable:
                 await self.driver.applier.wait_readable()
             return
-        await self._requests.read()
-        while self._requests.reads.is_state_torn:  # A request has failed since this reader was let in.
-            await self.driver.applier.wait_for_undo()
+        await self._requests.read(bool(quorum))
+        while self._requests.reads.is_state_torn:  # That has happened since this reader was let in.
+            await self.driver.applier.wait_until_whole()
 
     def begin_read(self, *, forward: bool = True) -> asyncio.Future[None]:
         """Start a read, and return a future that completes when the local state is up to date.

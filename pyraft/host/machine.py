@@ -6,6 +6,7 @@
     StateMachine           small, in memory: a snapshot is one piece of bytes
     FileStateMachine       large: a snapshot is written to files, and read from them, piece by piece
     DurableStateMachine    keeps its state on the disk, and is not replayed from the beginning
+    AsyncStateMachine      one of the first two, with an `apply` that may wait
 
 Invariant: the state depends only on the log. `apply` uses only the state and its arguments, on every node and in every
 version of the program: no clock, no random number, no configuration. The members compare digests of their states
@@ -159,6 +160,31 @@ class FileStateMachine(Protocol):
             ValueError: Raise this if the snapshot does not belong to this kind of state machine.
             SnapshotDamagedError: The reader found a damaged file. Do not catch this error.
         """
+        ...
+
+
+class AsyncStateMachine(Protocol):
+    """A `StateMachine` or a `FileStateMachine` whose `apply` is an `async def`. Its other methods are the same.
+
+    Heartbeats and other groups continue while `apply` waits. Reads, snapshots and digests happen only between calls.
+    """
+
+    async def apply(self, requests: Sequence[Request]) -> Sequence[bytes]:
+        """Apply committed requests in order, under the rules of `StateMachine.apply`.
+
+        The host makes one call at a time, and never cancels it. Do not await a method of the same group, because that
+        would wait for this call.
+
+        Example:
+            ```python
+            async def apply(self, requests):
+                return await asyncio.to_thread(self.write_to_database, requests)
+            ```
+        """
+        ...
+
+    def capture(self) -> Callable[[], bytes] | Capture:
+        """Start a snapshot, as `StateMachine.capture` or `FileStateMachine.capture` does."""
         ...
 
 

@@ -10,8 +10,8 @@ import inspect
 from types import FunctionType, MethodType
 from typing import Final
 
-from pyraft.host.machine import FileStateMachine, Listener, StateMachine
-from pyraft.host.machine_kinds import has_digest, is_durable, uses_files
+from pyraft.host.machine import AsyncStateMachine, FileStateMachine, Listener, StateMachine
+from pyraft.host.machine_kinds import can_skip, has_digest, is_async, is_durable, uses_files
 from pyraft.host.versions import Versions
 from pyraft.util.signatures import signature_of
 
@@ -28,6 +28,7 @@ _ARGUMENTS: Final = {
 _EMPTY_METHODS: Final = (
     *(StateMachine.apply, StateMachine.capture, StateMachine.install),
     *(FileStateMachine.apply, FileStateMachine.capture, FileStateMachine.install_files),
+    *(AsyncStateMachine.apply, AsyncStateMachine.capture),
 )
 """What a class inherits if it derives from a protocol and does not define the method."""
 _NOT_PLAIN: Final = inspect.CO_COROUTINE | inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
@@ -86,7 +87,13 @@ def _check_method(machine: object, name: str) -> None:
         raise TypeError(f"the state machine {kind} has no method {wanted}")
     if _is_ordinary_method(method, len(_ARGUMENTS[name])):
         return
-    check_plain(method, f"{kind}.{name}")
+    if name != "apply" or not is_async(machine):
+        check_plain(method, f"{kind}.{name}")
+    elif is_durable(machine) or can_skip(machine):
+        raise TypeError(
+            f"{kind}.apply is `async def`, but the host does not await that of a durable state machine or of a "
+            "service; write `def`"
+        )
     try:
         signature = signature_of(method, follow_wrapped=False)
     except (TypeError, ValueError):  # it is not written in Python

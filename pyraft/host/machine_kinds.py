@@ -6,6 +6,7 @@ object, and opening a group asks ten times.
 
 from __future__ import annotations
 
+import inspect
 from typing import TypeGuard
 
 from pyraft.host.machine import CanSkip, DurableStateMachine, FileStateMachine, HasDigest
@@ -29,3 +30,9 @@ def has_digest(machine: object) -> TypeGuard[HasDigest]:
 def can_skip(machine: object) -> TypeGuard[CanSkip]:
     """Return True if it can go on after a request has failed."""
     return hasattr(machine, "skip") and isinstance(machine, CanSkip)
+
+
+def is_async(machine: object) -> bool:
+    """Return True if its `apply` is an `async def`."""
+    apply = getattr(machine, "apply", None)
+    return inspect.iscoroutinefunction(apply) or inspect.iscoroutinefunction(type(apply).__call__)

@@ -24,7 +24,7 @@ from pyraft.host.base import forks
 from pyraft.host.errors import NotServedError
 from pyraft.host.group import Group, GroupStatus
 from pyraft.host.host import Host
-from pyraft.host.machine import FileStateMachine, StateMachine
+from pyraft.host.machine import AsyncStateMachine, FileStateMachine, StateMachine
 from pyraft.host.membership import Members
 from pyraft.host.net.streams import Streams
 from pyraft.host.options import HostOptions
@@ -155,7 +155,9 @@ class BlockingHost:
             work.close()
             raise
 
-    def open_group(self, name: str, machine: StateMachine | FileStateMachine, **more: Any) -> BlockingGroup:
+    def open_group(
+        self, name: str, machine: StateMachine | FileStateMachine | AsyncStateMachine, **more: Any
+    ) -> BlockingGroup:
         """Open or create a group, and block until this node has restored its state.
 
         Args:
@@ -169,7 +171,7 @@ class BlockingHost:
         Raises:
             GroupError: The group cannot be opened, for example because it is already open.
             ValueError: `machine` cannot read its snapshot, or the group's options conflict with the host's.
-            TypeError: `machine` or `listener` lacks a method, or has an `async` one.
+            TypeError: `machine` or `listener` lacks a method, or has an `async` one other than `apply`.
             RuntimeError: The call was made in the host's own thread.
         """
         return BlockingGroup(self, self._wait(self.host.open_group(name, machine, **more)))
@@ -326,7 +328,7 @@ class BlockingGroup:
         Args:
             look: A function without arguments that reads your state machine. It runs in the host's thread, so the state
                 cannot change while it runs.
-            **more: The arguments `max_age` and `forward` of `Group.read`.
+            **more: The arguments `max_age`, `forward` and `quorum` of `Group.read`.
 
         Returns:
             A future for the result of `look`. It raises `NotServedError` if the read was refused or timed out, and

@@ -61,9 +61,9 @@ class Proxy:
         return getattr(self.notebook, name)
 
 
-class AsyncApply(Notebook):
+class AsyncGeneratorApply(Notebook):
     async def apply(self, requests):
-        return []
+        yield b""
 
 
 def with_install(method):
@@ -85,12 +85,16 @@ class WithHelpers(Notebook):
         (WithoutInstall(), None, r"no method install\(data\)"),
         (like_notebook(digest=b""), None, r"no method digest\(\)"),
         (like_notebook(install=awaited), None, "install is `async def`"),
-        (like_notebook(apply=partial(awaited, 1)), None, "apply is `async def`"),
+        (
+            like_notebook(apply=partial(awaited, 1), install_files=id, saved=bytes, save=id, sync=int),
+            None,
+            "apply is `async def`.* durable state machine",
+        ),
         (like_notebook(install_files=awaited), None, "install_files is `async def`"),
         (like_notebook(install_files=id, saved=bytes, save=id, sync=awaited), None, "sync is `async def`"),
         (like_notebook(apply=generator), None, "apply is a generator"),
         (like_notebook(install=lambda: None), None, r"cannot be called as install\(data\)"),
-        (AsyncApply(), None, "apply is `async def`"),
+        (AsyncGeneratorApply(), None, "apply is `async def`"),
         (with_install(lambda self, data: (yield)), None, "install is a generator"),
         (with_install(lambda self: None), None, "cannot be called as install"),
         (with_install(lambda self, data, *, more: None), None, "cannot be called as install"),

@@ -36,6 +36,7 @@ class Hosts:
         self.disks: dict[int, VirtualDisk] = {}
         self.snapshots: dict[int, SnapshotStore] = {}
         self.notebooks: dict[tuple[int, str], Notebook] = {}
+        self.make_notebook: Callable[[], Notebook] = Notebook
         self.machines: dict[int, HostMachine] = {}
         self._random = Random(size)
 
@@ -74,7 +75,7 @@ class Hosts:
     async def open_group(
         self, id: int, name: str, founders: Collection[int] | None = None, options: GroupOptions | None = None
     ) -> Group:
-        notebook = self.notebooks[id, name] = Notebook()
+        notebook = self.notebooks[id, name] = self.make_notebook()
         return await self.on(id, self.hosts[id].open_group(name, notebook, founders=founders, options=options))
 
     def kill(self, id: int, *, loses_power: bool = False) -> None:

@@ -7,7 +7,7 @@ import pytest
 from released_code import SECOND, start
 from waiting import until
 
-from pyraft.host import ChangeRefusedError, GroupOptions, Host, HostOptions
+from pyraft.host import ChangeRefusedError, GroupOptions, Host, HostOptions, NotServedError
 from pyraft.processes import free_ports
 
 pytestmark = pytest.mark.long
@@ -63,6 +63,9 @@ async def beside_the_old_node(founders, old):
         await quiet.change(add={2: ""})  # a goal without priorities is one that it reads
         assert await host.drain(seconds=100) == []
         assert await quiet.propose(b"z") == b"z"
+        await leased.read()
+        with pytest.raises(NotServedError, match="node 2, has not announced that it knows `quorum=True`"):
+            await leased.read(quorum=True)
         return await asyncio.to_thread(old.communicate, "", 60)
 
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, TypeVar
 
-from pyraft.host.base.workers import C, Workers
+from pyraft.host.base.workers import C, Workers, outlive
 
 T = TypeVar("T")
 
@@ -96,6 +96,13 @@ class Scope:
         return await self.run(
             purpose, work, is_long=is_long, workers=workers, ended=ended, discard=lambda result: result.close()
         )
+
+    async def run_to_end(self, purpose: str, work: Coroutine[Any, Any, T]) -> T:
+        """Run `work` as a job on the event loop. Like one in a thread, it goes on if the caller is cancelled."""
+        job = asyncio.get_running_loop().create_task(work)
+        self._jobs[job] = (purpose, threading.Lock())
+        job.add_done_callback(self._jobs.pop)
+        return await outlive(job)
 
     def cancel(self) -> None:
         """Cancel all tasks, also those that are started later, and with them their jobs that have not started."""

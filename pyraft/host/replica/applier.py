@@ -23,6 +23,7 @@ from pyraft.host.errors import ApplyError, NewerVersionError, NotServedError
 from pyraft.host.membership import Members
 from pyraft.host.replica.group_log import Log
 from pyraft.host.replica.machine.access import Mode
+from pyraft.host.replica.machine.async_apply import CALL_REQUESTS, AsyncApply
 from pyraft.host.replica.machine.digests import EVERY, Digests
 from pyraft.host.replica.machine.machine_owner import MachineOwner
 from pyraft.host.replica.machine.pace import Pace
@@ -66,6 +67,8 @@ class Applier:
         )
         self._digest_version = replica.state.digest_version
         self._skipper = skipper
+        self._async_apply = AsyncApply(replica, requests.reads) if replica.state.is_async else None
+        driven.joins_batches = replica.state.is_async
         self._announce = announce
         self._announced: dict[int, int] = {}
         """The differences that this node has announced."""
@@ -87,8 +90,9 @@ class Applier:
 
     @property
     def is_readable(self) -> bool:
-        """True if no thread saves or replaces the state."""
-        return self.owner.access.mode is _APPLYING
+        """True if no thread saves or replaces the state, and no call of `apply` is half done."""
+        mode = self.owner.access.mode
+        return mode is _APPLYING or (mode is Mode.AWAITING and not self._requests.reads.is_state_torn)
 
     @property
     def is_idle(self) -> bool:
@@ -97,7 +101,9 @@ class Applier:
 
     @property
     def why_waiting(self) -> str:
-        """Why nothing is applied after a request has failed, for people; empty if none has."""
+        """Why nothing is applied, for people: a request has failed, or a call takes too long. Otherwise empty."""
+        if self._async_apply is not None:
+            return self._async_apply.why_waiting
         return "" if self._skipper is None else self._skipper.why_waiting
 
     def removing(self, ids: frozenset[int], force: bool) -> AbstractContextManager[None]:
@@ -108,13 +114,17 @@ class Applier:
 
     async def wait_readable(self) -> None:
         """Return once `is_readable`. Raises NotServedError."""
-        replica, reason = self._replica, "the state is being saved or replaced"
+
+        def reason() -> str:
+            return self.why_waiting or "the state is being saved or replaced"
+
+        replica = self._replica
         seconds = replica.options.request_seconds
         await replica.life.until(lambda: self.is_readable, self.owner.changed, seconds, reason, may_still_happen=False)
 
-    def wait_for_undo(self) -> asyncio.Future[None]:
-        """For a reader who was let in just before a request failed: return a future that is done once the state is no
-        longer half changed. Either raises NotServedError.
+    def wait_until_whole(self) -> asyncio.Future[None]:
+        """For a reader who was let in before a request failed, or a call began: return a future that is done once the
+        state is no longer half changed. Either raises NotServedError.
         """
         life = self._replica.life
         if life.refusal:
@@ -186,11 +196,11 @@ class Applier:
         state, first = self._state, entries[0].index
         before, count, began = state.members, state.requests_applied, self._clock()
         try:
-            decisions = state.apply_requests(entries, self.pace.requests)
+            decisions = state.apply_requests(entries, CALL_REQUESTS if state.is_async else self.pace.requests)
         except (Exception, asyncio.CancelledError) as raised:
             error = as_error(raised)
             if not isinstance(error, NewerVersionError):  # That refuses a request before it runs.
-                self._requests.reads.note_failure()
+                self._requests.reads.note_torn()
             raise with_cause(self._apply_error(entries[: max(1, state.index - first + 1)], error), error) from error
         seconds = self._clock() - began
         if state.requests_applied != count:
@@ -203,22 +213,25 @@ class Applier:
             self._answer(decisions, entries[-1].term, before)
         else:
             if state.unfinished.error is not None:
-                self._requests.reads.note_failure()
+                self._requests.reads.note_torn()
             self.owner.hold(partial(self._finish, state.unfinished, entries, before))
         return seconds
 
     async def _finish(self, call: Unfinished, entries: Sequence[Entry], before: Members) -> bool:
-        """Have a request that has failed skipped, or run; return False if the state is incomplete afterwards."""
-        assert self._skipper is not None
+        """Await a call, or have its failed request skipped or run; return False if the state is incomplete then."""
         try:
-            await self._skipper.finish(call, self._requests.reads)
+            if self._async_apply is not None:
+                self.snapshots.note_apply_seconds(await self._async_apply.finish(call))
+            elif self._skipper is not None:
+                await self._skipper.finish(call, self._requests.reads)
         except OvertakenError:
             return False
         except Exception as error:
             self._turns.fail_applying(self._apply_error(entries, error))
             return False
         self._answer(self._state.finish(call), entries[-1].term, before)
-        self._skipper.note_progress()
+        if self._skipper is not None:
+            self._skipper.note_progress()
         if self._state.skipped_index >= entries[0].index:
             self.snapshots.request()
         self._go_on()
@@ -326,7 +339,7 @@ class Applier:
         """Go on from the snapshot that was installed."""
         replica, outbox, before = self._replica, self._requests.outbox, self._state.members
         self.owner.finish_install()
-        self._requests.reads.note_undo()
+        self._requests.reads.note_whole()
         self.snapshots.note_installed()
         if self._skipper is not None:
             self._skipper.note_progress()

@@ -8,6 +8,7 @@ from typing import Final
 from pyraft import Config, RandomSource, ReadOnlyOption
 from pyraft.host.options import GroupOptions
 from pyraft.host.replica.core_log import CoreLog
+from pyraft.host.replica.machine.async_apply import CALL_BYTES
 from pyraft.host.replica.snapshots.loading import Loaded
 
 _APPLIED_BYTES: Final = 32 << 10
@@ -26,7 +27,7 @@ def core_config(id: int, name: str, loaded: Loaded, options: GroupOptions, rando
         conf_state=state.members.conf_state if state.index else None,
         async_storage_writes=True,
         election_tick=options.election_ticks,
-        max_committed_size_per_ready=min(options.batch_bytes, _APPLIED_BYTES),
+        max_committed_size_per_ready=CALL_BYTES if state.is_async else min(options.batch_bytes, _APPLIED_BYTES),
         max_inflight_bytes=min(max(options.inflight_bytes, 1 << 20), 1 << 62),
         max_entry_size=max(options.max_request_bytes, options.batch_bytes) + 4096,
         read_only_option=lease if options.lease_reads else ReadOnlyOption.ReadOnlySafe,

@@ -66,7 +66,7 @@ from pyraft.host.replica.snapshots.loading import Loaded
 from pyraft.host.replica.status import GroupStatus
 from pyraft.host.snapshots.store import SnapshotStore
 from raftpb import ConfState, Entry, EntryType, Message, Snapshot
-from raftpb.enums import MSG_APP, MSG_APP_RESP, MSG_PROP, MSG_SNAP
+from raftpb.enums import MSG_APP, MSG_APP_RESP, MSG_PROP, MSG_READ_INDEX, MSG_READ_INDEX_RESP, MSG_SNAP
 
 logger = logging.getLogger("pyraft.host.driver")
 
@@ -180,7 +180,7 @@ class Driver(Duties):
             name=self.name,
             leader=self.leader,
             term=core.term,
-            applied=self.state.index,
+            applied=self.state.applied,
             first_index=self.storage.first_index(),
             snapshot_index=self.storage.snapshot().metadata.index,
             members=self.members,
@@ -244,7 +244,7 @@ class Driver(Duties):
         self.transfers.on_ticks(count)
         self.sender.announce_own(ENTRY_REQUESTS, self.applier.pace.level())
         self.fitness.on_ticks(count)
-        if self.state.unfinished is None:
+        if self.state.unfinished is None or self.state.is_async:
             self.membership.on_ticks(count)
         self.applier.on_ticks(count)
         self._schedule_turn()
@@ -287,6 +287,8 @@ class Driver(Duties):
             self.applier.check_snapshot(message)
         if self.elections.holds(message):
             return True
+        if kind is MSG_READ_INDEX or kind is MSG_READ_INDEX_RESP:
+            self.requests.check_quorum_read(message)
         try:
             self.node.step(message)
         except ForwardedProposalDroppedError:

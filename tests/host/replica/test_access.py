@@ -6,7 +6,7 @@ import pytest
 
 from pyraft.host.replica.machine.access import Access, Mode
 
-KINDS = (Mode.SAVING, Mode.CAPTURING, Mode.SKIPPING, Mode.INSTALLING)
+KINDS = (Mode.SAVING, Mode.CAPTURING, Mode.AWAITING, Mode.SKIPPING, Mode.INSTALLING)
 EVENTS = (*KINDS, "finish", "fail", "close")
 
 
@@ -56,7 +56,9 @@ class Observer:
         access, kind = self.access, self.running and self.running[1]
         assert not self.waiting or (self.running and not has_ended), "a job waits for nothing"
         assert access.admits_readers == (self.running is None and not has_ended)
-        assert access.pauses_applying == (has_ended or kind in (Mode.SAVING, Mode.CAPTURING, Mode.SKIPPING))
+        assert access.pauses_applying == (
+            has_ended or kind in (Mode.SAVING, Mode.CAPTURING, Mode.AWAITING, Mode.SKIPPING)
+        )
         assert access.is_installing == (self.has_snapshot() and not has_ended)
         assert access.may_flush == (self.is_closed and self.is_whole and not self.is_broken)
 

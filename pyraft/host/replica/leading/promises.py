@@ -69,6 +69,11 @@ async def record_promise(group: int, length: int, nodes: NodeTable, log: LogWrit
     await log.write(*records, log.store.groups[group])  # the group's record makes it a synced write
 
 
+def end_lease(node: RawNode | NodeProxy) -> None:
+    """Call `RawNode.end_lease`. A proxy that was written before there was such a call does not pass it on."""
+    (node if hasattr(node, "end_lease") else node.raw).end_lease()
+
+
 class Promises:
     """The promises of the voters of one group, as its leader needs them."""
 
@@ -78,8 +83,7 @@ class Promises:
         self._name = name
         self._tick_seconds = tick_seconds
         self._needed = self.own if options.lease_reads else 0
-        # A proxy that was written before there was such a call does not pass it on.
-        self._end_lease = (node if hasattr(node, "end_lease") else node.raw).end_lease
+        self._node = node
         self._too_short: dict[int, int] = {}
         """The voters that do not promise enough, with what they do."""
         self._seconds_without = 0.0
@@ -90,12 +94,12 @@ class Promises:
         if too_short != self._too_short:
             self._too_short = too_short
             self._seconds_without = 0.0
-            self._end_lease()
+            end_lease(self._node)
 
     def before_step(self, message: Message) -> None:
         """Keep `message` from renewing a lease that not all voters support."""
         if self._too_short and message.type is MSG_HEARTBEAT_RESP:
-            self._end_lease()
+            end_lease(self._node)
 
     def on_ticks(self, ticks: int) -> None:
         """Time passed for a leader: say once why it has no lease, if that lasts."""

@@ -4,6 +4,7 @@
     APPLYING      the event loop               yes                      yes
     SAVING        a thread                     no                       no
     CAPTURING     a thread                     no                       no
+    AWAITING      an `async def apply`         no                       no
     SKIPPING      a request that has failed    no                       no
     INSTALLING    a thread                     the core holds them      no
     BROKEN        nobody: a job has failed     no                       no
@@ -29,6 +30,7 @@ class Mode(Enum):
     APPLYING = auto()
     SAVING = auto()
     CAPTURING = auto()
+    AWAITING = auto()
     SKIPPING = auto()
     INSTALLING = auto()
     BROKEN = auto()

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, cast
 
-from pyraft.host.machine import Capture, FileStateMachine, Request, StateMachine
+from pyraft.host.machine import AsyncStateMachine, Capture, FileStateMachine, Request, StateMachine
 from pyraft.host.machine_checks import check_done
 from pyraft.host.machine_kinds import uses_files
 from pyraft.host.membership import Members
@@ -51,7 +51,7 @@ class Captured:
             self.machine.close()
 
 
-def with_files(machine: StateMachine | FileStateMachine) -> FileStateMachine:
+def with_files(machine: StateMachine | FileStateMachine | AsyncStateMachine) -> FileStateMachine:
     """Return `machine` as one whose snapshots are files."""
     return machine if uses_files(machine) else OnePiece(cast(StateMachine, machine))
 

@@ -2,6 +2,7 @@
 
     save       applying pauses ─> commit ─> applying goes on
     capture    applying pauses ─> commit ─> capture ─> applying goes on
+    hold       applying pauses ─> an unfinished call of `apply` ends ─> applying goes on
     install    the log names the snapshot ─> install ─> the node takes it, in its next turn
 
 Only a durable state machine is saved. It is captured in a thread, as is one that asks for that. Either may take a
@@ -17,7 +18,7 @@ from typing import Final, NamedTuple
 
 from pyraft.host.base.flag import Flag
 from pyraft.host.base.scope import Scope
-from pyraft.host.base.workers import Workers, or_close
+from pyraft.host.base.workers import Workers, as_error, or_close
 from pyraft.host.replica.machine.access import Access, Mode, Step
 from pyraft.host.replica.machine.capture import Captured
 from pyraft.host.replica.machine.state import ReplicaState
@@ -69,6 +70,11 @@ class MachineOwner:
         is_saved = state.durable is None or state.saved_index == state.index
         return self.access.mode is Mode.APPLYING and is_saved and not state.may_reclaim
 
+    @property
+    def captures_in_job(self) -> bool:
+        """True if the state cannot be captured at once: that needs a thread, or a call of `apply` may be running."""
+        return self.state.captures_in_thread or self.state.is_async
+
     # -- saving and capturing
 
     def on_ticks(self, ticks: int) -> None:
@@ -104,7 +110,7 @@ class MachineOwner:
         """Commit what is applied, and keep that state for another thread to write. `term` returns the term of the last
         entry that is applied. Raises what the state machine's `capture` does; OSError if the job was dropped.
         """
-        if not self.state.captures_in_thread:
+        if not self.captures_in_job:
             if not self.access.admits_readers:
                 raise OSError(_UNAVAILABLE)
             return self.state.capture(term())
@@ -117,9 +123,8 @@ class MachineOwner:
         async def run() -> None:
             if self.state.durable is not None:
                 await self._commit()
-            work = partial(self.state.capture, term())
             try:
-                result = await self._scope.open("capturing its state", work, workers=self._worker)
+                result = await self._capture(term())
             except Exception as error:  # the state is as it was
                 refuse(error)
             else:
@@ -128,6 +133,15 @@ class MachineOwner:
 
         self._follow(self.access.request(Mode.CAPTURING, Job(run, lambda: refuse(OSError(_UNAVAILABLE)))))
         return await or_close(captured)
+
+    async def _capture(self, term: int) -> Captured:
+        if self.state.captures_in_thread:
+            work = partial(self.state.capture, term)
+            return await self._scope.open("capturing its state", work, workers=self._worker)
+        try:
+            return self.state.capture(term)
+        except asyncio.CancelledError as raised:
+            raise as_error(raised) from raised
 
     async def _commit(self, *, reclaims: bool = False) -> None:
         """Raises RuntimeError if the disk does not take it: the state on the disk is unknown then."""
@@ -144,7 +158,7 @@ class MachineOwner:
                 f"a commit has failed, and the state machine's state could not be saved: {error}"
             ) from error
 
-    # -- a request that has failed
+    # -- an unfinished call
 
     def hold(self, work: Callable[[], Awaitable[bool]]) -> None:
         """Apply nothing and let no reader in until `work` has ended. It returns False if it has left the state
@@ -162,7 +176,8 @@ class MachineOwner:
                 await self.changed.wait()
             self._follow(self.access.finish())
 
-        self._follow(self.access.request(Mode.SKIPPING, Job(run, lambda: None)))
+        kind = Mode.AWAITING if self.state.is_async else Mode.SKIPPING
+        self._follow(self.access.request(kind, Job(run, lambda: None)))
 
     # -- installing
 

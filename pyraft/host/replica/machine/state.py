@@ -6,6 +6,7 @@ concerns. Nothing here knows whether anybody on this node waits for it.
 
 from __future__ import annotations
 
+import inspect
 import struct
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -18,8 +19,8 @@ from pyraft.host.base.requests import Batch, Item, Kind, Registration, decode_en
 from pyraft.host.base.sessions import MAX_REPLIES, MAX_REPLY_BYTES, Outcome, Refusal, Session, Sessions
 from pyraft.host.base.verdicts import decode_verdict
 from pyraft.host.errors import ChangeRefusedError, FailedRequestError
-from pyraft.host.machine import FileStateMachine, Request, StateMachine
-from pyraft.host.machine_kinds import has_digest, is_durable
+from pyraft.host.machine import AsyncStateMachine, FileStateMachine, Request, StateMachine
+from pyraft.host.machine_kinds import has_digest, is_async, is_durable
 from pyraft.host.membership import Context, Goal, Members
 from pyraft.host.replica.machine.capture import Captured, with_files
 from pyraft.host.snapshots.saved import SavedState, encode_host, encode_saved, read_saved
@@ -27,7 +28,7 @@ from pyraft.host.snapshots.store import SnapshotReader
 from pyraft.host.versions import check_state
 from raftpb import ConfState, Entry, EntryType, decode_change
 
-Machine = StateMachine | FileStateMachine
+Machine = StateMachine | FileStateMachine | AsyncStateMachine
 _COMMAND: Final = Kind.COMMAND
 _KEEP: Final = struct.Struct(">I")
 _NUMBER: Final = struct.Struct(">Q")
@@ -82,9 +83,9 @@ class _Commands:
 
     def take(self, given: Sequence[Any]) -> list[bytes]:
         """Put each reply where it belongs, unless a later entry of the same run has forgotten the request; return them.
-        Replies may be any kind of bytes: compiled code would refuse all but one kind, on every member.
+        Raises as `checked_replies`.
         """
-        replies: list[bytes] = [one if type(one) is bytes else _as_bytes(one) for one in given]
+        replies = checked_replies(given, len(self.numbers))
         for position, reply in enumerate(replies):
             session, number = self.sessions[position], self.numbers[position]
             if number >= session.low:
@@ -96,8 +97,8 @@ class _Commands:
 
 
 class Unfinished:
-    """A call of the state machine, for the entries from `first` on, that lacks replies: the next request has raised
-    `error`, or one of them has a mark (`pyraft.host.replica.skipping`).
+    """A call of the state machine, for the entries from `first` on, that lacks replies: it has to be awaited, the next
+    request has raised `error`, or one of them has a mark (`pyraft.host.replica.skipping`).
     """
 
     def __init__(self, first: int, commands: _Commands, decided: list[Decided | Registered]) -> None:
@@ -107,6 +108,19 @@ class Unfinished:
         self.requests = commands.requests
         self.replies: list[bytes] = []
         self.error: Exception | None = None
+
+
+def checked_replies(given: Any, count: int) -> list[bytes]:
+    """Return what `apply` has returned for `count` requests as a list of bytes. Raises TypeError, ValueError.
+
+    Replies may be any kind of bytes: compiled code would refuse all but one kind, on every member.
+    """
+    if not hasattr(given, "__len__"):
+        hint = "; await it in an `async def apply`, and in each of its decorators" if inspect.isawaitable(given) else ""
+        raise TypeError(f"expected apply to return a list of replies, got {type(given).__name__}{hint}")
+    if len(given) != count:
+        raise ValueError(f"expected {count} replies from the state machine, got {len(given)}")
+    return [one if type(one) is bytes else _as_bytes(one) for one in given]
 
 
 def _as_bytes(reply: Any) -> bytes:
@@ -124,6 +138,8 @@ class ReplicaState:
         self.durable = machine if is_durable(machine) else None
         """The state machine, if it keeps its state itself."""
         self.captures_in_thread = self.durable is not None or getattr(machine, "captures_in_thread", False) is True
+        self.is_async = is_async(machine)
+        """Each call is left `unfinished`, for `pyraft.host.replica.machine.async_apply`."""
         self.saved_index = 0
         """The index up to which it has committed its state."""
         self._reclaim_space: Any = getattr(self.durable, "reclaim_space", None)
@@ -154,6 +170,11 @@ class ReplicaState:
         """That of the last entry with a request that was skipped. No member may be sent it."""
         self._held_index = 0
 
+    @property
+    def applied(self) -> int:
+        """`index`, without the entries of a call that is still awaited."""
+        return self.unfinished.first - 1 if self.is_async and self.unfinished is not None else self.index
+
     # -- requests
 
     def apply_requests(self, entries: Sequence[Entry], most: int = 0) -> list[Decided | Registered]:
@@ -181,21 +202,15 @@ class ReplicaState:
                 break
         if commands.requests:
             self.requests_applied += len(commands.requests)
-            if 0 < self._held_index <= self.index:
+            if self.is_async or 0 < self._held_index <= self.index:
                 self.unfinished = Unfinished(entries[0].index, commands, decided)
                 return []
             try:
-                replies: Sequence[Any] = self.machine.apply(commands.requests)
+                replies: Any = self.machine.apply(commands.requests)
             except FailedRequestError as failure:
                 self.unfinished = call = Unfinished(entries[0].index, commands, decided)
                 call.replies, call.error = failure.replies, failure.error
                 return []
-            if not hasattr(replies, "__len__"):
-                raise TypeError(f"expected apply to return a list of replies, got {type(replies).__name__}")
-            if len(replies) != len(commands.requests):
-                raise ValueError(
-                    f"expected {len(commands.requests)} replies from the state machine, got {len(replies)}"
-                )
             self.replies_crc = crc32(b"".join(commands.take(replies)), self.replies_crc)
         self._problem = before
         return decided

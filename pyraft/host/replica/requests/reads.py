@@ -6,6 +6,9 @@ One question answers all readers who came before it was asked, however late its 
 next question, which is asked once the last one is answered, or a tick old. A question can be lost without a word, so
 another follows after a back-off. Each has a context of its own: an old answer must not pass for a new one.
 
+While a reader waits who does not trust a lease, each context ends with a mark. The leader gives its lease up before it
+takes such a question, so only heartbeats that leave afterwards can confirm it.
+
 Source: thesis §6.4.
 """
 
@@ -16,11 +19,13 @@ import struct
 from collections import deque
 from typing import Final, NamedTuple
 
-from pyraft import NodeLike, ReadDroppedError
+from pyraft import NodeProxy, RawNode, ReadDroppedError
 from pyraft.host.base.latencies import Latencies, now
 from pyraft.host.errors import NotServedError
+from pyraft.host.replica.leading.promises import end_lease
 
 _CONTEXT: Final = struct.Struct(">QQQ")
+_QUORUM_MARK: Final = b"Q"
 
 Waiters = list[asyncio.Future[None]]
 
@@ -28,6 +33,11 @@ _MOST_TIMEOUTS: Final = 16
 """The longest back-off, in election timeouts."""
 _MOST_ROUNDS: int = 64
 """With so many questions unanswered, new readers wait for the back-off, too."""
+
+
+def asks_quorum(context: bytes) -> bool:
+    """Return True if the question under `context` must not be answered by a lease."""
+    return context[_CONTEXT.size :] == _QUORUM_MARK
 
 
 class _Round(NamedTuple):
@@ -48,7 +58,7 @@ class Reads:
         self.fresh_at = float("-inf")
         """The loop's time at which this node's state was last known to be as new as any."""
         self.is_state_torn = False
-        """A request has raised, and what it changed before is still in the state machine. Nobody may read that."""
+        """The state is half changed, so nobody may read it: a request has raised, or a call of `apply` is awaited."""
         self._loop = asyncio.get_running_loop()
         self._node = node
         self._nonce = nonce
@@ -62,7 +72,8 @@ class Reads:
         """All readers that wait, and when each came."""
         self._waiting: Waiters = []
         self._deferred: Waiters = []
-        """Readers who were let in, and have found the state half changed by a request that has failed since."""
+        """Readers who were let in, and have found the state half changed since."""
+        self._quorum_readers: dict[asyncio.Future[None], None] = {}
         self._asked: list[_Round] = []
         """The questions without an answer, the oldest first."""
         self._rounds = 0
@@ -80,28 +91,30 @@ class Reads:
         """True if `ask` may have a question to put."""
         return self._asks_again or bool(self._waiting)
 
-    def add(self) -> asyncio.Future[None]:
-        """Take a reader; done once it may read. Raises NotServedError if too many are waiting."""
+    def add(self, quorum: bool = False) -> asyncio.Future[None]:
+        """Take a reader; done once it may read. `quorum`: no lease will do. Raises NotServedError if too many wait."""
         if len(self._began) >= self._max_count:
             raise NotServedError("too many reads are waiting here", may_still_happen=False)
         reader: asyncio.Future[None] = self._loop.create_future()
         self._began[reader] = now()
         reader.add_done_callback(self._forget)
         self._waiting.append(reader)
+        if quorum:
+            self._quorum_readers[reader] = None
         self._deadlines.append((self._clock + self._patience, reader))
         return reader
 
     def defer(self) -> asyncio.Future[None]:
-        """As `add`, for a reader who needs no further question; done at `note_undo`."""
+        """As `add`, for a reader who needs no further question; done at `note_whole`."""
         reader = self.add()
         self._deferred.append(self._waiting.pop())
         return reader
 
-    def note_failure(self) -> None:
-        """Take note that a request has raised, and may have left a part of its changes."""
+    def note_torn(self) -> None:
+        """Take note that the state may have only a part of a request's changes."""
         self.is_state_torn = True
 
-    def note_undo(self) -> None:
+    def note_whole(self) -> None:
         """Take note that the state is whole again, and let those read who were deferred."""
         self.is_state_torn = False
         deferred, self._deferred = self._deferred, []
@@ -109,7 +122,7 @@ class Reads:
             if not reader.done():
                 reader.set_result(None)
 
-    def ask(self, node: NodeLike) -> None:
+    def ask(self, node: RawNode | NodeProxy) -> None:
         """Ask for all who wait, if a question is due."""
         is_again = self._asks_again and bool(self._asked)
         if not is_again and (not self._waiting or (self._asked and (not self._age or self._is_full))):
@@ -119,6 +132,9 @@ class Reads:
             return
         self._rounds += 1
         context = _CONTEXT.pack(self._node, self._nonce, self._rounds)
+        if self._quorum_readers:
+            context += _QUORUM_MARK
+            end_lease(node)
         asked_at = self._loop.time()  # before: with a lease, this is when the answer is decided
         try:
             node.read_index(context)
@@ -146,6 +162,12 @@ class Reads:
             for reader in one.readers:
                 if not reader.done():
                     reader.set_result(None)
+
+    def refuse_quorum_readers(self, reason: str) -> None:
+        """Give an error to all readers who do not trust a lease."""
+        for reader in self._quorum_readers:
+            if not reader.done():
+                reader.set_exception(NotServedError(reason, may_still_happen=False))
 
     def abort(self, context: bytes) -> None:
         """Take note that the question under `context` will have no answer."""
@@ -189,3 +211,5 @@ class Reads:
 
     def _forget(self, reader: asyncio.Future[None]) -> None:
         self._latencies.observe(now() - self._began.pop(reader))
+        if self._quorum_readers:
+            self._quorum_readers.pop(reader, None)

@@ -12,16 +12,19 @@ from __future__ import annotations
 import asyncio
 
 from pyraft import DropReason, ProposalDroppedError
-from pyraft.host.base.announcements import ENTRY_REQUESTS, REQUEST_BYTES
+from pyraft.host.base.announcements import ENTRY_REQUESTS, QUORUM_READS, REQUEST_BYTES
 from pyraft.host.base.client_number import ClientNumber
 from pyraft.host.base.figures import Figures
 from pyraft.host.base.requests import Kind
+from pyraft.host.replica.leading.promises import end_lease
 from pyraft.host.replica.machine.pace import MOST_REQUESTS
 from pyraft.host.replica.replica import Replica
 from pyraft.host.replica.requests.outbox import Outbox, Pending, Series, W
 from pyraft.host.replica.requests.overload import OverloadControl
-from pyraft.host.replica.requests.reads import Reads
+from pyraft.host.replica.requests.reads import Reads, asks_quorum
 from pyraft.host.replica.requests.retries import Retries
+from raftpb import Message
+from raftpb.enums import MSG_READ_INDEX
 
 
 class Requests:
@@ -88,9 +91,9 @@ class Requests:
         self.outbox.add_and_forget(data, kind)
         self._wake()
 
-    def read(self) -> asyncio.Future[None]:
+    def read(self, quorum: bool = False) -> asyncio.Future[None]:
         """Queue a linearizable read. Raises NotServedError if too many wait."""
-        reader = self.reads.add()
+        reader = self.reads.add(quorum)
         self._wake()
         return reader
 
@@ -113,6 +116,17 @@ class Requests:
             outbox.note_sent()
             self._cancel_timer()
             self._batch_until = self._loop.time() + self._replica.options.batch_seconds
+
+    def check_quorum_read(self, message: Message) -> None:
+        """Before the core takes another member's read, or the answer to one: keep leases out of a quorum read."""
+        if not (message.entries and asks_quorum(message.entries[0].data)):
+            return
+        if message.type is MSG_READ_INDEX:
+            end_lease(self._replica.node)
+        elif not self._replica.host_announces(message.from_, QUORUM_READS):
+            self.reads.refuse_quorum_readers(
+                f"the leader, node {message.from_}, has not announced that it knows `quorum=True`; upgrade it"
+            )
 
     def _end_batch(self) -> None:
         self._batch_timer, self._batch_until = None, float("-inf")

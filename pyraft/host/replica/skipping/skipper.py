@@ -45,11 +45,11 @@ class OvertakenError(Exception):
 class Readers(Protocol):
     """Those who wait to read; `Reads` describes the methods."""
 
-    def note_failure(self) -> None:
+    def note_torn(self) -> None:
         """The state may have a part of a request's changes."""
         ...
 
-    def note_undo(self) -> None:
+    def note_whole(self) -> None:
         """The state is whole."""
         ...
 
@@ -177,7 +177,7 @@ class Skipper:
                 continue
             if error is not None:
                 await self._undo(call, key, error)
-                reads.note_undo()
+                reads.note_whole()
             if await self._is_skipped(call, key, error):
                 self._skipped.add(key)
                 self._replica.state.note_skip(request.index)
@@ -190,10 +190,10 @@ class Skipper:
 
     def _apply(self, request: Request, call: Unfinished, reads: Readers) -> Exception | None:
         """As `_run`, on the member's own state machine."""
-        reads.note_failure()  # In advance, because `_run` may also raise.
+        reads.note_torn()  # In advance, because `_run` may also raise.
         error = _run(self._machine, request, call.replies)
         if error is None:
-            reads.note_undo()
+            reads.note_whole()
         return error
 
     async def _is_skipped(self, call: Unfinished, key: int, error: Exception | None) -> bool:

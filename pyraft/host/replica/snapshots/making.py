@@ -249,7 +249,7 @@ class Snapshots:
         """Make one of the state as it is now; `ended` is called when there is more to do: `end`."""
         if self.wanted or self._is_log_long() or not self._early_bytes:
             self._restart()
-        if self._state.durable is None and self._state.captures_in_thread:
+        if self._state.durable is None and self._owner.captures_in_job:
             self._task = self._scope.start(self._capture_and_make())
         else:
             try:

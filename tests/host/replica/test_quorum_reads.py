@@ -1,0 +1,53 @@
+"""`Group.read(quorum=True)` does not rely on a lease."""
+
+import asyncio
+
+import pytest
+from virtual_hosts import play
+
+from pyraft.host import GroupOptions, NotServedError
+
+LEASED = GroupOptions(lease_reads=True)
+
+
+async def start_with_a_lease(hosts):
+    await hosts.start_all("main", options=LEASED)
+    await hosts.lead(1)
+    await asyncio.sleep(2)
+
+
+@pytest.mark.parametrize("reader", [1, 2])
+def test_without_a_quorum_the_lease_answers_only_an_ordinary_read(reader):
+    async def scenario(hosts):
+        await start_with_a_lease(hosts)
+        for id in (3, 4, 5):
+            hosts.cut_off(id)
+        await hosts.read(reader)
+        with pytest.raises(NotServedError):
+            await hosts.on(reader, hosts.group(reader).read(quorum=True))
+
+    play(scenario, size=5)
+
+
+@pytest.mark.parametrize("reader", [1, 2])
+def test_it_writes_nothing_and_the_lease_returns(reader):
+    async def scenario(hosts):
+        await start_with_a_lease(hosts)
+        await hosts.propose(3, b"new")
+        last = hosts.group(1).status().core.last_index
+        await hosts.on(reader, hosts.group(reader).read(quorum=True))
+        assert hosts.notebooks[reader, "main"].lines == [b"new"]
+        assert hosts.group(1).status().core.last_index == last
+        hosts.cut_off(1)
+        assert await hosts.read(1) == [b"new"]
+
+    play(scenario)
+
+
+def test_it_cannot_be_combined_with_an_age():
+    async def scenario(hosts):
+        await hosts.start_all("main")
+        with pytest.raises(ValueError, match="pass only one"):
+            await hosts.group(1).read(quorum=True, max_age=1)
+
+    play(scenario, size=1)
