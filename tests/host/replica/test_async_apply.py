@@ -161,6 +161,24 @@ def test_steady_writes_starve_no_snapshot_backup_change_or_digest(in_thread):
     play(scenario)
 
 
+@pytest.mark.parametrize("in_thread", [False, True])
+def test_entries_that_waited_for_a_capture_count_toward_the_next_snapshot(in_thread):
+    class Machine(Waiting):
+        captures_in_thread = in_thread
+
+    async def scenario(hosts):
+        await start(hosts, GroupOptions(snapshot_entries=1), Machine)
+        await asyncio.sleep(1)
+        machine = await hold_in_a_call(hosts, 2)
+        await hosts.propose(1, b"next")
+        await asyncio.sleep(1)
+        machine.gate.set()
+        await asyncio.sleep(2)
+        assert hosts.group(2).status().snapshot_index == hosts.group(1).status().applied
+
+    play(scenario)
+
+
 def test_an_install_waits_for_the_running_call():
     async def scenario(hosts):
         await start(hosts, GroupOptions(catch_up_entries=0, slow_follower_bytes=0))

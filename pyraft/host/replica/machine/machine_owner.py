@@ -108,7 +108,8 @@ class MachineOwner:
 
     async def capture(self, term: Callable[[], int]) -> Captured:
         """Commit what is applied, and keep that state for another thread to write. `term` returns the term of the last
-        entry that is applied. Raises what the state machine's `capture` does; OSError if the job was dropped.
+        entry that is applied; nothing is applied between its call and the capture. Raises what the state machine's
+        `capture` does; OSError if the job was dropped.
         """
         if not self.captures_in_job:
             if not self.access.admits_readers:

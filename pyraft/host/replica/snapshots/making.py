@@ -112,6 +112,8 @@ class Snapshots:
         self._entries = 0
         self._bytes = 0
         self._apply_seconds = 0.0
+        self._captured_counts = (0, 0, 0.0)
+        """These three at the last capture."""
         self._policy = SnapshotPolicy(
             snapshot_entries=options.snapshot_entries,
             snapshot_bytes=options.snapshot_bytes,
@@ -253,7 +255,7 @@ class Snapshots:
             self._task = self._scope.start(self._capture_and_make())
         else:
             try:
-                self._unwritten = self._state.capture(self._term(), with_machine=self._state.durable is None)
+                self._unwritten = self._state.capture(self._begin_capture(), with_machine=self._state.durable is None)
             except (Exception, asyncio.CancelledError) as raised:
                 error = as_error(raised)
                 self._add_note(error)
@@ -261,12 +263,16 @@ class Snapshots:
             self._task = self._scope.start(self._make(self._unwritten))
         self._task.add_done_callback(lambda _: ended())
 
-    def _term(self) -> int:
+    def _begin_capture(self) -> int:
+        """Count from the state that is captured now, and return its term. Applying goes on before `_make` begins."""
+        if not self._early_bytes:
+            self._restart()
+        self._captured_counts = (self._entries, self._bytes, self._apply_seconds)
         return self._storage.term(self._state.index)
 
     async def _capture_and_make(self) -> int:
         try:
-            self._unwritten = captured = await self._owner.capture(self._term)
+            self._unwritten = captured = await self._owner.capture(self._begin_capture)
         except OSError as error:
             if not (self.is_installing or self._life.reason):
                 self._note_failure(self._state.index, error)
@@ -274,8 +280,6 @@ class Snapshots:
         except Exception as error:
             self._add_note(error)
             raise
-        if not self._early_bytes:
-            self._restart()
         return await self._make(captured)
 
     def _note_failure(self, index: int, error: OSError) -> None:
@@ -329,7 +333,7 @@ class Snapshots:
         index = captured.index
         storage = self._storage
         most_bytes = self._early_bytes
-        entries, size, seconds = self._entries, self._bytes, self._apply_seconds
+        entries, size, seconds = self._captured_counts
         if captured.machine is None and not await self._owner.save():  # all that the log may lose
             return 0
         try:
