@@ -16,6 +16,7 @@ from itertools import count
 from typing import Final
 
 from rafttest.cli.campaign import Campaign, Known, Simulator, add_arguments, names, positive
+from rafttest.host_sim.application import UnsupportedMachineError
 from rafttest.host_sim.checker.coverage_points import COVERAGE_POINTS
 from rafttest.host_sim.checker.meetings import PAIRS, matrix
 from rafttest.host_sim.corpus import HOST_CORPUS
@@ -88,9 +89,12 @@ def run_command(options: argparse.Namespace) -> int:
     pattern = SeededRun(0, options.without, options.until, options.machine)
     first: int = options.seed if options.seed is not None else 1
     is_mixed = is_plain and options.minutes is not None
-    return _HostCampaign(simulator, options).run(
-        replace(pattern, seed=one, is_slow=options.slow or (is_mixed and one % 10 == 0)) for one in count(first)
-    )
+    runs = (replace(pattern, seed=one, is_slow=options.slow or (is_mixed and one % 10 == 0)) for one in count(first))
+    try:
+        code = _HostCampaign(simulator, options).run(runs)
+    except UnsupportedMachineError as error:
+        options.error(f"argument --machine: {error}")
+    return code
 
 
 def _run_service(options: argparse.Namespace, flag: str, package: str, run_class: str) -> int:

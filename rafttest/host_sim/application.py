@@ -39,6 +39,10 @@ class Call:
     is_query: bool
 
 
+class UnsupportedMachineError(TypeError):
+    """The simulator cannot run the state machine of an application."""
+
+
 class Application(ABC):
     """Tells the simulator how to create your state machine and which requests to send to it.
 
@@ -58,7 +62,10 @@ class Application(ABC):
 
     @abstractmethod
     def make_machine(self) -> StateMachine:
-        """Return a new, empty state machine. The simulator calls this whenever a node starts or restarts."""
+        """Return a new, empty state machine. The simulator calls this whenever a node starts or restarts.
+
+        Its `apply` must be a plain `def`. The simulator refuses an `async def` with a `TypeError`.
+        """
 
     @abstractmethod
     def make_request(self, random: Random, number: int) -> bytes:

@@ -73,7 +73,12 @@ _SMALL: Final[Mapping[str, tuple[float, float]]] = {
     "reload": (1.0, 0.8),
     "files": (1.0, 0.5),
 }
-"""Faults that only the seeds of `thresholds.is_small` can have."""
+"""Faults of the seeds of `thresholds.is_small`. `files` also comes with `async-apply`."""
+_WAITING: Final[Mapping[str, tuple[float, float]]] = {
+    "async-apply": (1.0, 0.8),
+    "quorum-reads": (1.0, 0.8),
+}
+"""Faults that only the seeds of `_may_wait` can have."""
 FAULTS: Final[Mapping[str, tuple[float, float]]] = {
     **_TUNED,
     **{
@@ -83,6 +88,7 @@ FAULTS: Final[Mapping[str, tuple[float, float]]] = {
     },
     **_RESERVED,
     **_SMALL,
+    **_WAITING,
 }
 """By name: seconds between two of a kind, on average, and the share of the seeds that have them.
 
@@ -108,6 +114,8 @@ hold for a whole run, or not at all:
     balance    all hosts balance their leaders
     many       there are 4 or 18 groups from the start
     check      when the other faults end, nodes are restarted, each as soon as `status --check` passes
+    async-apply   the built-in state machine has an `async def apply` that waits, unless it is durable
+    quorum-reads  some reads ask the quorum, even if the group reads by lease
 """
 _THEMES: Final = (
     ("timings", "cut", "transfer"),
@@ -173,7 +181,7 @@ def draw(seed: int, *, is_slow: bool = False) -> Options:
     place = seed % len(_THEMES)
     faults = {}
     for name, (seconds, likely) in FAULTS.items():
-        if name in _SMALL or (name in _RESERVED and place not in _RESERVED_PLACES):
+        if name in _SMALL or name in _WAITING or (name in _RESERVED and place not in _RESERVED_PLACES):
             continue
         own = Random(f"{seed} {name}")  # a new kind of fault leaves the others as they are
         if own.random() < likely:
@@ -224,11 +232,28 @@ def draw(seed: int, *, is_slow: bool = False) -> Options:
         ),
     )
     if is_small(seed):
-        return _with_small_sizes(options)
-    if is_tiny and Random(f"{seed} tail").random() < 0.2:
+        options = _with_small_sizes(options)
+    elif is_tiny and Random(f"{seed} tail").random() < 0.2:
         least = Unset(options.group.snapshot_entries)
-        return replace(options, reads_back=True, group=replace(options.group, snapshot_entries=least))
-    return options
+        options = replace(options, reads_back=True, group=replace(options.group, snapshot_entries=least))
+    return _with_waiting(options) if _may_wait(seed) else options
+
+
+def _may_wait(seed: int) -> bool:
+    """Return True for two of seven seeds. The corpus and the planted bugs rely on what the others do."""
+    return seed % 7 in (2, 6)
+
+
+def _with_waiting(options: Options) -> Options:
+    """Add quorum reads, and an `apply` that waits in a state machine of either kind that may have one."""
+    random = Random(f"{options.seed} waiting")
+    faults = {**options.faults}
+    faults |= {name: seconds for name, (seconds, share) in _WAITING.items() if random.random() < share}
+    if "async-apply" in faults:
+        faults.pop("durable", None)
+        if random.random() < 0.4:
+            faults["files"] = FAULTS["files"][0]
+    return replace(options, faults=faults)
 
 
 def _with_small_sizes(options: Options) -> Options:

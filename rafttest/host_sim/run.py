@@ -13,7 +13,7 @@ from typing import Final, Protocol
 
 from pyraft.host import Request
 from rafttest.determinism import DeterminismError, NotImportableError, check_replay
-from rafttest.host_sim.application import Application, Ledger
+from rafttest.host_sim.application import Application, Ledger, UnsupportedMachineError
 from rafttest.host_sim.checker.meetings import SLOT_SECONDS
 from rafttest.host_sim.cluster.cluster import Cluster
 from rafttest.host_sim.load.clients import Clients
@@ -88,6 +88,9 @@ def run(
     Returns:
         The result of the run. A violation raises no exception, so check the result's `violation`.
 
+    Raises:
+        TypeError: The application's state machine has an `async def apply`.
+
     Example:
         ```python
         result = run(42, application=Bank())
@@ -122,6 +125,8 @@ def _run(options: Options, application: Application, keeps_all: bool, observer: 
             observer.begins(cluster)
         sim.begin(_play(cluster))
         sim.loop.run_until_complete(sim.ended)
+    except UnsupportedMachineError:
+        raise
     except Exception as error:
         sim.report("H8", f"{type(error).__name__} escaped: {error}")
         assert sim.violation is not None

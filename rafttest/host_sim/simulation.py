@@ -31,6 +31,7 @@ SIDE: Final = "side"
 """A second group that some seeds have from the start."""
 _RECENT: Final = 400
 _LONG_JOB_SECONDS: Final = 0.5
+_LONG_WAIT_SECONDS: Final = 2.0
 
 
 class Simulation:
@@ -86,6 +87,7 @@ class Simulation:
         """Is called with a group and its members when the first node has applied a joint configuration."""
         self._hash = hashlib.blake2b(digest_size=16)
         self._delays = Random(f"{options.seed} delays")
+        self._waits = Random(f"{options.seed} waits")
         self._outside = Context()
         self.network = VirtualNetwork(self.loop, self._delays, self._latency, self.count)
         self.loop.network = self.network
@@ -105,6 +107,16 @@ class Simulation:
             self.loop.note_delay(_LONG_JOB_SECONDS)
             return _LONG_JOB_SECONDS * self._delays.random()
         return self.options.thread_seconds * self._delays.random()
+
+    def wait_seconds(self) -> float | None:
+        """Return how long a call of an `async def apply` waits; None if it does not even yield to the event loop."""
+        random = self._waits
+        if not self.is_calm and random.random() < 0.03:
+            self.count("calls of apply that waited long")
+            self.loop.note_delay(_LONG_WAIT_SECONDS)
+            return _LONG_WAIT_SECONDS * random.random()
+        short = 0.005 if self.is_calm else 0.1
+        return random.choice((None, 0.0, 0.005 * random.random(), short * random.random()))
 
     # -- what happens
 

@@ -185,7 +185,10 @@ async def begin_requests(trial):
 async def ask_a_group(trial):
     pair = await start_pair()
     group = pair.group
-    await trial.call(group.read, max_age=1.0)
+    await group.read(
+        max_age=trial.supply("Group.read(max_age)", 1.0), forward=trial.supply("Group.read(forward)", True)
+    )
+    await group.read(quorum=trial.supply("Group.read(quorum)", True))  # It cannot be combined with an age.
     trial.call(group.announce, "feature", 2)
     pair.other_group.announce("feature", 2)
     version = await trial.call(group.upgrade, 2)

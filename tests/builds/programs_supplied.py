@@ -50,6 +50,20 @@ class Machine(Lines):
         return self._supply("StateMachine.digest()", b"%d" % len(self.lines))
 
 
+class AsyncMachine(Lines):
+    def __init__(self, trial):
+        super().__init__()
+        self._supply = trial.supply
+
+    async def apply(self, requests):
+        await asyncio.sleep(0)
+        replies = [self._supply("AsyncStateMachine.apply()[0]", reply) for reply in super().apply(requests)]
+        return self._supply("AsyncStateMachine.apply()", replies)
+
+    def capture(self):
+        return self._supply("AsyncStateMachine.capture()", super().capture())
+
+
 class DurableMachine:
     """Its disk is a dict."""
 
@@ -133,6 +147,10 @@ async def join_and_restart(make_machine, make_log=lambda log: log, make_streams=
 
 async def supply_a_machine(trial):
     return await join_and_restart(lambda node: Machine(trial))
+
+
+async def supply_an_async_machine(trial):
+    return await join_and_restart(lambda node: AsyncMachine(trial))
 
 
 async def supply_a_durable_machine(trial):
@@ -243,6 +261,7 @@ async def supply_a_waiter(trial):
 
 PROGRAMS = (
     supply_a_machine,
+    supply_an_async_machine,
     supply_a_durable_machine,
     supply_a_sqlite_machine,
     supply_a_listener,

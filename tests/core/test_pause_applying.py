@@ -38,6 +38,35 @@ def test_a_read_is_answered_when_the_state_has_rested_though_nothing_else_happen
     assert group.apps[1].reads == [(b"read", 0)]
 
 
+@pytest.mark.parametrize(("joins", "calls"), [(False, 3), (True, 1)])
+def test_batches_that_have_waited_are_joined_on_request(joins: bool, calls: int) -> None:
+    group = Group(is_async=True)
+    driven, app = group.driven[2], group.apps[2]
+    driven.joins_batches = joins
+    driven.pause_applying()
+    for data in (b"a", b"b", b"c"):
+        group.write(data)
+    app.calls.clear()
+    driven.resume_applying()
+    group.loop.run()
+    assert (app.state, app.calls.count("apply")) == ([b"a", b"b", b"c"], calls)
+    assert group.nodes[2].status().applied == driven.applied == group.driven[1].applied
+
+
+def test_after_a_pause_reads_are_answered_before_more_is_applied() -> None:
+    """An application that pauses in each `apply` would otherwise starve them."""
+    group = Group(is_async=True)
+    group.driven[2].pause_applying()
+    group.nodes[2].read_index(b"early")
+    group.loop.run()
+    group.write(b"a")
+    group.nodes[2].read_index(b"late")
+    group.loop.run()
+    group.driven[2].resume_applying()
+    group.loop.run()
+    assert group.apps[2].reads == [(b"early", 0), (b"late", 1)]
+
+
 def test_without_asynchronous_writes_the_node_waits_with_its_state() -> None:
     lone = Lone(DurableApp())
     lone.driven.pause_applying()

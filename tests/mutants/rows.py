@@ -62,6 +62,7 @@ FILES: Final = (
     "readiness.toml",
     "operator.toml",
     "kit.toml",
+    "async_apply.toml",
 )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any, Final
@@ -26,10 +27,15 @@ async def open_wrongly(turn: Turn) -> None:
     if not wrong:
         name *= 100
     elif turn.choose.chance(0.5):
-        setattr(machine, wrong, asyncio.sleep)
+        setattr(machine, wrong, _yield_replies if wrong == "apply" else asyncio.sleep)
     else:
         delattr(machine, wrong)
     await turn.expect_refusal(lambda: turn.site.host.open_group(name, machine), (TypeError, ValueError))
+
+
+async def _yield_replies(requests: Sequence[object]) -> AsyncIterator[bytes]:
+    for _ in requests:
+        yield b""
 
 
 async def found_group(turn: Turn) -> None:

@@ -97,15 +97,19 @@ async def read(turn: Turn) -> bool:
     group, choose, query = turn.group, turn.choose, Query(turn)
     max_age, forward = choose.rarely(0.0, 1e-9, 0.5, math.inf), choose.rarely(True, False)
     by_future = not max_age and choose.chance(0.2)
+    quorum = turn.world.has_quorum_reads and not (max_age or by_future) and choose.chance(0.3)
 
     async def look() -> tuple[int, bytes] | None:
-        await (group.begin_read(forward=forward) if by_future else group.read(max_age=max_age, forward=forward))
+        if by_future:
+            await group.begin_read(forward=forward)
+        else:
+            await group.read(max_age=max_age, forward=forward, quorum=quorum)
         return turn.site.look_at(group, query.data)
 
     seen = await turn.call(look, NOT_SERVED, turn.request_seconds)
     if seen is not None and not max_age:
         query.take(turn.site.id, *seen)
-        turn.world.count("reads by lease", int(group.options.lease_reads))
+        turn.world.count("quorum reads beside a lease" if quorum else "reads by lease", int(group.options.lease_reads))
         if group.options.lease_reads:
             turn.world.meet("lease reads", turn.name)
     return seen is not None

@@ -36,7 +36,7 @@ class Row:
 
 ROWS: Final = (
     Row(requests.propose, "load", 10, "Group.propose(data term forward)"),
-    Row(requests.read, "load", 14, "Group.read(max_age forward) Group.begin_read(forward)"),
+    Row(requests.read, "load", 14, "Group.read(max_age forward quorum) Group.begin_read(forward)"),
     Row(requests.propose_all, "load", 3, "Group.propose_all(requests term)"),
     Row(requests.propose_in_session, "load", 4, "Group.register_client() Group.propose(client)"),
     Row(requests.submit, "load", 1, "Group.submit(data)"),

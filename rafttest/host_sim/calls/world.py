@@ -49,6 +49,8 @@ class World(ABC):
     """For clients and their ports."""
     cancel_share = 0.25
     """The share of calls that are cancelled."""
+    has_quorum_reads = True
+    """Some reads are made with `quorum=True`."""
     longest_seconds = 60.0
     """The time within which a call must end that has no timeout of its own, or a longer one."""
     slack_seconds = 5.0

@@ -25,6 +25,10 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "processes with unworkable options": "such as a timeout below the latency",
     "calls cancelled": "at a drawn point",
     "state machines slowed down": "up to 0.15 s a request, also in later processes",
+    "calls of apply that waited": "in an `async def apply`, with half of the requests applied",
+    "calls of apply that waited long": "up to several election timeouts",
+    "groups stopped during a call of apply": "and closing waited for the call",
+    "snapshots that arrived during a call of apply": "and were installed only afterwards",
     "nodes started with much to apply": "and their state machines are slow",
     "programs replaced": "by a newer or an older one",
     "old programs that stopped": "at a state or a request of a newer version",
@@ -84,6 +88,7 @@ COVERAGE_POINTS: Final[Mapping[str, str]] = {
     "reads from outside": "over the port for clients",
     "reads by lease": "in groups that answer them without asking a quorum",
     "reads by lease in a joint configuration": "the voters of both halves have promised",
+    "quorum reads beside a lease": "`quorum=True` in a group that reads by lease",
     "clients closed while they were busy": "their requests end",
     "ports for clients opened again": "while clients use them",
 }

@@ -46,4 +46,7 @@ LAWS: Final[Mapping[str, str]] = {
     "told its listener about those members, and uses them as its peers.",
     "H30": "A durable state names its node's data directory and its group as its owner, from the moment that it is "
     "installed or saved. Without an owner, it would be accepted next to the log of another cluster.",
+    "H31": "While an `async def apply` waits, nothing reads, captures or replaces its state, asks for its digest, or "
+    "calls `apply` again. The call is never cancelled.",
+    "H32": "A leader never answers a read with `quorum=True` from its lease.",
 }

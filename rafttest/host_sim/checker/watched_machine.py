@@ -12,6 +12,8 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from pyraft.host import HasDigest, Request, SnapshotReader, SnapshotWriter, StateMachine, Versions
+from pyraft.host.machine_kinds import is_async
+from rafttest.host_sim.application import UnsupportedMachineError
 from rafttest.host_sim.checker.history import History
 from rafttest.host_sim.system.database import Database
 from rafttest.host_sim.system.process import Process
@@ -35,6 +37,8 @@ class Watched:
         self.place = 0
         """The number of requests that were applied."""
         self.version = 1
+        self.is_in_call = False
+        """An `async def apply` is waiting."""
         self.on_use: Callable[[str], None] = lambda _: None
         """Is called with the name of each call of the host."""
         self.on_applied: Callable[[int], None] = lambda _: None
@@ -182,7 +186,7 @@ class _Captured:
         self._on_use("Capture.close")
 
 
-class _WithDigest(Watched):
+class WithDigest(Watched):
     """One whose application has digests."""
 
     def digest(self) -> bytes:
@@ -192,22 +196,27 @@ class _WithDigest(Watched):
         return self.inner.digest()
 
 
-class _PlainWithDigest(_WithDigest, WatchedMachine):
+class _PlainWithDigest(WithDigest, WatchedMachine):
     """A StateMachine with digests."""
 
 
-class _FilesWithDigest(_WithDigest, FileWatchedMachine):
+class _FilesWithDigest(WithDigest, FileWatchedMachine):
     """A FileStateMachine with digests."""
 
 
-class _DurableWithDigest(_WithDigest, DurableWatchedMachine):
+class _DurableWithDigest(WithDigest, DurableWatchedMachine):
     """A DurableStateMachine with digests."""
 
 
 def watch(
     inner: StateMachine, history: History, process: Process, database: Database | None, uses_files: bool = False
 ) -> WatchedMachine | FileWatchedMachine | DurableWatchedMachine:
-    """Return `inner` as `history` sees it; with a `database` it is durable."""
+    """Return `inner` as `history` sees it; with a `database` it is durable. Raises UnsupportedMachineError."""
+    if is_async(inner):
+        raise UnsupportedMachineError(
+            f"{type(inner).__name__}.apply is `async def`, and the simulator cannot run what it awaits; "
+            "let make_machine return a state machine with the same logic in a plain `def apply`"
+        )
     has_digest = isinstance(inner, HasDigest)
     if database is None and uses_files:
         return (_FilesWithDigest if has_digest else FileWatchedMachine)(inner, history, process)

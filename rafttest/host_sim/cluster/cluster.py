@@ -37,6 +37,7 @@ class Cluster(World):
         super().__init__(sim.application, GROUP, founders)
         self.histories = sim.histories
         self.cancel_share = 0.3 if "cancel" in sim.options.faults else 0.0
+        self.has_quorum_reads = "quorum-reads" in sim.options.faults
         self.staying = {1} if "move" in sim.options.faults else set()  # so that all find each other
         self._playing: dict[asyncio.Future[None], str] = {}
         """The rows that are under way, with their kinds."""

@@ -12,6 +12,7 @@ from pyraft import Config, NodeProxy
 from pyraft.host import Host, HostOptions
 from pyraft.host.identity import group_number
 from pyraft.host.log.interface import Record
+from pyraft.host.replica.requests.reads import asks_quorum
 from pyraft.host.runtime.rest import BEAT, WAKE
 from raftpb import Message
 from rafttest.host_sim.calls import Settings, SiteEndedError, World
@@ -190,10 +191,12 @@ class Node:
                 if group.driver.node is core:
                     self.sim.on_transfer(group, to)
 
-        def check_lease() -> None:
+        def check_lease(context: bytes) -> None:
             program = self.program
             if program is None or not program.process.is_alive or self.is_mistaken:
                 return
+            if asks_quorum(context):
+                self.sim.report("H32", f"node {self.id} answers the quorum read {context.hex()} from its lease")
             for name, group in program.host.groups.items():
                 if group.driver.node is core:
                     self.sim.count("reads by lease in a joint configuration", int(group.members.is_joint))

@@ -5,16 +5,19 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial
+from random import Random
 from typing import Any, Final, TypeVar
 
 from pyraft.host import Host, LogError, Members, NewerVersionError, Versions
 from pyraft.host.identity import group_number
+from rafttest.host_sim.application import Ledger
 from rafttest.host_sim.calls import Settings, Site, SiteEndedError, World
 from rafttest.host_sim.calls.lifecycle import DrawnFailureError
 from rafttest.host_sim.calls.world import OWN_TASK
 from rafttest.host_sim.checker.bounds import find_early_snapshot
 from rafttest.host_sim.checker.history import History
 from rafttest.host_sim.checker.installed import find_unnoticed_members, find_wrong_owner, find_wrong_state
+from rafttest.host_sim.checker.waiting_machine import Waiting, waiting_class
 from rafttest.host_sim.checker.watched_machine import Watched, watch
 from rafttest.host_sim.options import NEWEST_VERSION
 from rafttest.host_sim.simulation import GROUP, Simulation
@@ -29,8 +32,10 @@ T = TypeVar("T")
 _REOPEN_SECONDS: Final = 0.3
 _LINGER_SECONDS: Final = 5.0
 """After `close`, the calls that were under way have so long to end."""
-_EXCLUSIVE: Final = frozenset({"install", "install_files", "save"})
+_EXCLUSIVE: Final = frozenset({"capture", "install", "install_files", "save"})
 """While a thread does one of these, nothing is applied."""
+_ON_A_COPY: Final = frozenset({"the function of capture", "Capture.write", "Capture.close"})
+"""These work on what was captured, so they may run during a call of `apply`."""
 
 
 class Program(Site):
@@ -132,7 +137,11 @@ class Program(Site):
         if "durable" in sim.options.faults:
             database = Database(self._disk, name, self.process, partial(self._report, "H14"))
             database.on_write = partial(self._check_owner, name)
-        machine = watch(sim.application.make_machine(), history, self.process, database, "files" in sim.options.faults)
+        uses_files = "files" in sim.options.faults
+        if database is None and "async-apply" in sim.options.faults and type(sim.application) is Ledger:
+            machine: Watched = self._make_waiting(name, history, uses_files)
+        else:
+            machine = watch(sim.application.make_machine(), history, self.process, database, uses_files)
         machine.on_use = partial(self._note_use, machine, name)
         machine.on_applied = partial(self._note_applied, machine, name)
         machine.on_upgrade = partial(sim.meet, "upgrade", name)
@@ -140,6 +149,38 @@ class Program(Site):
         self._jobs[machine] = []
         self._heard_members[name] = Members()
         return machine
+
+    def _make_waiting(self, name: str, history: History, uses_files: bool) -> Waiting:
+        sim = self._sim
+        has_digest = Random(f"{sim.options.seed} digests of {name}").random() < 0.7  # All members must agree.
+        cls = waiting_class(uses_files=uses_files, has_digest=has_digest)
+        machine = cls(sim.application.make_machine(), history, self.process)
+        machine.captures_in_thread = Random(f"{sim.options.seed} captures of {name} {self.id}").random() < 0.5
+        machine.wait = partial(self._wait_in_apply, name)
+        machine.on_cancel = partial(self._report, "H31", f"a call of apply is cancelled in group {name}")
+        return machine
+
+    async def _wait_in_apply(self, name: str, requests: int) -> None:
+        """Wait for a drawn time. A state machine that is slowed down waits for that too, and blocks nobody."""
+        sim, group = self._sim, self.host.groups.get(name)
+        seconds = sim.wait_seconds()
+        if slow_seconds := requests * self._apply_seconds():
+            sim.meet("slow apply", name)
+            seconds = (seconds or 0.0) + slow_seconds
+        if seconds is None:
+            return
+        self._was_slow = True
+        sim.count("calls of apply that waited")
+        sim.on_event(self.id, name, "job")
+        await asyncio.sleep(seconds)
+        if group is not None and group.closed:
+            sim.count("groups stopped during a call of apply")
+        elif group is not None and group.driver.applier._driven.has_snapshot_to_restore:
+            sim.count("snapshots that arrived during a call of apply")
+
+    def _check_between_calls(self, machine: Watched, what: str) -> None:
+        if machine.is_in_call:
+            self._report("H31", f"{what} in the middle of a call of apply")
 
     def _check_owner(self, name: str, saved: bytes) -> None:
         if problem := find_wrong_owner(saved, self._disk.directory, name):
@@ -150,7 +191,7 @@ class Program(Site):
         self._check_version(machine, "applies requests to")
         times = sim.applied_at.setdefault(name, [])
         times += [sim.loop.now] * (len(sim.history(name).applied) - len(times))
-        if seconds := self._apply_seconds():
+        if not isinstance(machine, Waiting) and (seconds := self._apply_seconds()):
             sim.meet("slow apply", name)
             sim.loop.work(requests * seconds)
             self._was_slow = True
@@ -175,6 +216,8 @@ class Program(Site):
         if machine not in self._jobs:
             self._report("H17", f"{call} is called on the state machine of group {name}, which is closed")
             return
+        if call not in _ON_A_COPY:
+            self._check_between_calls(machine, f"group {name} calls {call}")
         jobs = self._jobs[machine] = [one for one in self._jobs[machine] if not one[1].has_ended]
         if (job := self._sim.loop.job) is not None:
             jobs.append((call, job))
@@ -189,10 +232,13 @@ class Program(Site):
     def look(self, machine: Watched, query: bytes) -> tuple[int, bytes]:
         """As Site."""
         self._check_version(machine, "answers from")
+        self._check_between_calls(machine, "a read or a query sees the state")
         return machine.place, self._sim.application.answer(machine.inner, query)
 
     def release(self, machine: Watched) -> None:
         """As Site."""
+        if machine.is_in_call:
+            self._report("H17", "a group is closed, and a call of its apply is still running")
         for call, job in self._jobs.pop(machine):
             if not job.has_ended:
                 self._report("H17", f"a group is closed, and a thread is still in {call} of its state machine")

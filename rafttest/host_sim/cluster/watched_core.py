@@ -25,23 +25,23 @@ def watch_core(
     config: Config,
     asks: Callable[[bytes], None],
     transfers: Callable[[int], None],
-    uses_lease: Callable[[], None],
+    uses_lease: Callable[[bytes], None],
     steps: Callable[[Message], None] | None = None,
 ) -> NodeProxy:
     """Return a core. `asks` is given the context of each read that it asks for, `transfers` the target of each
-    transfer that it begins, `steps` each message that it takes. `uses_lease` is called before it answers a read,
-    its own or another member's, by its lease.
+    transfer that it begins, `steps` each message that it takes. `uses_lease` is given the context before it
+    answers a read, its own or another member's, by its lease.
     """
     raw = RawNode(config)
     core: Any = _WatchedCore(raw)
 
-    def note_read() -> None:
+    def note_read(context: bytes) -> None:
         if raw._raft.lease.is_running(raw._raft.ticks):
-            uses_lease()
+            uses_lease(context)
 
     def read_index(context: bytes) -> None:
         asks(context)
-        note_read()
+        note_read(context)
         raw.read_index(context)
 
     def transfer_leader(to: int) -> object:
@@ -53,7 +53,7 @@ def watch_core(
         if steps is not None:
             steps(message)
         if message.type is MSG_READ_INDEX:
-            note_read()
+            note_read(message.entries[0].data)
         raw.step(message)
 
     core.read_index, core.transfer_leader = read_index, transfer_leader

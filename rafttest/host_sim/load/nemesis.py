@@ -25,7 +25,7 @@ _EVENTS: Final = (
     *("leader_started", "leader_stopped", "following_started", "members_changed"),
     *("snapshot_made", "snapshot_installed", "failed", "closed", "job"),
 )
-"""Those of a listener, and `job`: a thread calls the state machine."""
+"""Those of a listener, and `job`: a thread calls the state machine, or its `apply` begins to wait."""
 _AIM_PAUSE_SECONDS: Final = 0.3
 """The least time between two faults that aim at events."""
 

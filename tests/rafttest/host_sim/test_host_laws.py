@@ -11,7 +11,8 @@ import pytest
 
 from pyraft.host import GroupOptions, GroupStatus, Host, Members, Request, Versions
 from pyraft.host.base.announcements import BEHIND
-from pyraft.host.base.workers import Workers
+from pyraft.host.base.scope import Scope
+from pyraft.host.base.workers import Workers, outlive
 from pyraft.host.group import Group
 from pyraft.host.log.interface import Write
 from pyraft.host.net.nodes import NodeTable
@@ -32,6 +33,7 @@ from rafttest.host_sim.checker.laws import LAWS
 from rafttest.host_sim.checker.leases import Leases
 from rafttest.host_sim.checker.logs import Logs
 from rafttest.host_sim.checker.watched_machine import WatchedMachine
+from rafttest.host_sim.cluster.watched_core import watch_core
 from rafttest.host_sim.simulation import Simulation
 from rafttest.host_sim.system.files import VirtualFiles
 from rafttest.host_sim.system.network import VirtualSocket
@@ -41,6 +43,7 @@ from rafttest.sim.checker.violation import Violation
 CALM = replace(draw(1), founders=3, seconds=2.0, latency=0.002, jitter=0.2, clients=3, remote_clients=0, faults={})
 """Three nodes for two seconds, and nothing goes wrong."""
 LONG_LOG = replace(CALM, seconds=4.0, clients=1, group=replace(CALM.group, snapshot_entries=10_000))
+WAITING = replace(CALM, faults={"async-apply": 1.0, "group": 0.1})
 IN_PROPORTION = replace(CALM, reads_back=True, group=replace(CALM.group, snapshot_entries=Unset(2)))
 
 
@@ -419,6 +422,46 @@ def a_saved_state_gets_no_owner(patch: pytest.MonkeyPatch) -> tuple[Application,
     return Ledger(), replace(CALM, faults={"durable": 1.0})
 
 
+def a_reader_is_let_in_during_a_call(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
+    read = Group.read
+
+    async def return_late(self, **more):
+        await read(self, **more)
+        await asyncio.sleep(0.1)
+
+    patch.setattr(Group, "read", return_late)
+    return Ledger(), WAITING
+
+
+def a_state_is_captured_during_a_call(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
+    async def capture(self, term):
+        await asyncio.sleep(0.01)
+        return self.state.capture(term())
+
+    patch.setattr(MachineOwner, "capture", capture)
+    return Ledger(), replace(WAITING, group=replace(CALM.group, snapshot_entries=2))
+
+
+def closing_cancels_a_call(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
+    patch.setattr(Scope, "run_to_end", lambda self, purpose, work: work)
+    return Ledger(), WAITING
+
+
+def closing_does_not_wait_for_a_call(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
+    patch.setattr(Scope, "run_to_end", lambda self, purpose, work: outlive(work))
+    return Ledger(), WAITING
+
+
+def a_lease_is_never_given_up(patch: pytest.MonkeyPatch) -> tuple[Application, Options]:
+    def make_core(*arguments):
+        core = watch_core(*arguments)
+        core.end_lease = lambda: None
+        return core
+
+    patch.setattr("rafttest.host_sim.cluster.node.watch_core", make_core)
+    return Ledger(), replace(CALM, faults={"leases": 1.0, "quorum-reads": 1.0})
+
+
 WRONG = {
     members_disagree: "H7",
     a_host_fails: "H8",
@@ -432,6 +475,7 @@ WRONG = {
     a_call_raises_anything: "H15",
     only_one_leader_is_ever_elected: "H16",
     a_closed_machine_is_used: "H17",
+    closing_does_not_wait_for_a_call: "H17",
     threads_are_left: "H18",
     a_task_is_left: "H18",
     the_port_is_left: "H18",
@@ -448,6 +492,10 @@ WRONG = {
     the_members_of_a_snapshot_do_not_become_peers: "H29",
     an_installed_state_gets_no_owner: "H30",
     a_saved_state_gets_no_owner: "H30",
+    a_reader_is_let_in_during_a_call: "H31",
+    a_state_is_captured_during_a_call: "H31",
+    closing_cancels_a_call: "H31",
+    a_lease_is_never_given_up: "H32",
 }
 
 

@@ -14,7 +14,7 @@ import pytest
 import rafttest.host_sim as hosts
 from pyraft.host import Group
 from rafttest.__main__ import main
-from rafttest.host_sim import HostResult, draw, run
+from rafttest.host_sim import HostResult, Ledger, draw, run
 from rafttest.host_sim.checker.coverage_points import COVERAGE_POINTS
 from rafttest.host_sim.checker.reloads import reload_points
 from rafttest.host_sim.corpus import HOST_CORPUS, HostCase
@@ -48,8 +48,9 @@ def test_every_seed_is_worth_its_time(results: list[HostResult], reached: str) -
 
 
 @pytest.mark.slow
-def test_processes_die_while_they_make_snapshots(results: list[HostResult]) -> None:
-    assert sum(result.counts.get("crashes while a snapshot was made", 0) for result in results) > 0
+def test_processes_die_while_they_make_snapshots() -> None:
+    seeds = [seed for seed in range(1, 100) if "interrupt" in draw(seed).faults]
+    assert any("crashes while a snapshot was made" in run(seed).counts for seed in seeds)
 
 
 @pytest.mark.slow
@@ -158,6 +159,24 @@ def test_bad_arguments_are_refused(arguments: list[str], said: str, capsys: pyte
     with pytest.raises(SystemExit):
         main(["sim-host", *arguments])
     assert said in capsys.readouterr().err
+
+
+class AwaitingLedger(Ledger):
+    def make_machine(self):
+        async def apply(requests):
+            return [b""] * len(requests)
+
+        machine = super().make_machine()
+        machine.apply = apply
+        return machine
+
+
+def test_an_application_with_an_async_apply_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(TypeError, match="apply is `async def`"):
+        run(1, application=AwaitingLedger())
+    with pytest.raises(SystemExit):
+        main(["sim-host", "--machine", f"{__name__}:AwaitingLedger"])
+    assert "argument --machine: _LedgerMachine.apply" in capsys.readouterr().err
 
 
 def test_what_is_left_out_does_not_happen() -> None:
