@@ -18,8 +18,6 @@ from __future__ import annotations
 from dataclasses import dataclass, fields
 from typing import Any, Final, final
 
-from sortedcontainers import SortedDict
-
 from pyraft.core.anomalies import Anomalies
 from pyraft.core.lease import LeaseState, PromiseState
 from pyraft.core.log import LogState
@@ -29,7 +27,6 @@ from pyraft.core.ready_builder import ReadyBuilder
 from pyraft.core.rules import membership
 from pyraft.core.rules.raft import Raft
 from pyraft.core.tracker.configuration import Configuration
-from pyraft.core.tracker.progress import Progress
 from pyraft.core.tracker.tracker import TrackerState
 from pyraft.core.types import Role, u64
 from raftpb.enums import MSG_APP
@@ -126,9 +123,7 @@ def import_state(r: Raft, state: CoreState) -> None:
 
 
 def _import_tracker(r: Raft, state: TrackerState) -> None:
-    progress: SortedDict[int, Progress] = SortedDict()
-    for one in state.progress:
-        progress[one.id] = one.clone()
+    progress = {one.id: one.clone() for one in sorted(state.progress, key=lambda peer: peer.id)}
     tracer, r.tracer = r.tracer, None  # nothing happens here that a trace should tell
     membership.switch_to(r, state.config, progress)
     r.tracer = tracer

@@ -20,8 +20,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import final
 
-from sortedcontainers import SortedDict
-
 from pyraft.core.errors import ConfChangeError
 from pyraft.core.tracker.configuration import Configuration
 from pyraft.core.tracker.inflights import Inflights
@@ -45,7 +43,7 @@ class Changer:
         self.tracker = tracker
         self.last_index = last_index
 
-    def simple(self, changes: Sequence[ConfChangeSingle]) -> tuple[Configuration, SortedDict[int, Progress]]:
+    def simple(self, changes: Sequence[ConfChangeSingle]) -> tuple[Configuration, dict[int, Progress]]:
         """Change at most one voter, and any number of learners, at once (etcd Changer.Simple)."""
         draft = self._draft()
         if draft.outgoing:
@@ -58,7 +56,7 @@ class Changer:
 
     def enter_joint(
         self, auto_leave: bool, changes: Sequence[ConfChangeSingle]
-    ) -> tuple[Configuration, SortedDict[int, Progress]]:
+    ) -> tuple[Configuration, dict[int, Progress]]:
         """Let the present voters become the outgoing half and the changed ones the incoming (etcd EnterJoint).
 
         `auto_leave`: the leader is to leave the joint configuration by itself.
@@ -73,7 +71,7 @@ class Changer:
         draft.auto_leave = auto_leave
         return draft.finish()
 
-    def leave_joint(self) -> tuple[Configuration, SortedDict[int, Progress]]:
+    def leave_joint(self) -> tuple[Configuration, dict[int, Progress]]:
         """Let the incoming half decide alone; who waited to become a learner is one (etcd LeaveJoint)."""
         draft = self._draft()
         if not draft.outgoing:
@@ -119,7 +117,7 @@ class _Draft:
         self.learners: set[int] = set(config.learners)
         self.learners_next: set[int] = set(config.learners_next)
         self.auto_leave: bool = config.auto_leave
-        self.progress: SortedDict[int, Progress] = SortedDict(tracker.progress)
+        self.progress: dict[int, Progress] = dict(tracker.progress)
 
     def apply(self, changes: Sequence[ConfChangeSingle]) -> None:
         """Apply the steps in order, to the incoming half and the learners only."""
@@ -199,11 +197,11 @@ class _Draft:
         if self.auto_leave and not self.outgoing:
             raise ConfChangeError("AutoLeave must be false when not joint")
 
-    def finish(self) -> tuple[Configuration, SortedDict[int, Progress]]:
-        """The result, checked."""
+    def finish(self) -> tuple[Configuration, dict[int, Progress]]:
+        """The result, checked; its progress map ascends by id."""
         self.check()
         config = Configuration(self.incoming, self.outgoing, self.learners, self.learners_next, self.auto_leave)
-        return (config, self.progress)
+        return (config, {id: self.progress[id] for id in sorted(self.progress)})
 
 
 def initial_progress(id: int, last_index: u64, inflights: Inflights, is_learner: bool) -> Progress:

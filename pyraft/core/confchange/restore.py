@@ -9,8 +9,6 @@ Source: etcd confchange/restore.go, util.go assertConfStatesEquivalent.
 
 from __future__ import annotations
 
-from sortedcontainers import SortedDict
-
 from pyraft.core.confchange.changer import initial_progress
 from pyraft.core.errors import ConfChangeError
 from pyraft.core.tracker.configuration import Configuration
@@ -22,7 +20,7 @@ from raftpb.message import ConfState
 
 def restore(
     conf_state: ConfState, last_index: u64, max_inflight: u64, max_inflight_bytes: u64
-) -> tuple[Configuration, SortedDict[int, Progress]]:
+) -> tuple[Configuration, dict[int, Progress]]:
     """The configuration and a new Progress for each member, as if all had just been added.
 
     `last_index`: of the log (etcd Restore). `max_inflight`, `max_inflight_bytes`: limits of each window. An empty
@@ -36,7 +34,7 @@ def restore(
         conf_state.learners_next,
         conf_state.auto_leave,
     )
-    progress: SortedDict[int, Progress] = SortedDict()
+    progress: dict[int, Progress] = {}
     for node_id in config.members():
         inflights = Inflights(max_inflight, max_inflight_bytes)
         progress[node_id] = initial_progress(node_id, last_index, inflights, node_id in config.learners)

@@ -10,8 +10,6 @@ Source: thesis §4.1, §4.3; etcd raft.go applyConfChange, switchToConfig, stepL
 
 from __future__ import annotations
 
-from sortedcontainers import SortedDict
-
 from pyraft.core.confchange.changer import Changer
 from pyraft.core.confchange.restore import restore
 from pyraft.core.errors import ConfChangeError
@@ -43,7 +41,7 @@ def refuse_reason(r: Raft, change: ConfChangeV2) -> str | None:
     return None
 
 
-def next_config(r: Raft, change: ConfChangeV2) -> tuple[Configuration, SortedDict[int, Progress]]:
+def next_config(r: Raft, change: ConfChangeV2) -> tuple[Configuration, dict[int, Progress]]:
     """Compute the configuration after `change`; this node is not touched.
 
     Raises ConfChangeError if the change is impossible.
@@ -51,7 +49,7 @@ def next_config(r: Raft, change: ConfChangeV2) -> tuple[Configuration, SortedDic
     return _changed(Changer(r.tracker, r.log.last_index()), change)
 
 
-def _changed(changer: Changer, change: ConfChangeV2) -> tuple[Configuration, SortedDict[int, Progress]]:
+def _changed(changer: Changer, change: ConfChangeV2) -> tuple[Configuration, dict[int, Progress]]:
     if change.leaves_joint():
         return changer.leave_joint()
     if change.enters_joint():
@@ -69,7 +67,7 @@ def config_after(r: Raft, config: Configuration, change: ConfChangeV2) -> Config
     return _changed(Changer(tracker, 0), change)[0]
 
 
-def switch_to(r: Raft, config: Configuration, progress: SortedDict[int, Progress]) -> None:
+def switch_to(r: Raft, config: Configuration, progress: dict[int, Progress]) -> None:
     """Make `config` this node's configuration, and on a leader act on what follows from it at once."""
     if r.tracer is not None:
         r.tracer.apply_conf_change(r, config)

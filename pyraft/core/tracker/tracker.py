@@ -15,8 +15,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final, final
 
-from sortedcontainers import SortedDict
-
 from pyraft.core.quorum import VoteResult, joint_vote_result, majority
 from pyraft.core.tracker.configuration import Configuration
 from pyraft.core.tracker.inflights import Inflights
@@ -62,10 +60,10 @@ class ProgressTracker:
         """Return a copy of the state. `pyraft.core.core_state` installs it again."""
         return TrackerState(self.config, tuple([one.clone() for one in self.peers]), tuple(self.votes.items()))
 
-    def install(self, config: Configuration, progress: SortedDict[int, Progress]) -> None:
+    def install(self, config: Configuration, progress: dict[int, Progress]) -> None:
         """Take over a configuration and the Progress of each of its members, as `pyraft.core.confchange` makes them.
 
-        Votes stay: an answer counts as soon as, and as long as, its sender is a voter.
+        `progress` ascends by id. Votes stay: an answer counts as soon as, and as long as, its sender is a voter.
         """
         self.config = config
         self.progress = dict(progress)
