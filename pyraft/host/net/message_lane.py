@@ -18,6 +18,8 @@ class MessageLane:
 
     A leader that hears of a loss repeats all that is unanswered. So a group hears of an overflow only when the messages
     that waited then have left. Until then only its urgent messages are taken: a follower rejects appends after a gap.
+
+    The notes of one turn share a write too. They leave ahead of all messages that wait, even if the connection is full.
     """
 
     def __init__(self, peer: int, limits: Limits, reports: Reporter, figures: Figures) -> None:
@@ -31,6 +33,8 @@ class MessageLane:
         self._limits = limits
         self._figures = figures
         self._queue: deque[tuple[int, bytes]] = deque()
+        self._notes: list[bytes] = []
+        self._note_bytes = 0
         self._urgent = 0
         """So many at the head of the queue have overtaken the others."""
         self._overflowed: dict[int, int] = {}
@@ -82,6 +86,22 @@ class MessageLane:
         elif self._timer is None:
             self._timer = self._loop.call_later(patience, self._flush)
 
+    def offer_note(self, frame: bytes) -> None:
+        """Send the frame of a note over the present connection, in the loop's next turn at the latest."""
+        if not self._notes:
+            self._loop.call_soon(self._write_notes)
+        self._figures.sent_notes += 1
+        self._notes.append(frame)
+        self._note_bytes += len(frame)
+        if self._note_bytes >= BATCH_BYTES:
+            self._write_notes()
+
+    def _write_notes(self) -> None:
+        notes, self._notes = self._notes, []
+        self._note_bytes = 0
+        if notes and self._connection is not None:
+            self._connection.write(b"".join(notes))
+
     def _overtake(self, group: int, packed: bytes) -> None:
         """Queue a message ahead of all that are not urgent. Those do not take its room."""
         if self._urgent >= self._limits.queued_messages:
@@ -120,6 +140,7 @@ class MessageLane:
 
     def disconnect(self) -> None:
         """Give up the connection, or the attempt: what waits is lost, and what was sent last may be."""
+        self._write_notes()
         self.is_open = False
         self._connection = None
         self._stop_timer()
@@ -141,6 +162,8 @@ class MessageLane:
     def _flush(self) -> None:
         self._is_scheduled = False
         self._stop_timer()
+        if self._notes:
+            self._write_notes()
         while self._queue and self._connection is not None and self._connection.is_writable:
             pieces: list[bytes] = []
             written = 0

@@ -355,18 +355,15 @@ class Transport:
         """Send a note to node `id`, or lose it without a report. Raises ValueError if it is longer than 64 KiB."""
         frame = encode_note(kind, data)
         link = self._reach(id)
-        connection = link.messages.connection if link is not None else None
-        if connection is not None and connection.is_writable:
-            self._figures.sent_notes += 1
-            connection.write(frame)
+        if link is not None and link.messages.connection is not None and link.messages.connection.is_writable:
+            link.messages.offer_note(frame)
 
     def send_note_to_all(self, kind: int, data: bytes) -> None:
         """Send a note over every connection, ahead of all later messages. It is lost only with the connection."""
         frame = encode_note(kind, data)
         for link in self._links.values():
             if link.messages.connection is not None:
-                self._figures.sent_notes += 1
-                link.messages.connection.write(frame)
+                link.messages.offer_note(frame)
 
     async def fetch_snapshot(self, id: int, ask: Ask) -> Snapshot:
         """Ask node `id` for a snapshot; return it once its files are here. Raises NoSnapshotError."""

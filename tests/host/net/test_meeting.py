@@ -404,6 +404,21 @@ class TestGroups:
 
         run(test())
 
+    def test_a_note_stays_ahead_of_later_messages_and_of_the_end(self) -> None:
+        async def test() -> None:
+            async with hosts(1, 2) as (one, two):
+                arrived = two.notes = two.received
+                one.send(7, heartbeat(1, 2, 1))  # The write of this turn's messages is scheduled before the note's.
+                one.transport.send_note_to_all(3, b"first")
+                one.send(7, heartbeat(1, 2, 2))
+                await until(lambda: len(arrived) == 3)
+                assert arrived[-1] == (7, heartbeat(1, 2, 2))
+                one.transport.send_note(2, 3, b"last")
+                await one.transport.close()
+                await until(lambda: arrived[-1] == (1, 3, b"last"))
+
+        run(test())
+
 
 class TestLoad:
     def test_ten_thousand_messages_of_one_turn_arrive_in_order(self) -> None:
