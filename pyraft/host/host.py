@@ -53,6 +53,7 @@ from pyraft.host.runtime.complaints import Complaints
 from pyraft.host.runtime.doubts import Doubts
 from pyraft.host.runtime.draining import wait_drained
 from pyraft.host.runtime.founding import found_alone, founders_here
+from pyraft.host.runtime.group_files import GroupFiles
 from pyraft.host.runtime.groups import Entry, GroupTable
 from pyraft.host.runtime.host_levels import HostLevels
 from pyraft.host.runtime.lost_leaders import LostLeaders
@@ -115,6 +116,7 @@ class Host:
         self._groups = self._table.running
         self._store = store
         self._snapshots = snapshots
+        self._group_files = GroupFiles()
         self._figures = Figures()
         self._log = LogWriter(store, figures=self._figures, failed=self.fail)
         self._nodes = NodeTable(
@@ -136,6 +138,7 @@ class Host:
         self._nodes.watch_other_clusters(self._rivals.note_caller)
         self._announcements = announcements = Announcements(self.node, self._send_note_to_all, self._note_announcement)
         self._levels = HostLevels(self.node, announcements)
+        self._loads = asyncio.Semaphore(_LOADS)
         rest = self._make_clock()
         self._routing = routing = Routing(
             self.node,
@@ -153,7 +156,6 @@ class Host:
         self._network = HostNetwork(
             self._nodes, self._transport, routing, announcements, self._lost_leaders, options.limits.request_bytes
         )
-        self._loads = asyncio.Semaphore(_LOADS)
         self._levels.announce(PRIORITIES, True)
 
     def _make_transport(self, routing: Routing, streams: Streams | None) -> Transport:
@@ -195,6 +197,7 @@ class Host:
             placement=self._placement,
             complaints=self._complaints,
             slowness=Slowness(self.options.tick_seconds, self._figures, self._arriving),
+            has_backlog=self._loads.locked,
         )
         return rest
 
@@ -261,6 +264,7 @@ class Host:
         return host
 
     async def _start(self, founded: str) -> None:
+        await self._group_files.list_store(self._snapshots, self._life.scope)
         known = self._store.identity.cluster_id
         if founded and known != founded:
             logger.warning(
@@ -397,7 +401,7 @@ class Host:
             GroupError: The group is already open, was destroyed on this node, has unknown initial members, or was
                 closed during the call.
             ValueError: `machine` cannot read its snapshot, or `options` conflict with the host's options.
-            TypeError: `machine` or `listener` lacks a method, or has an `async` one.
+            TypeError: `machine` or `listener` lacks a method, or has an `async` one other than `apply`.
 
         Example:
             ```python
@@ -460,7 +464,7 @@ class Host:
                 raise GroupDestroyedError(
                     f"group {name} was destroyed here and cannot be opened again; choose another name"
                 )
-            storage = await self._log.load(number)
+            storage = await self._log.load_committed(number)
         founding = None
         if storage.initial_state()[0].is_empty():
             wanted = {
@@ -477,7 +481,9 @@ class Host:
         await record_promise(number, promise, self._nodes, self._log)
         send = partial(self._network.send, number)
         opening = Opening(number, name, machine, self._snapshots, self._log, entry.life.scope, send)
-        loaded = await opening.load(storage, self._others, partial(self._fetch_snapshot, number), entry.begin_repair)
+        fetch = partial(self._fetch_snapshot, number)
+        may_have_files = self._group_files.note_opening(number)
+        loaded = await opening.load(storage, self._others, fetch, entry.begin_repair, may_have_files)
         driver = Driver(
             number,
             name,

@@ -32,6 +32,7 @@ from raftpb.errors import with_cause
 
 T = TypeVar("T")
 Work = asyncio.Future[None]
+_Load = tuple[int, asyncio.Future[WritableStorage]]
 
 _WATCH_SECONDS: Final = 1.0
 _MAINTENANCE_PAUSE_SECONDS: Final = 0.01
@@ -80,6 +81,8 @@ class LogWriter:
         self._executor = executor or self._own
         self._working = threading.Lock()
         self._waiting: list[tuple[tuple[Record, ...], Done]] = []
+        self._loads: list[_Load] = []
+        """The logs that were asked for in this turn of the loop."""
         self._is_busy = False
         """A commit is under way, or begins with the loop's next turn."""
         self._wants_maintenance = False
@@ -118,7 +121,42 @@ class LogWriter:
     async def load(self, group: int) -> WritableStorage:
         """Return the log of `group` with all that was ever given to `write`. Raises LogError."""
         await self.write()  # what nobody waits for any more is written all the same, and before this
-        return await self._run_or_fail(partial(self.store.load, group))
+        return await self.load_committed(group)
+
+    async def load_committed(self, group: int) -> WritableStorage:
+        """As `load`, for a caller that has awaited the group's writes. The calls of one turn share a job."""
+        self._check_open()
+        loop = asyncio.get_running_loop()
+        if not self._loads:
+            loop.call_soon(self._begin_loads)
+        loaded: asyncio.Future[WritableStorage] = loop.create_future()
+        self._loads.append((group, loaded))
+        return await loaded
+
+    def _begin_loads(self) -> None:
+        loads = [(group, loaded) for group, loaded in self._loads if not loaded.cancelled()]
+        self._loads = []
+        if loads:
+            work = self._in_thread(partial(self._load_all, [group for group, _ in loads]))
+            work.add_done_callback(partial(self._end_loads, loads))
+
+    def _load_all(self, groups: list[int]) -> list[WritableStorage]:
+        return [self.store.load(group) for group in groups]
+
+    def _end_loads(self, loads: list[_Load], work: asyncio.Future[list[WritableStorage]]) -> None:
+        error = asyncio.CancelledError() if work.cancelled() else work.exception()
+        failure: LogError | None = None
+        if error is not None:
+            failure = self._fail(error)
+            with_cause(failure, error)
+            self._failed(failure)
+        for place, (_, loaded) in enumerate(loads):
+            if loaded.cancelled():
+                continue
+            if failure is None:
+                loaded.set_result(work.result()[place])
+            else:
+                loaded.set_exception(failure)
 
     async def watch_files(self, store: HasFiles) -> None:
         """Raise LogError once the store has lost a file. Each commit checks that, but an idle node makes none, and
@@ -145,6 +183,7 @@ class LogWriter:
         if self._closed:
             return
         self._closed = True
+        self._begin_loads()  # The store must still be open for them.
         if self._maintenance_timer is not None:
             self._maintenance_timer.cancel()
         await self._idle.wait()

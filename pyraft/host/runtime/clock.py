@@ -8,19 +8,21 @@
 A tick costs nothing for a group at rest (`pyraft.host.runtime.rest` decides which are). A queued group takes messages
 and votes, and its requests time out, but it does not campaign. So thousands of groups that start, or lose their leader,
 elect a few hundred at a time. Those that somebody waits for come first, and then those that this node should lead.
+While the host has a backlog of groups to load, only those that somebody waits for elect. The others would slow down the
+loading with their heartbeats, and be at rest again before their first request.
 
 Many awake groups get their tick in slices, and the event loop does what follows from one slice before the next. If such
 a round takes longer than a tick, their cores get one tick for it all the same: on a host that is short of processor
 time, heartbeats and election timeouts slow down alike. Nor does such a host begin the next round at once:
 heartbeats would take the processor from the writes that elections, and requests, wait for.
 
-Slices begin above 64 awake groups, and the queue above 256.
+Slices begin above 64 awake groups, and the queue above 256 or with a backlog.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from pyraft.host.base.figures import Figures
@@ -46,6 +48,8 @@ _MOST_AWAKE: Final = 256
 """Beyond so many awake groups, those without a leader are queued."""
 _LEAST_ROOM: Final = 16
 """Groups that leave the queue in a round, or are woken by the host, however many are awake."""
+_ELECTED_FACTOR: Final = 4
+"""So many times `_MOST_AWAKE` groups may be awake while elections succeed: each needs some rounds to come to rest."""
 _MOST_ROUND_TICKS: Final = 3
 """No pause makes a round begin later than so many ticks after the one before."""
 _TRIAL_TIMEOUTS: Final = 6
@@ -71,9 +75,11 @@ class Clock:
         placement: Placement,
         complaints: Complaints,
         slowness: Slowness,
+        has_backlog: Callable[[], bool],
     ) -> None:
-        """Look for open groups in `groups`, by number."""
+        """Look for open groups in `groups`, by number. `has_backlog` tells whether groups wait to be loaded."""
         self._groups = groups
+        self._has_backlog = has_backlog
         self._turns = turns
         self._log = log
         self._presence = presence
@@ -207,9 +213,9 @@ class Clock:
     def _makes_way(self, number: int, group: Driver) -> bool:
         """Queue a group without a leader, and return True, if it has to make way for others."""
         trial = self._trials.get(number)
-        if trial is None and len(self._awake) <= _MOST_AWAKE:
+        is_crowded = len(self._awake) > _MOST_AWAKE or len(self._queue) or self._has_backlog()
+        if trial is None and not is_crowded:
             trial = _TRIAL_TIMEOUTS * group.options.election_ticks
-        is_crowded = len(self._awake) > _MOST_AWAKE or len(self._queue)
         if trial or not is_crowded or group.elections.has_leases:  # promises have to end, or it could not vote
             self._trials[number] = max(0, (trial or 0) - 1)
             return False
@@ -222,7 +228,7 @@ class Clock:
         """Give ticks to the queued groups that have a leader, and to as many others as there is room for."""
         for group in self._queue.take_led():
             self._wake(group)
-        for group in self._queue.next(self._room()):
+        for group in self._queue.next(self._room_for_elections(), self._has_backlog()):
             self._start_election(group)
             if (first := self._lost_leaders.first(group)) not in (0, group.id):
                 self._rest.wake_at(first, group.group)  # or the node whose queue moves faster would win all groups
@@ -233,6 +239,11 @@ class Clock:
 
     def _room(self) -> int:
         return max(_LEAST_ROOM, _MOST_AWAKE - len(self._awake))
+
+    def _room_for_elections(self) -> int:
+        """Return how many groups may leave the queue. Half of `_MOST_AWAKE` may elect beside those that have won."""
+        electing = sum(not self._awake[number].leader for number in self._trials)
+        return max(self._room(), min(_MOST_AWAKE // 2 - electing, _ELECTED_FACTOR * _MOST_AWAKE - len(self._awake)))
 
     def _start_election(self, group: Driver) -> None:
         self._queue.remove(group.group)

@@ -71,8 +71,10 @@ class ElectionQueue:
                 (self._awaited_first if number in self._first else self._awaited_later)[number] = group
         return led
 
-    def next(self, most: int) -> list[Driver]:
+    def next(self, most: int, only_awaited: bool) -> list[Driver]:
         """Return up to `most` groups whose turn it is, and leave them queued."""
-        tables = (self._awaited_first, self._awaited_later, self._first, self._later)
+        tables = [self._awaited_first, self._awaited_later]
+        if not only_awaited:
+            tables += [self._first, self._later]
         groups = dict(islice(chain.from_iterable(table.items() for table in tables), 2 * most))
         return list(groups.values())[:most]

@@ -96,12 +96,15 @@ class Opening:
         others: Callable[[], list[int]],
         fetch: Fetch,
         begin_repair: Callable[[], Repair] = Repair,
+        may_have_files: bool = True,
     ) -> Loaded:
         """Return the state to go on with; if it is lost here, that of one of the `others`, however long it takes.
-        `begin_repair` is called before they are asked.
+        `begin_repair` is called before they are asked. `may_have_files`: the snapshot store may have some of the group.
 
         Raises GroupError if there are none, or if they have removed this node; ValueError, OSError.
         """
+        if not may_have_files and storage.snapshot().is_empty() and not is_durable(self._machine):
+            return Loaded(storage, ReplicaState(self._machine))  # There is nothing to read or to remove.
         try:
             return await self._scope.run(_LOADING, lambda: load(self._group, storage, self._machine, self._snapshots))
         except SnapshotDamagedError as error:

@@ -23,7 +23,7 @@ class Files(Protocol):
     """A place for files. What is written, renamed or removed is durable once the file, or its directory, was synced."""
 
     def names(self, directory: str) -> list[str]:
-        """Return what lies in a directory, sorted; nothing if it is not there."""
+        """Return what lies in a directory, sorted; nothing if it is not there. The empty string names the top."""
         ...
 
     def size(self, path: str) -> int:

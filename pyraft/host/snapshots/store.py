@@ -376,6 +376,11 @@ def snapshots_in(data_dir: Path | None, bytes_per_second: int = 0) -> SnapshotSt
     return SnapshotStore(files, bytes_per_second=bytes_per_second)
 
 
+def group_directories(store: SnapshotStore) -> list[str]:
+    """Return the names at the top of `store`: each group that has files has its number there. Raises OSError."""
+    return store._files.names("")
+
+
 def _place_of(group: int, named: Snapshot) -> str:
     """Return where the snapshot that a log names is; empty if it has no files."""
     try:

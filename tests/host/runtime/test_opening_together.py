@@ -1,0 +1,129 @@
+"""Groups that are opened together share their thread jobs, but not their fate."""
+
+import asyncio
+import threading
+
+import pytest
+from host_cluster import Notebook
+from virtual_hosts import play
+from waiting import until
+
+from pyraft.host import Group, GroupDestroyedError, GroupError, Host, HostOptions, LogError, SnapshotStore
+from pyraft.host.identity import cluster_id, group_number
+from pyraft.host.log.memory import MemoryLog
+from pyraft.host.snapshots.files import MemoryFiles
+
+NAMES = [f"g{number}" for number in range(8)]
+OPTIONS = HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"}, tick_seconds=0.01)
+
+
+class HeldLog(MemoryLog):
+    """Loading the group g3 waits for `goes_on`, and then raises `error` if there is one."""
+
+    def __init__(self):
+        super().__init__(cluster="c", cluster_id=cluster_id("c", OPTIONS.founders), node=1)
+        self.reached = threading.Event()
+        self.goes_on = threading.Event()
+        self.error = None
+
+    def load(self, group):
+        if group == group_number("g3"):
+            self.reached.set()
+            assert self.goes_on.wait(30)
+            if self.error is not None:
+                raise self.error
+        return super().load(group)
+
+
+class ListedFiles(MemoryFiles):
+    def __init__(self, unreadable=None):
+        super().__init__()
+        self.listed = []
+        self.unreadable = unreadable
+
+    def names(self, directory):
+        self.listed.append(directory)
+        if directory == self.unreadable:
+            raise PermissionError(directory)
+        return super().names(directory)
+
+
+def open_all(host, names=NAMES):
+    return [asyncio.create_task(host.open_group(name, Notebook())) for name in names]
+
+
+async def outcomes(openings):
+    return [type(one) for one in await asyncio.gather(*openings, return_exceptions=True)]
+
+
+@pytest.mark.parametrize(
+    ("event", "expected"),
+    [("cancel", [asyncio.CancelledError] + [Group] * 7), ("close", [GroupError] * 8), ("fail", [LogError] * 8)],
+)
+def test_each_caller_is_answered_whatever_happens_while_the_logs_are_read(event, expected):
+    async def scenario():
+        log = HeldLog()
+        async with await Host.open(OPTIONS, store=log) as host, asyncio.TaskGroup() as tasks:
+            openings = open_all(host)
+            await until(log.reached.is_set)
+            if event == "cancel":
+                openings[0].cancel()
+                await asyncio.wait(openings[:1])
+            elif event == "close":
+                tasks.create_task(host.close())
+                await asyncio.wait(openings)
+            else:
+                log.error = OSError("unreadable")
+            log.goes_on.set()
+            assert await outcomes(openings) == expected
+            assert host.failure.done() == (event == "fail")
+            if event == "cancel":
+                assert await outcomes(open_all(host, ["g0"])) == [Group]
+
+    asyncio.run(scenario())
+
+
+def test_groups_that_cannot_be_opened_keep_no_other_from_opening():
+    async def scenario():
+        files = ListedFiles(unreadable=str(group_number("g1")))
+        files.create(f"{files.unreadable}/tmp-1/state")
+        async with await Host.open(OPTIONS, snapshots=SnapshotStore(files)) as host:
+            await host.open_group("g0", Notebook())
+            await host.destroy_group("g0")
+            assert await outcomes(open_all(host)) == [GroupDestroyedError, PermissionError] + [Group] * 6
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("unreadable", [None, ""])
+def test_only_groups_that_may_have_files_look_for_leftovers(unreadable):
+    async def scenario():
+        files = ListedFiles(unreadable)
+        places = [str(group_number(name)) for name in NAMES]
+        files.create(f"{places[0]}/tmp-1/state")
+        async with await Host.open(OPTIONS, snapshots=SnapshotStore(files)) as host:
+            await asyncio.gather(*open_all(host))
+            assert set(files.listed) == {"", *(places[:1] if unreadable is None else places)}
+            files.create(f"{places[1]}/tmp-1/state")
+            await host.close_group("g1")
+            await host.open_group("g1", Notebook())
+            assert files.names(places[0]) == files.names(places[1]) == []
+
+    asyncio.run(scenario())
+
+
+def test_during_a_backlog_of_openings_only_awaited_groups_elect(monkeypatch):
+    monkeypatch.setattr("pyraft.host.host._LOADS", 1)
+
+    async def scenario(hosts):
+        await hosts.start(1)
+        hosts.disks[1].slow_seconds = 0.05
+        openings = [asyncio.create_task(hosts.open_group(1, f"g{number}")) for number in range(100)]
+        unasked, _ = await asyncio.gather(*openings[:2])
+        await hosts.propose(1, name="g1")
+        assert not openings[-1].done()
+        assert not unasked.leader
+        groups = await asyncio.gather(*openings)
+        await hosts.until(lambda: all(group.leader for group in groups))
+
+    play(scenario, size=1)
