@@ -29,8 +29,8 @@ _MOST_TIMES: Final = 15.0
 _MOST_KIB: Final = 40.0
 _MOST_SHARE: Final = 0.65
 _MOST_ANSWER_SECONDS: Final = 1.0
-_MOST_OF_BEFORE: Final = 0.4
-"""Of the time that release 0.4 takes."""
+_MOST_OF_BEFORE: Final = 0.7
+"""Of the time that commit f6ac69f, the last of release 0.4, takes."""
 _PROGRESS_SECONDS: Final = 10.0
 _IDLE_SECONDS: Final = 5.0
 
@@ -133,7 +133,7 @@ class Run:
                 said, hosts = now, self._cluster.running()
                 leads, awake = ([self._figure(id, figure) for id in hosts] for figure in ("leads", "awake"))
                 self._say(f"  {name}, {now - began:.0f} s: they lead {leads}, and {awake} do not rest")
-            time.sleep(0.2)
+            time.sleep(0.1)
 
     def _ask_admin_ports(self) -> None:
         for id in self._cluster.running():

@@ -48,8 +48,8 @@ async def write_to(groups: Iterator[Group]) -> None:
                 break
 
 
-async def answer(groups: Sequence[Group], figures: dict[str, int]) -> None:
-    """Do what the file `ask` says, for ever."""
+async def answer(groups: Sequence[Group], figures: dict[str, int], served: asyncio.Event) -> None:
+    """Do what the file `ask` says, for ever. Set `served` after each question."""
     while True:
         asked = Path("ask").read_text(encoding="utf-8") if Path("ask").exists() else "0 0 1"
         number, first, step = map(int, asked.split())
@@ -57,6 +57,7 @@ async def answer(groups: Sequence[Group], figures: dict[str, int]) -> None:
             share = iter(groups[first::step])
             await asyncio.gather(*(write_to(share) for _ in range(_WRITERS)))
             figures["served"] = number
+            served.set()
         await asyncio.sleep(_PERIOD_SECONDS / 5)
 
 
@@ -68,7 +69,8 @@ async def run(arguments: Sequence[str]) -> None:
         await serve_admin(host, admin)
         groups = await asyncio.gather(*(host.open_group(f"group-{number}", Nothing()) for number in range(int(count))))
         figures = {"served": 0}
-        tasks.create_task(answer(groups, figures))
+        served = asyncio.Event()
+        tasks.create_task(answer(groups, figures, served))
         while not host.failure.done():
             figures["leads"] = sum(group.leader == host.node for group in groups)
             figures["awake"] = sum(not group.driver.is_resting for group in groups)
@@ -76,7 +78,9 @@ async def run(arguments: Sequence[str]) -> None:
             part = Path("figures.part")
             part.write_text(json.dumps(host.figures() | figures | clock), encoding="utf-8")
             part.replace("figures.json")
-            await asyncio.sleep(_PERIOD_SECONDS)
+            served.clear()
+            with suppress(TimeoutError):
+                await asyncio.wait_for(served.wait(), _PERIOD_SECONDS)
         raise host.failure.result()
 
 
