@@ -12,6 +12,7 @@ Source: thesis §3.5.3, §4.3; etcd tracker/tracker.go.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, final
 
@@ -60,7 +61,7 @@ class ProgressTracker:
         """Return a copy of the state. `pyraft.core.core_state` installs it again."""
         return TrackerState(self.config, tuple([one.clone() for one in self.peers]), tuple(self.votes.items()))
 
-    def install(self, config: Configuration, progress: dict[int, Progress]) -> None:
+    def install(self, config: Configuration, progress: Mapping[int, Progress]) -> None:
         """Take over a configuration and the Progress of each of its members, as `pyraft.core.confchange` makes them.
 
         `progress` ascends by id. Votes stay: an answer counts as soon as, and as long as, its sender is a voter.
