@@ -67,7 +67,7 @@ ROWS: Final = (
     *_rows("raftexample", "etcd", "put", {16: 1.5}, value_bytes=64 * 1024),
     *_rows("raftexample", "etcd", TAIL, {64: 1.0}, keys=_KEYS),
     *_rows("raftexample", "etcd", FAILOVER, {1: 1.0}, keys=_KEYS),
-    *_rows("host", "dragonboat", "propose", {1: 1.5, 16: 1.6, 256: 1.3, 1024: 1.05}),
+    *_rows("host", "dragonboat", "propose", {1: 1.5, 16: 1.6, 256: 1.3, 1024: 1.0}),
     *_rows("host", "hashicorp", "propose", {1: 1.4, 16: 3.0, 256: 1.7, 1024: 1.2}),
     Row(Load("host", "propose_all", 1024), Load("dragonboat", "propose", 1024), 1.1),
     *_rows("own_loop", "dragonboat", "propose", {1: 0.9, 16: 1.0, 256: 1.0, 1024: 0.9}),

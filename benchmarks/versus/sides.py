@@ -16,7 +16,7 @@ from benchmarks.versus.etcd import Etcd
 from benchmarks.versus.ours import Build, Raftexample
 
 _PATIENCE_SECONDS: Final = 90.0
-_HOST: Final = "pyraft.host, built as raftexample, with tune_garbage_collector()"
+_HOST: Final = "pyraft.host, built as raftexample, with the default garbage collector"
 _OWN_LOOP: Final = "the node of examples/own_loop, built as raftexample, with a request id for each write"
 
 

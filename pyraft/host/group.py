@@ -243,7 +243,9 @@ class Group:
         """
         if term or type(term) is not int or client is not None:
             self._check_names(term, client)
-        self._check(data, forward)
+        forks.check(self)
+        if type(data) is not bytes or len(data) > self._requests.max_bytes or self._life.refusal or not forward:
+            self._check(data, forward)
         pending = self._requests.submit(data, _COMMAND, term, client)
         try:  # as `_request`, without the cost of a second coroutine
             return await pending.done

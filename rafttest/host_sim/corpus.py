@@ -32,4 +32,5 @@ HOST_CORPUS: Final = (
     HostCase(SeededRun(424260), "H23", "a member was fit with a snapshot, and lacked what was committed meanwhile"),
     HostCase(SeededRun(960274), "H8", "the check of bounds read entries that the disk had just compacted"),
     HostCase(SeededRun(76), "H25", "entries that had waited for a capture did not count toward the next snapshot"),
+    HostCase(SeededRun(408), "H26", "a member was fit while one long call of `apply` replayed its log"),
 )

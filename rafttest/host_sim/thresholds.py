@@ -53,9 +53,10 @@ THRESHOLDS: Final = (
     DIGEST_INTERVAL,
     Threshold("_ENTRIES", (1, 5), ("replica.machine.machine_owner",)),
     Threshold("_APPLIED_BYTES", (1, 200), ("replica.core_config",)),
-    Threshold("CALL_REQUESTS", (1, 3), ("replica.machine.async_apply", "replica.applier")),
+    Threshold("CALL_REQUESTS", (1, 3), ("replica.async_apply", "replica.applier")),
     Threshold("CALL_BYTES", (1, 200), ("replica.core_config",)),
     Threshold("_READYS", (1, 2), ("base.turns",)),
+    Threshold("_ANSWERS", (1, 2), ("base.turns",)),
     Threshold("_MOST_ROUNDS", (2, 4), ("replica.requests.reads",)),
     # Frames
     Threshold("BATCH_MESSAGES", (1, 2), ("net.frames", "net.message_lane")),

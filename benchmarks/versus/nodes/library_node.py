@@ -14,7 +14,7 @@ from typing import Any
 
 from aiohttp import web
 
-from pyraft.host import Group, Host, HostOptions, Request, new_event_loop, tune_garbage_collector
+from pyraft.host import Group, Host, HostOptions, Request, new_event_loop
 
 BATCH = 256
 """Requests in one call of `propose_all`."""
@@ -78,7 +78,6 @@ async def serve(options: argparse.Namespace) -> None:
     host = await Host.open(HostOptions(cluster="versus", node=options.id, founders=founders, data_dir=options.data_dir))
     counter = Counter()
     group = await host.open_group("counter", counter)
-    tune_garbage_collector()
 
     async def leader(_: web.Request) -> web.Response:
         return web.json_response(group.leader)

@@ -83,7 +83,7 @@ def is_inherited_directory(directory: Path) -> bool:
 
 def check(thing: object) -> None:
     """Raise NotServedError if `thing` is inherited."""
-    if id(thing) in _inherited:
+    if _inherited and id(thing) in _inherited:
         raise NotServedError(f"this {type(thing).__name__} cannot be used: {INHERITED}", may_still_happen=False)
 
 

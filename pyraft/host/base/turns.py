@@ -23,6 +23,9 @@ from pyraft.host.errors import ApplyError
 
 _READYS: int = 256
 """Readys that a turn takes at most; then those who were answered, and the network, come first."""
+_ANSWERS: int = 512
+"""A turn also ends after so many answers, so that these callers' next requests go to the disks while more is applied.
+Otherwise all callers would move in step, and the CPU would be idle during each write."""
 _TURN_SECONDS: Final = 0.005
 """After so long they come first as well: a node that catches up has much to apply."""
 _LONG_SECONDS: Final = 0.04
@@ -61,6 +64,7 @@ class Turns:
         self._has_ended = False
         self._pause_steps = 0
         self._has_more = False
+        self._answers = 0
         self.applying = ApplyQueue()
 
     @property
@@ -91,6 +95,10 @@ class Turns:
         if not self._is_due and not self._has_ended:
             self._event_loop.call_soon(self._turn, context=self._context)
             self._is_due = True
+
+    def note_answers(self, count: int) -> None:
+        """Count callers that were answered in this turn."""
+        self._answers += count
 
     def stop(self) -> None:
         """Take no more turns."""
@@ -123,10 +131,11 @@ class Turns:
                 group.prepare()
             clock = self._event_loop.time
             began = clock()
+            self._answers = 0
             for _ in range(_READYS):
                 has_more = self._loop.run(1)
                 seconds = clock() - began
-                if not has_more or seconds >= _TURN_SECONDS:
+                if not has_more or seconds >= _TURN_SECONDS or self._answers >= _ANSWERS:
                     break
             if seconds >= _LONG_SECONDS:
                 self._pause_steps = _PAUSE_STEPS

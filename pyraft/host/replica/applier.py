@@ -21,9 +21,9 @@ from pyraft.host.base.turns import Turns
 from pyraft.host.base.workers import as_error
 from pyraft.host.errors import ApplyError, NewerVersionError, NotServedError
 from pyraft.host.membership import Members
+from pyraft.host.replica.async_apply import CALL_REQUESTS, AsyncApply
 from pyraft.host.replica.group_log import Log
 from pyraft.host.replica.machine.access import Mode
-from pyraft.host.replica.machine.async_apply import CALL_REQUESTS, AsyncApply
 from pyraft.host.replica.machine.digests import EVERY, Digests
 from pyraft.host.replica.machine.machine_owner import MachineOwner
 from pyraft.host.replica.machine.pace import Pace
@@ -245,6 +245,7 @@ class Applier:
                 outbox.take_registration(decided.nonce, decided.session)
             elif decided.number == outbox.session and decided.session is not None:
                 outbox.take_outcomes(decided.outcomes())
+                self._turns.note_answers(len(decided.requests))
             elif decided.number == outbox.session:
                 outbox.lose_session()
         self._replica.leadership.applied(term)

@@ -8,11 +8,12 @@ from typing import Final
 from pyraft import Config, RandomSource, ReadOnlyOption
 from pyraft.host.options import GroupOptions
 from pyraft.host.replica.core_log import CoreLog
-from pyraft.host.replica.machine.async_apply import CALL_BYTES
 from pyraft.host.replica.snapshots.loading import Loaded
 
 _APPLIED_BYTES: Final = 32 << 10
 """Entries that are applied at once: small ones take a few milliseconds, and nothing else happens meanwhile."""
+CALL_BYTES: Final = 1 << 20
+"""The bytes of committed entries that wait in memory for an `async def apply`. The rest waits in the log."""
 
 
 def core_config(id: int, name: str, loaded: Loaded, options: GroupOptions, random: RandomSource | None) -> Config:

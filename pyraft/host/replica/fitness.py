@@ -45,6 +45,8 @@ class Fitness:
         self._replica = replica
         self._requests = requests
         self._sender = sender
+        self._lag_ticks = max(replica.options.election_ticks, requests.timeout_ticks if replica.state.is_async else 0)
+        """How long committed entries may wait. An async `apply` is slow on all members at once, which still serve."""
         self._was_fit = False
         self._was_behind = True
         self._known = self._mark = replica.storage.initial_state()[0].commit
@@ -107,17 +109,17 @@ class Fitness:
     def _has_applied_current_term(self) -> bool:
         replica = self._replica
         try:
-            return replica.storage.term(replica.state.index) == replica.node.basic_status().term
+            return replica.storage.term(replica.state.applied) == replica.node.basic_status().term
         except (CompactedError, UnavailableError):  # The log and the state take a snapshot at different times.
             return False
 
     def _has_applied_mark(self) -> bool:
-        return self._unsure_ticks is None and self._replica.state.index >= self._mark
+        return self._unsure_ticks is None and self._replica.state.applied >= self._mark
 
     def _needs_prompt_read(self) -> bool:
         replica = self._replica
-        is_slow = self._behind_ticks > replica.options.election_ticks
-        return is_slow and replica.state.index > self._early_index and not replica.leads
+        is_slow = self._behind_ticks > self._lag_ticks
+        return is_slow and replica.state.applied > self._early_index and not replica.leads
 
     def note_commit(self, index: int) -> None:
         """Take the leader's commit index."""
@@ -135,7 +137,7 @@ class Fitness:
     def note_rest(self) -> None:
         """Take note that the group rests: this node has applied the leader's last entry, and gets no more ticks."""
         self._behind_ticks = 0
-        self.note_commit(self._replica.state.index)
+        self.note_commit(self._replica.state.applied)
         self.on_ticks(0)
 
     def note_leader(self) -> None:
@@ -148,7 +150,7 @@ class Fitness:
         """Forget how far the leader is: it is another one, or something of it was lost."""
         self._was_behind = self._is_behind()
         if self._unsure_ticks is None:
-            self._unsure_ticks, self._known = 0, self._replica.state.index
+            self._unsure_ticks, self._known = 0, self._replica.state.applied
 
     def on_ticks(self, ticks: int) -> None:
         """Time passed: judge anew, announce a change, and ask how far the leader is if nothing else says so."""
@@ -157,16 +159,16 @@ class Fitness:
         self._known = max(self._known, commit)
         if self._unsure_ticks is not None and has_leader:
             self._unsure_ticks += ticks
-        if has_leader or replica.state.index < self._mark <= commit:
+        if has_leader or replica.state.applied < self._mark <= commit:
             self._age += ticks
         has_reached = self._has_reached()
         if has_reached and (self._was_behind or self._behind_ticks):
             self._note_caught_up()
         elif self._was_behind and (has_leader or self._behind_ticks):  # A large append holds up the heartbeats.
             self._behind_ticks += ticks
-            if self._behind_ticks <= replica.options.election_ticks:
+            if self._behind_ticks <= self._lag_ticks:
                 self._early_index = replica.node.basic_status().last_index
-        if has_reached or self._age > replica.options.election_ticks:
+        if has_reached or self._age > self._lag_ticks:
             self._was_behind, self._mark, self._age = not has_reached, self._known, 0
             self._was_fit |= has_reached
         is_unsure = (self._unsure_ticks or 0) >= _ASK_TICKS
@@ -174,7 +176,7 @@ class Fitness:
         if has_leader and needs_read and not (replica.life.refusal or self.is_asking):
             with suppress(NotServedError):  # too many reads wait
                 self._requests.read().add_done_callback(
-                    partial(self._note_answer, replica.state.index, self._behind_ticks)
+                    partial(self._note_answer, replica.state.applied, self._behind_ticks)
                 )
                 self.is_asking = True
         self._sender.announce_own(BEHIND, int(bool(replica.life.refusal) or self._is_behind()))
@@ -188,7 +190,7 @@ class Fitness:
         self.is_asking = False
         # A read that has waited for a snapshot says only how far the leader was before that.
         if read.exception() is None and applied_before >= self._snapshot_index:
-            self.note_commit(self._replica.state.index)
-            is_prompt = self._behind_ticks - behind_ticks_before <= self._replica.options.election_ticks
-            if is_prompt or self._replica.state.index == applied_before:
+            self.note_commit(self._replica.state.applied)
+            is_prompt = self._behind_ticks - behind_ticks_before <= self._lag_ticks
+            if is_prompt or self._replica.state.applied == applied_before:
                 self._behind_ticks = 0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Any
 
 from pyraft import NodeProxy, RawNode, WritableStorage
 from pyraft.host.base.announcements import BEHIND, HOST, Levels
@@ -49,3 +50,9 @@ class Replica:
     def is_behind(self, id: int) -> bool:
         """Return True if member `id` has announced that it does not keep up."""
         return BEHIND in self.announced(id)
+
+
+def end_lease(node: RawNode | NodeProxy) -> None:
+    """Call `RawNode.end_lease`. A proxy that was written before there was such a call does not pass it on."""
+    given: Any = node
+    (given if hasattr(given, "end_lease") else given.raw).end_lease()

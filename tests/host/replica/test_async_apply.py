@@ -215,6 +215,22 @@ def test_closing_waits_for_the_running_call_and_begins_no_other():
     play(scenario)
 
 
+def test_the_leader_learns_that_a_member_in_a_long_call_is_behind():
+    async def scenario(hosts):
+        await start(hosts)
+        await asyncio.sleep(2)
+        machine = await hold_in_a_call(hosts, 2)
+        await asyncio.sleep(2)
+        assert not hosts.group(1).why_unfit(2)
+        assert not hosts.group(2).why_unfit()
+        await asyncio.sleep(6)
+        assert "has not applied" in hosts.group(1).why_unfit(2)
+        machine.gate.set()
+        await hosts.until(lambda: not hosts.group(1).why_unfit(2))
+
+    play(scenario)
+
+
 def test_a_call_that_hangs_is_named_by_errors_and_by_the_status():
     async def scenario(hosts):
         await start(hosts)

@@ -25,6 +25,7 @@ from pyraft.host.log.writer import LogWriter
 from pyraft.host.net.nodes import NodeTable
 from pyraft.host.options import GroupOptions
 from pyraft.host.replica.leading.lease_clock import promise_seconds
+from pyraft.host.replica.replica import end_lease
 from raftpb import Message
 from raftpb.enums import MSG_HEARTBEAT_RESP
 
@@ -67,11 +68,6 @@ async def record_promise(group: int, length: int, nodes: NodeTable, log: LogWrit
         raise
     records = [NodesRecord(nodes.encode())] if nodes.take_new_promises() else []
     await log.write(*records, log.store.groups[group])  # the group's record makes it a synced write
-
-
-def end_lease(node: RawNode | NodeProxy) -> None:
-    """Call `RawNode.end_lease`. A proxy that was written before there was such a call does not pass it on."""
-    (node if hasattr(node, "end_lease") else node.raw).end_lease()
 
 
 class Promises:

@@ -139,7 +139,7 @@ class ReplicaState:
         """The state machine, if it keeps its state itself."""
         self.captures_in_thread = self.durable is not None or getattr(machine, "captures_in_thread", False) is True
         self.is_async = is_async(machine)
-        """Each call is left `unfinished`, for `pyraft.host.replica.machine.async_apply`."""
+        """Each call is left `unfinished`, for `pyraft.host.replica.async_apply`."""
         self.saved_index = 0
         """The index up to which it has committed its state."""
         self._reclaim_space: Any = getattr(self.durable, "reclaim_space", None)

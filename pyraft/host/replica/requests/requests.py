@@ -16,9 +16,8 @@ from pyraft.host.base.announcements import ENTRY_REQUESTS, QUORUM_READS, REQUEST
 from pyraft.host.base.client_number import ClientNumber
 from pyraft.host.base.figures import Figures
 from pyraft.host.base.requests import Kind
-from pyraft.host.replica.leading.promises import end_lease
 from pyraft.host.replica.machine.pace import MOST_REQUESTS
-from pyraft.host.replica.replica import Replica
+from pyraft.host.replica.replica import Replica, end_lease
 from pyraft.host.replica.requests.outbox import Outbox, Pending, Series, W
 from pyraft.host.replica.requests.overload import OverloadControl
 from pyraft.host.replica.requests.reads import Reads, asks_quorum
@@ -32,7 +31,7 @@ class Requests:
 
     def __init__(self, replica: Replica, nonce: int, figures: Figures) -> None:
         options = replica.options
-        timeout_ticks = max(1, round(options.request_seconds / replica.tick_seconds))
+        self.timeout_ticks = timeout_ticks = max(1, round(options.request_seconds / replica.tick_seconds))
         self.nonce = nonce
         self.outbox = Outbox(replica.id, nonce, options, timeout_ticks, figures.writes)
         self.reads = Reads(replica.id, nonce, options.max_reads, timeout_ticks, figures.reads)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from typing import Final, cast
+from typing import cast
 
 from pyraft.host.base.workers import as_error
 from pyraft.host.machine import AsyncStateMachine
@@ -21,8 +21,6 @@ logger = logging.getLogger("pyraft.host.driver")
 
 CALL_REQUESTS: int = 1024
 """A call ends with the entry that brings it to this many requests."""
-CALL_BYTES: Final = 1 << 20
-"""The bytes of committed entries that wait in memory for a call. The rest waits in the log."""
 
 
 class AsyncApply:
