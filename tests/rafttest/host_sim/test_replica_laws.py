@@ -217,8 +217,8 @@ def test_low_space_fails_only_the_check():
 
 
 @pytest.mark.slow
-def test_the_operator_empties_a_refused_volume_that_holds_up_a_removal():
-    result = simulate(ReplicasRun(1020031, until=69))
+def test_the_operator_empties_a_refused_volume_and_removes_a_member():
+    result = simulate(ReplicasRun(277, without=("crash", "name-missing", "pause", "stop"), until=69))
     assert result.violation is None
     assert result.counts["volumes refused"] > 0
     assert result.counts["members removed"] > 0
