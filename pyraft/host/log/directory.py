@@ -163,7 +163,7 @@ class LogPlace:
         number = struct.pack(">Q", sequence)
         self._marked, self._marked_at = number + struct.pack(">I", zlib.crc32(number)), sequence % 2 * _SLOT_DISTANCE
         try:
-            os.pwrite(self._mark_fd, self._marked, self._marked_at)
+            write_all(self._mark_fd, self._marked, self._marked_at)
         except OSError as error:
             raise _named(error, self._mark_path) from error
 
@@ -305,12 +305,23 @@ def kind_of(path: Path) -> str:
     return kind
 
 
+def write_all(fd: int, data: bytes, at: int) -> None:
+    """Write all of `data` at an offset, or raise OSError. A disk that fills up takes a part without an error."""
+    view = memoryview(data)
+    while view:
+        written = os.pwrite(fd, view, at)
+        if written == 0:
+            raise OSError(errno.EIO, "a write made no progress")
+        at += written
+        view = view[written:]
+
+
 def set_kind(path: Path, kind: str) -> None:
     """Decide which log in `path` counts: the old one until this is durable, `kind` from then on."""
     unfinished = path / "raft.kind.new"
     fd = os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
     try:
-        os.write(fd, f"{kind}\n".encode())
+        write_all(fd, f"{kind}\n".encode(), 0)
         os.fsync(fd)
     finally:
         os.close(fd)
@@ -339,8 +350,8 @@ def write_empty_mark(mark: Path, unfinished: Path, mode: int) -> None:
     slot = number + struct.pack(">I", zlib.crc32(number))
     fd = os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, mode)
     try:
-        os.pwrite(fd, slot, 0)
-        os.pwrite(fd, slot, _SLOT_DISTANCE)
+        write_all(fd, slot, 0)
+        write_all(fd, slot, _SLOT_DISTANCE)
         os.fsync(fd)
     finally:
         os.close(fd)
@@ -420,7 +431,7 @@ def lock_file(path: Path, mode: int = 0o600) -> int:
     try:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         os.ftruncate(fd, 0)
-        os.pwrite(fd, b"%d\n" % os.getpid(), 0)
+        write_all(fd, b"%d\n" % os.getpid(), 0)
     except BlockingIOError:
         owner = os.pread(fd, 32, 0).decode("ascii", "replace").strip()
         os.close(fd)

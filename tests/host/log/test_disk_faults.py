@@ -4,6 +4,7 @@
 """
 
 import errno
+import os
 import re
 import sqlite3
 import subprocess
@@ -224,6 +225,17 @@ def log(request):
 
 def open_log(log, directory):
     return closing(find_kind(log).open(directory, cluster="c", cluster_id="f" * 32, node=1))
+
+
+def test_a_first_start_whose_writes_are_cut_short_can_be_repeated(tmp_path, monkeypatch, log):
+    write, pwrite = os.write, os.pwrite
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "write", lambda fd, data: write(fd, data[: len(data) // 2 or 1]))
+        patch.setattr(os, "pwrite", lambda fd, data, at: pwrite(fd, data[: len(data) // 2 or 1], at))
+        with open_log(log, tmp_path) as store:
+            identity = store.identity
+    with open_log(log, tmp_path) as store:
+        assert store.identity.directory == identity.directory
 
 
 @pytest.mark.long

@@ -14,6 +14,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from pyraft.host.log.directory import write_all
+
 ZEROED_BYTES: int = 256 << 10
 """Zeros that a file gets at a time, at least; a quarter of its length if that is more."""
 
@@ -44,7 +46,7 @@ class Segment:
             self.extend(end)
         if not (sync and self.is_synced and _write_synced(self.fd, data, at)):
             self.is_synced = False
-            _write(self.fd, data, at)
+            write_all(self.fd, data, at)
             if sync:
                 self.sync()
         self.end = end
@@ -53,14 +55,14 @@ class Segment:
     def rewrite(self, begin: int, end: int) -> None:
         """Write once more what the file seems to hold there."""
         self.is_synced = False
-        _write(self.fd, self.read(begin, end - begin), begin)
+        write_all(self.fd, self.read(begin, end - begin), begin)
 
     def extend(self, least: int) -> None:
         """Make the file longer than `least`."""
         size = least + max(ZEROED_BYTES, least // 4)
         self.is_synced = False
         for at in range(self.size, size, len(_ZEROS)):
-            _write(self.fd, _ZEROS[: size - at], at)
+            write_all(self.fd, _ZEROS[: size - at], at)
         self.size = size
 
     def sync(self) -> None:
@@ -111,16 +113,6 @@ def sync_file(fd: int) -> None:
         fcntl.fcntl(fd, fcntl.F_FULLFSYNC)
     else:
         os.fdatasync(fd)
-
-
-def _write(fd: int, data: bytes, at: int) -> None:
-    view = memoryview(data)
-    while view:
-        written = os.pwrite(fd, view, at)
-        if written == 0:
-            raise OSError(errno.EIO, "a write made no progress")
-        at += written
-        view = view[written:]
 
 
 def _write_synced(fd: int, data: bytes, at: int) -> bool:
