@@ -60,3 +60,6 @@ class AsyncApply:
             call.error = as_error(raised)
             if self._replica.life.reason and isinstance(raised, Exception):
                 logger.exception("group %s: `apply` has failed while the group was closing", self._replica.name)
+        except (SystemExit, KeyboardInterrupt) as raised:
+            self._replica.life.scope.fail(raised)
+            raise

@@ -21,7 +21,7 @@ class GroupFiles:
 
     async def list_store(self, store: SnapshotStore, scope: Scope) -> None:
         """Look at the store, before any group is opened."""
-        with suppress(OSError):  # Each group then looks for itself, and reports its own error.
+        with suppress(Exception):  # Custom files may refuse the empty path. Each group then looks for itself.
             self._directories = set(await scope.run("listing snapshots", lambda: group_directories(store)))
 
     def note_opening(self, group: int) -> bool:

@@ -9,7 +9,7 @@ from host_cluster import Notebook
 from virtual_hosts import address, play
 from waiting import until
 
-from pyraft.host import Client, GroupOptions, Host, HostOptions, NotServedError, serve_clients
+from pyraft.host import BlockingHost, Client, GroupOptions, Host, HostOptions, NotServedError, serve_clients
 
 
 class Waiting(Notebook):
@@ -322,3 +322,14 @@ def test_a_long_poll_that_is_woken_during_a_call_is_answered_after_it():
                 assert await poll == b"news"
 
     asyncio.run(scenario())
+
+
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")  # The exit ends the thread.
+def test_an_exit_in_a_call_fails_the_host_and_is_the_cause():
+    class Exiting(Notebook):
+        async def apply(self, requests):
+            raise SystemExit(3)
+
+    with BlockingHost(HostOptions(cluster="c", node=1, founders={1: "127.0.0.1:0"})) as host:
+        error = host.open_group("main", Exiting()).propose(b"x").exception()
+    assert isinstance(error.__cause__, SystemExit)

@@ -44,7 +44,7 @@ class ListedFiles(MemoryFiles):
     def names(self, directory):
         self.listed.append(directory)
         if directory == self.unreadable:
-            raise PermissionError(directory)
+            raise PermissionError(directory) if directory else ValueError("an empty path")
         return super().names(directory)
 
 
