@@ -294,7 +294,7 @@ def contends(options):
 
 
 def loses_answers(options):
-    return contends(options) and has(options, "crash", "pause", "cut")
+    return contends(options) and has(options, "crash", "pause", "cut") and options.latency >= 0.025
 
 
 BUGS = [
