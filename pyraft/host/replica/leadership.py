@@ -18,6 +18,8 @@ class Leadership:
 
     def __init__(self, node: int, name: str, listener: Listener, term: int = 0) -> None:
         self.leader = 0
+        self.has_had_leader = False
+        """Since the group was opened."""
         self.term = term
         self.changed = Flag()
         """Set at each change, and at each tick; for waiting, clear it first."""
@@ -51,6 +53,7 @@ class Leadership:
             if before:
                 logger.info("group %s: node %d does not lead any more", self._name, before)
             return False
+        self.has_had_leader = True
         logger.info("group %s: node %d leads term %d", self._name, leader, term)
         if leader != self._node:
             self._following = leader

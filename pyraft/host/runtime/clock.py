@@ -8,8 +8,8 @@
 A tick costs nothing for a group at rest (`pyraft.host.runtime.rest` decides which are). A queued group takes messages
 and votes, and its requests time out, but it does not campaign. So thousands of groups that start, or lose their leader,
 elect a few hundred at a time. Those that somebody waits for come first, and then those that this node should lead.
-While the host has a backlog of groups to load, only those that somebody waits for elect. The others would slow down the
-loading with their heartbeats, and be at rest again before their first request.
+While the host has a backlog of groups to load, new groups are queued, and only those that somebody waits for leave the
+queue. The others would slow down the loading with their heartbeats, and be at rest again before their first request.
 
 Many awake groups get their tick in slices, and the event loop does what follows from one slice before the next. If such
 a round takes longer than a tick, their cores get one tick for it all the same: on a host that is short of processor
@@ -213,8 +213,9 @@ class Clock:
     def _makes_way(self, number: int, group: Driver) -> bool:
         """Queue a group without a leader, and return True, if it has to make way for others."""
         trial = self._trials.get(number)
-        is_crowded = len(self._awake) > _MOST_AWAKE or len(self._queue) or self._has_backlog()
-        if trial is None and not is_crowded:
+        has_room = len(self._awake) <= _MOST_AWAKE
+        is_crowded = not has_room or len(self._queue) or self._has_backlog()
+        if trial is None and (has_room if group.leadership.has_had_leader else not is_crowded):
             trial = _TRIAL_TIMEOUTS * group.options.election_ticks
         if trial or not is_crowded or group.elections.has_leases:  # promises have to end, or it could not vote
             self._trials[number] = max(0, (trial or 0) - 1)

@@ -127,3 +127,23 @@ def test_during_a_backlog_of_openings_only_awaited_groups_elect(monkeypatch):
         await hosts.until(lambda: all(group.leader for group in groups))
 
     play(scenario, size=1)
+
+
+def test_a_running_group_replaces_its_leader_during_a_backlog(monkeypatch):
+    monkeypatch.setattr("pyraft.host.host._LOADS", 1)
+
+    async def scenario(hosts):
+        await hosts.start_all("main")
+        await hosts.lead(3)
+        await asyncio.sleep(2)
+        openings = []
+        for id in (1, 2):
+            hosts.disks[id].slow_seconds = 0.1
+            openings += [asyncio.create_task(hosts.open_group(id, f"g{number}")) for number in range(150)]
+        await asyncio.sleep(0.5)
+        hosts.kill(3)
+        await hosts.until(lambda: hosts.group(1).leader in (1, 2), seconds=8)
+        assert not openings[-1].done()
+        await asyncio.gather(*openings)
+
+    play(scenario)
