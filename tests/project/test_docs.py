@@ -119,7 +119,7 @@ def test_a_state_machine_of_the_manual_survives_mistyped_requests(source: str, n
     else:
         cls = _class_of(ROOT / source, name)
     is_durable = hasattr(cls, "apply_request")
-    machine = cls(tmp_path / "state") if is_durable else cls()
+    machine = cls(tmp_path / "state") if is_durable or name == "Visits" else cls()
     options = HostOptions(
         cluster="typos", node=1, founders={1: "127.0.0.1:1"}, listen="127.0.0.1:0", data_dir=tmp_path / "data"
     )
@@ -136,6 +136,8 @@ def test_a_state_machine_of_the_manual_survives_mistyped_requests(source: str, n
     finally:
         if is_durable:
             machine.close()
+        elif name == "Visits":
+            machine.db.close()
 
 
 def test_the_table_of_knobs_is_that_of_config() -> None:
