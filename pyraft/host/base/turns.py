@@ -24,7 +24,7 @@ from pyraft.host.errors import ApplyError
 _READYS: int = 256
 """Readys that a turn takes at most; then those who were answered, and the network, come first."""
 _ANSWERS: int = 512
-"""A turn also ends after so many answers, so that these callers' next requests go to the disks while more is applied.
+"""A turn also ends once it has answered so many tasks, whose next requests then go to the disks while more is applied.
 Otherwise all callers would move in step, and the CPU would be idle during each write."""
 _TURN_SECONDS: Final = 0.005
 """After so long they come first as well: a node that catches up has much to apply."""
@@ -97,7 +97,7 @@ class Turns:
             self._is_due = True
 
     def note_answers(self, count: int) -> None:
-        """Count callers that were answered in this turn."""
+        """Count tasks that were answered in this turn."""
         self._answers += count
 
     def stop(self) -> None:

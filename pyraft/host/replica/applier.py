@@ -244,8 +244,8 @@ class Applier:
             if isinstance(decided, Registered):
                 outbox.take_registration(decided.nonce, decided.session)
             elif decided.number == outbox.session and decided.session is not None:
-                outbox.take_outcomes(decided.outcomes())
-                self._turns.note_answers(len(decided.requests))
+                woken = outbox.take_outcomes(decided.outcomes())
+                self._turns.note_answers(woken)
             elif decided.number == outbox.session:
                 outbox.lose_session()
         self._replica.leadership.applied(term)

@@ -29,6 +29,7 @@ MAX_PROCESSES: Final = 256
 
 
 _COMMAND: Final = Kind.COMMAND
+_FUTURE: Final[object] = asyncio.Future
 
 W = TypeVar("W", bound=Waiter)
 
@@ -329,13 +330,14 @@ class Outbox:
             self._is_registering = self._was_overtaken = False
             self.answers += 1
 
-    def take_outcomes(self, outcomes: Sequence[tuple[int, Outcome]]) -> None:
-        """Requests of this process were decided."""
+    def take_outcomes(self, outcomes: Sequence[tuple[int, Outcome]]) -> int:
+        """Requests of this process were decided. Return how many replies wake a task of their own."""
         self.answers += len(outcomes)
         last = self._waiting.get(outcomes[-1][0]) if outcomes else None
         if last is not None:
             self._answered_entry = last.entry
         ended = now()
+        woken = 0
         for number, outcome in outcomes:
             pending = self._waiting.get(number)
             if pending is None:
@@ -347,8 +349,10 @@ class Outbox:
                 continue
             if isinstance(outcome, bytes):
                 pending.done.set_result(outcome)
+                woken += type(pending.done) is _FUTURE
             else:
                 pending.done.set_exception(_error(outcome, pending))
+        return woken
 
     def lose_session(self) -> None:
         """Send what still waits again, under a new session: the group has forgotten this process's session, and with it
