@@ -4,7 +4,7 @@
 the reason, which `python -m pyraft` prints; editable installs stay plain. `1`: compile, or fail. `0`: do not compile.
 `all` is another name for `1`. A checkout, a source distribution and a wheel all compile MODULES.
 
-`PYRAFT_PGO=1`, with GCC: compile a second time with the profile of `rafttest.training`, as released wheels are.
+`PYRAFT_PGO=1`, with GCC: compile a second time with the profile of `rafttest.training`.
 """
 
 from __future__ import annotations

@@ -187,7 +187,7 @@ def _compiled(name: str, sources: Sequence[Path], copied: Sequence[Path], comman
 
 
 def _profiled() -> str:
-    """As released wheels are, unless the environment says otherwise."""
+    """Compile with a profile, unless the environment says otherwise."""
     return os.environ.get("PYRAFT_PGO", "1")
 
 
