@@ -1,6 +1,8 @@
 """Follow the pages that are marked `<!-- tested by: test_manual_steps.py -->`, each in an empty directory.
 
 A fenced block with `title="NAME"` is saved as that file, and one with `title="NAME (continued)"` is appended to it.
+A `diff` block with a title edits that file; a line ` ...` separates its hunks.
+A line `<!-- uses: PAGE TITLE -->` first saves the block of that title from another page, whose path begins at docs/.
 In a `console` block each line after `$ ` is run, and must print the lines below it; `...` stands for any text.
 It must succeed, unless it ends with the comment `# fails`.
 `$CHECKOUT` is the source, and the ports in `PORTS` are replaced by free ones.
@@ -13,7 +15,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from code_blocks import ROOT, blocks_in
+from code_blocks import ROOT, blocks_in, code_of
 
 from pyraft.processes import free_ports
 
@@ -29,6 +31,17 @@ def with_free_ports(page):
         free = dict(zip(shown, free_ports(len(shown)), strict=True))
         text = re.sub("|".join(shown), lambda match: str(free[match[0]]), text)
     return text
+
+
+def patched(code, diff):
+    code = "\n" + code  # A hunk matches whole lines only.
+    for hunk in diff.split("\n ...\n"):
+        lines = hunk.splitlines()
+        old = "\n" + "".join(f"{line[1:]}\n" for line in lines if not line.startswith("+"))
+        new = "\n" + "".join(f"{line[1:]}\n" for line in lines if not line.startswith("-"))
+        assert code.count(old) == 1, f"this hunk must match exactly one place:\n{hunk}"
+        code = code.replace(old, new)
+    return code[1:]
 
 
 def is_as_shown(output, expected):
@@ -55,9 +68,16 @@ def check_command(command, expected, directory):
 @pytest.mark.long
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_each_step_prints_what_the_page_shows(page, tmp_path):
+    text = with_free_ports(page)
+    for other_page, title in re.findall(r"^<!-- uses: (\S+) (\S+) -->$", text, flags=re.MULTILINE):
+        (tmp_path / title).write_text(code_of(DOCS / other_page, title))
+
     commands = 0
-    for block in blocks_in(with_free_ports(page)):
-        if block.title:
+    for block in blocks_in(text):
+        if block.title and block.language == "diff":
+            file = tmp_path / block.title
+            file.write_text(patched(file.read_text(), block.code))
+        elif block.title:
             file = tmp_path / block.title
             before = file.read_text() + "\n\n" if block.is_continued else ""
             file.write_text(before + block.code)
