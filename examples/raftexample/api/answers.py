@@ -75,9 +75,10 @@ def bad_request(reason: str) -> ProblemError:
     return ProblemError(HTTPStatus.BAD_REQUEST, reason)
 
 
-def not_allowed(methods: str) -> ProblemError:
+def not_allowed(methods: str, hint: str = "") -> ProblemError:
     """Return the error for a method other than `methods`."""
-    problem = ProblemError(HTTPStatus.METHOD_NOT_ALLOWED, f"expected one of the methods {methods}")
+    reason = f"expected one of the methods {methods}"
+    problem = ProblemError(HTTPStatus.METHOD_NOT_ALLOWED, f"{reason}; {hint}" if hint else reason)
     problem.headers["Allow"] = methods
     return problem
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from .answers import not_allowed
 from .asked import Asked
-from .keys import PARAMETERS
+from .keys import METHODS, PARAMETERS
 
 _ID: Final = re.compile(r"/(?:([0-9]{1,19})|(0x[0-9a-f]{1,16}|0o[0-7]{1,22}|0b[01]{1,64}))", re.IGNORECASE)
 
@@ -17,6 +18,16 @@ def member_in(asked: Asked) -> int | None:
     if found is None:
         return None
     return int(found[1]) if found[1] else int(found[2], 0)
+
+
+def refuse_join(asked: Asked) -> None:
+    """Refuse `POST /ID` on a node without `--go-compat`, and say how to add a member there."""
+    if asked.method == "POST" and (id := member_in(asked)) is not None:
+        raise not_allowed(
+            METHODS,
+            f"to add a member, run `raftexample ctl add {id} URL`, or start this node with --go-compat "
+            "(without that flag, DELETE /ID deletes a key and removes no member)",
+        )
 
 
 def take_query_into_key(asked: Asked) -> None:

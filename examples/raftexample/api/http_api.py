@@ -154,7 +154,10 @@ class HttpApi:
             raise ProblemError(HTTPStatus.BAD_REQUEST, "a path begins with a slash")
         if asked.path.startswith(_ADMIN):
             return await self._administer(asked, asked.path.removeprefix(_ADMIN))
-        return await (self._dispatch_as_go(asked) if self._go_compat else self._keys.one(asked))
+        if self._go_compat:
+            return await self._dispatch_as_go(asked)
+        go_routes.refuse_join(asked)
+        return await self._keys.one(asked)
 
     async def _dispatch_as_go(self, asked: Asked) -> web.Response:
         id = go_routes.member_in(asked)

@@ -42,6 +42,7 @@ from .transactions import check_key, transaction_in
 
 logger = logging.getLogger(__name__)
 
+METHODS: Final = "GET, HEAD, PUT, DELETE"
 PARAMETERS: Final = ("consistency", "max_age", "forward")
 """Those of a single key."""
 MAX_PAGE_KEYS: Final = 1000
@@ -79,7 +80,7 @@ class KeysApi:
         elif asked.method == "DELETE":
             change = kv.delete(key)
         else:
-            raise not_allowed("GET, HEAD, PUT, DELETE")
+            raise not_allowed(METHODS)
         conditions = conditions_in(headers, is_write=True)
         if (items := conditions.items(key)) is not None:
             return KeyAnswer(await self._write(asked, kv.command(*items, change))).response()

@@ -167,6 +167,29 @@ def test_members_and_status_tell_what_there_is(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+def test_without_go_compat_a_number_is_a_key_and_a_post_gets_a_hint(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with serving(tmp_path) as ask:
+            for path, id in (("/4", 4), ("/0x1f", 31)):
+                status, body, headers = await ask("POST", path, b"http://127.0.0.1:9")
+                answer = json.loads(body)
+                assert (status, answer["code"]) == (405, "method_not_allowed")
+                assert headers["Allow"] == "GET, HEAD, PUT, DELETE"
+                assert f"`raftexample ctl add {id} URL`, or start this node with --go-compat" in answer["error"]
+            for method, path in (("POST", "/four"), ("PATCH", "/4")):
+                answer = json.loads((await ask(method, path))[1])
+                assert answer["error"] == "expected one of the methods GET, HEAD, PUT, DELETE"
+            for path in ("/1", "/3"):  # 1 is also the id of a member
+                assert (await ask("PUT", path, b"value"))[0] == 204
+                assert (await ask("DELETE", path))[0] == 204
+                assert (await ask("GET", path))[0] == 404
+            members = json.loads((await ask("GET", "/-/members"))[1])["members"]
+            assert [member["id"] for member in members] == [1]
+
+    run(scenario())
+
+
+@pytest.mark.slow
 def test_bare_numbers_are_members_if_so_asked(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with serving(tmp_path, "--go-compat") as ask:
