@@ -1,4 +1,4 @@
-"""The backup in docs/shardkv.md: on nodes in virtual time, and with its commands on real processes."""
+"""The backup in examples/shardkv/manual.md: on nodes in virtual time, and with its commands on real processes."""
 
 import asyncio
 import os
@@ -147,7 +147,7 @@ async def type_in(words):
 @pytest.mark.extended
 def test_processes_under_load_while_a_group_joins(tmp_path):
     """With another kind of state: SHARDKV_TEST_STATE=rocksdb."""
-    backup, verify, restore_line = commands("docs/shardkv.md", "Back up and verify", "Restore node 1")
+    backup, verify, restore_line = commands("examples/shardkv/manual.md", "Back up and verify", "Restore node 1")
     file, options = tmp_path / "store.backup", ["--state", os.environ.get("SHARDKV_TEST_STATE", "sqlite")]
     port = free_ports(12)[0]
     old = Processes(tmp_path / "old", 3, port, port + 3, options=options)

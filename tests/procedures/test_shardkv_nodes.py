@@ -82,7 +82,7 @@ async def add(routes):
 
 @pytest.mark.long
 def test_all_founders_are_replaced(tmp_path):
-    (replace,) = commands("docs/shardkv.md", "Replace node 1")
+    (replace,) = commands("examples/shardkv/manual.md", "Replace node 1")
 
     async def scenario(cluster):
         cluster.kinds[5] = OTHER

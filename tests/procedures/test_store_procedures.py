@@ -1,4 +1,4 @@
-"""docs/operating-the-store.md and the store's backup, with real processes, while a client writes.
+"""examples/raftexample/operating.md and the store's backup, with real processes, while a client writes.
 
 Each section begins just after a drawn node, perhaps the leader, was paused during some writes. Commands that change
 something are killed after a drawn time, and typed again. STORE_SEEDS=20 runs more seeds.
@@ -22,7 +22,7 @@ from waiting import blocking_until
 
 from pyraft.processes import free_ports
 
-PAGE = DOCS / "operating-the-store.md"
+PAGE = DOCS.parent / "examples" / "raftexample" / "operating.md"
 CHANGING = re.compile(r"^.* ctl (replace|add|upgrade|recover|advance-revision|backup|restore)\b.*$", re.MULTILINE)
 SECONDS = 240
 

@@ -3,8 +3,8 @@
     node 1 ───> entrance of node 2 ───> port at which node 2 listens
 
 Each node advertises its entrance, so all that nodes say to each other comes through here. The first frame of a
-connection says who has opened it and what for (docs/wire.md). A way goes from one node to another; a connection has
-two.
+connection says who has opened it and what for (docs/contributing/wire.md). A way goes from one node to another; a
+connection has two.
 
 A way that is cut carries nothing and loses nothing: as with TCP, what was sent arrives once the way is open again, if
 both ends have waited so long. Clients are not cut off: they reach every node, also one that does not know that it is

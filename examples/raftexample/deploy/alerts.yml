@@ -16,7 +16,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} does not answer"
-          action: "Start it again, or replace it: docs/operating-the-store.md"
+          action: "Start it again, or replace it: examples/raftexample/operating.md"
 
       - alert: RaftexampleStateDiverged
         expr: raftexample_diverged_members > 0

@@ -18,7 +18,7 @@
 #   kubectl exec -i raftexample-1 -- raftexample ctl status --token-file /dev/stdin < certs/operator.token
 #   kubectl port-forward service/raftexample-clients 9121
 #
-# These three found the cluster. More `replicas` do not join by themselves: docs/operating-the-store.md tells how nodes do.
+# These three bootstrap the cluster. More `replicas` do not join by themselves: see examples/raftexample/operating.md.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,4 +1,4 @@
-"""docs/operating-the-store.md, command by command, in one shell."""
+"""examples/raftexample/operating.md, command by command, in one shell."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from code_blocks import blocks_of
 from pyraft.processes import free_ports
 
 ROOT = Path(__file__).parents[3]
-PAGE = ROOT / "docs" / "operating-the-store.md"
+PAGE = ROOT / "examples" / "raftexample" / "operating.md"
 
 
 def script() -> str:

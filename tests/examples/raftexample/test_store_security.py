@@ -1,4 +1,4 @@
-"""Who may do what at a secured node: the table of docs/operating-the-store.md, cell by cell; and hostile clients."""
+"""Who may do what at a secured node: the table of examples/raftexample/operating.md; and hostile clients."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ from pyraft.admin.http_port import unread_bytes
 from pyraft.host import Host, HostOptions, TlsFiles
 from pyraft.processes import free_ports
 
-PAGE: Final = Path(__file__).parents[3] / "docs" / "operating-the-store.md"
+PAGE: Final = Path(__file__).parents[3] / "examples" / "raftexample" / "operating.md"
 if not PAGE.exists():
     pytest.skip("needs the checkout", allow_module_level=True)
 
