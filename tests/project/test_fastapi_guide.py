@@ -166,7 +166,7 @@ def reader(tmp_path_factory, monkeypatch):
 @pytest.mark.long
 @pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
 def test_nothing_acknowledged_is_lost_in_a_crash_a_replacement_a_deploy_or_a_restore(reader):
-    first, nodes, to_nodes, gunicorn, to_flask, *operations, unserved, backup, restore, restored = reader.blocks
+    first, nodes, to_nodes, gunicorn, to_flask, *operations, unserved, backup = reader.blocks
     assert first == INSTALL
     reader.open_terminals(nodes + gunicorn)
     reader.wait_for(1, 2, 3, FLASK)
@@ -197,13 +197,20 @@ def test_nothing_acknowledged_is_lost_in_a_crash_a_replacement_a_deploy_or_a_res
 
     for id in (FLASK, 1, 2, 4):
         reader.interrupt(id)
-    with ThreadPoolExecutor() as pool:
-        list(pool.map(reader.type, restore))
-    reader.open_terminals(restored + gunicorn)
+    restore(reader)
+    reader.open_terminals(gunicorn)
     assert_has(reader.state(), before)
     assert int(reader.type(to_flask[1])) > last_token > load.tokens[-1]
     assert "orders/after-the-backup" not in reader.state()
     reader.until(lambda: reader.state()["report"] > turn + 1)
+
+
+def restore(reader):
+    """Start a new cluster from the tutorial's backup. The page leaves these steps to docs/operating.md."""
+    members = " ".join(re.findall(r"\d=127.0.0.1:\d+", (reader.folder / "node.sh").read_text()))
+    for id in (1, 2, 3):
+        reader.type(f"env/bin/pyraft restore shop.backup restored-{id} --name pyraft --node {id} {members}")
+    reader.open_terminals(f"sh node.sh {id} restored-{id}" for id in (1, 2, 3))
 
 
 def lose_the_quorum(reader, commands):

@@ -1,7 +1,7 @@
 """Follow the pages that are marked `<!-- tested by: test_manual_steps.py -->`, each in an empty directory.
 
 A fenced block with `title="NAME"` is saved as that file, and one with `title="NAME (continued)"` is appended to it.
-A `diff` block with a title edits that file; a line ` ...` separates its hunks.
+A `diff` block with `title="NAME (changes)"` edits that file; a line ` ...` separates its hunks.
 A line `<!-- uses: PAGE TITLE -->` first saves the block of that title from another page, whose path begins at docs/.
 In a `console` block each line after `$ ` is run, and must print the lines below it; `...` stands for any text.
 It must succeed, unless it ends with the comment `# fails`.
@@ -75,7 +75,7 @@ def test_each_step_prints_what_the_page_shows(page, tmp_path):
     commands = 0
     for block in blocks_in(text):
         if block.title and block.language == "diff":
-            file = tmp_path / block.title
+            file = tmp_path / block.title.removesuffix(" (changes)")
             file.write_text(patched(file.read_text(), block.code))
         elif block.title:
             file = tmp_path / block.title

@@ -190,7 +190,7 @@ def test_the_plugin_disturbs_no_other_project(tmp_path):
 @pytest.mark.long
 def test_the_test_in_the_manual_passes(tmp_path):
     page = "docs/testing-a-service.md"
-    (tmp_path / "shop.py").write_text(code_of(page, "shop.py"))
+    (tmp_path / "shop.py").write_text(code_of("docs/commands.md", "shop.py"))
     assert "1 passed" in (said := run_pytest(tmp_path, code_of(page, "test_shop.py"))), said
 
 
