@@ -1,4 +1,4 @@
-# Only after the volumes of a quorum are lost for good: writes that only they had are gone. Read docs/deploying.md first.
+# Only after the volumes of a quorum are lost for good: writes that only they had are gone. Read docs/operating.md first.
 # With all pods stopped, and the name of the one that has the data in place of shop-2:
 #
 #   sed s/SURVIVOR/shop-2/ recover.yaml | kubectl create -f -

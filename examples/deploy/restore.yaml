@@ -1,4 +1,4 @@
-# Only after all volumes are lost: writes since the backup are gone. Read docs/deploying.md first.
+# Only after all volumes are lost: writes since the backup are gone. Read docs/operating.md first.
 # With all pods stopped, and the name of a backup in $BACKUP:
 #
 #   sed s/CHOSEN/$BACKUP/ restore.yaml | kubectl create -f -

@@ -175,7 +175,7 @@ class Procedures:
     # -- disasters
 
     async def _recover(self) -> None:
-        """Lose the volumes of half of the voters or more, and follow "A lost quorum"."""
+        """Lose the volumes of half of the voters or more, and recover as docs/operating.md says."""
         site, cluster = self._site, self._cluster
         if len(cluster) < max(2, cluster.listed) or not await self._is_healthy():
             return

@@ -62,8 +62,9 @@ def unit_values(key, unit="shop.service"):
 
 
 def line_of_the_page(start):
-    """Return the rest of the line of docs/deploying.md that begins with `start`."""
-    (rest,) = re.findall(rf"^{re.escape(start)}(.*)", (ROOT / "docs" / "deploying.md").read_text(), re.M)
+    """Return the rest of the line of docs/deploying.md or docs/operating.md that begins with `start`."""
+    text = "".join((ROOT / "docs" / page).read_text() for page in ("deploying.md", "operating.md"))
+    (rest,) = re.findall(rf"^{re.escape(start)}(.*)", text, re.M)
     return rest
 
 

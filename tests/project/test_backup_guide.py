@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from code_blocks import blocks_of, code_of
+from test_local_replicas import RESTORE_HEADING
 
 from pyraft.processes import free_ports
 
@@ -24,7 +25,8 @@ COUNTS = re.compile(r"index \d+, \d+ bytes")
 def test_the_commands_do_what_the_guide_says(tmp_path: Path) -> None:
     address = f"127.0.0.1:{free_ports(1)[0]}"
     (tmp_path / "sums.py").write_text(code_of(GUIDE, "sums.py").replace("127.0.0.1:9021", address))
-    console = "".join(block.code for block in blocks_of(GUIDE, "console")).replace("127.0.0.1:9021", address)
+    blocks = [block for block in blocks_of(GUIDE, "console") if block.heading != RESTORE_HEADING]
+    console = "".join(block.code for block in blocks).replace("127.0.0.1:9021", address)
     environment = {**os.environ, "PYTHONPATH": str(ROOT), "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
     commands = re.split(r"^\$ ", console, flags=re.MULTILINE)[1:]
     assert len(commands) == 7

@@ -1,4 +1,4 @@
-"""Follow the console blocks of docs/deploying.md in one shell, with free ports in place of the page's."""
+"""Follow the console blocks of docs/deploying.md and their restore in docs/operating.md, in one shell on free ports."""
 
 import os
 import re
@@ -15,6 +15,7 @@ from test_manual_steps import DOCS, is_as_shown
 from pyraft.processes import free_ports
 
 END = "-- end of step --"
+RESTORE_HEADING = "Restore replicas with generated ids"
 
 
 def with_free_ports(text):
@@ -52,8 +53,10 @@ def run_in_one_shell(commands, directory):
 
 @pytest.mark.long
 def test_three_replicas_are_backed_up_and_restored_as_the_page_shows(tmp_path):
+    _, rest = (DOCS / "operating.md").read_text().split(f"### {RESTORE_HEADING}\n")
+    restore, _ = rest.split("\n##", 1)
     steps = []
-    for block in blocks_in(with_free_ports((DOCS / "deploying.md").read_text())):
+    for block in blocks_in(with_free_ports((DOCS / "deploying.md").read_text() + restore)):
         if block.title:
             (tmp_path / block.title).write_text(block.code)
         elif block.language == "console":
