@@ -87,7 +87,13 @@ def bootstrap(r: Raft, peers: Sequence[Peer]) -> None:
     The application sees them again as committed entries, so that `apply_conf_change` has to bear being repeated.
     """
     if r.id not in [peer.id for peer in peers]:
-        r.logger.warning("%x: is not among the peers it bootstraps", r.id)
+        r.logger.warning(
+            "%x: is not among the peers it bootstraps, so it is not a member and cannot be elected. To create a "
+            "cluster, start again with empty storages, and give every node the same list of all initial members, "
+            "including Peer(%d). To join a running cluster, do not bootstrap",
+            r.id,
+            r.id,
+        )
     transitions.become_follower(r, 1, NONE_ID)
     changes = [ConfChange(ADD_NODE, peer.id, peer.context) for peer in peers]
     entries: list[Entry] = []

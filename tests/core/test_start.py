@@ -473,10 +473,18 @@ def test_a_founder_that_is_not_among_the_peers_is_warned_about() -> None:
             self.heard.append(msg % args)
 
     listener = Listener()
-    node = RawNode(replace(config_of(MemoryStorage(), id=4), logger=listener))
+    node = RawNode(replace(config_of(MemoryStorage(), id=26), logger=listener))
     node.bootstrap([Peer(1), Peer(2)])
-    assert listener.heard == ["4: is not among the peers it bootstraps"]
+    [warning] = listener.heard
+    assert warning.startswith("1a: is not among the peers it bootstraps")
+    assert "the same list of all initial members, including Peer(26)" in warning
+    assert "To join a running cluster, do not bootstrap" in warning
     assert not node.basic_status().is_member
+
+    node = RawNode(replace(config_of(MemoryStorage(), id=26), logger=listener))
+    node.bootstrap([Peer(1), Peer(2), Peer(26)])
+    assert listener.heard == [warning]
+    assert node.basic_status().is_member
 
 
 def _grown() -> MemoryStorage:
