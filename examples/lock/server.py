@@ -10,7 +10,7 @@ no time passes while nobody leads, nor while a step is being committed. It is ne
 request does not count, because most of it may have passed before.
 
 A token is higher than all before it. Whatever the lock protects has to refuse a token that is lower than one it has
-seen: see docs/other-libraries.md. The tokens are a count in the state, so a restore or a recovery sets them back;
+seen: see examples/lock/README.md. The tokens are a count in the state, so a restore or a recovery sets them back;
 those of `pyraft.service` go on rising.
 """
 
