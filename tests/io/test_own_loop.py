@@ -9,19 +9,16 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import reduce
-from itertools import dropwhile, takewhile
 from pathlib import Path
 from threading import Event
 
 import pytest
-from code_blocks import blocks_of, code_of
+from code_blocks import ROOT, blocks_of
 from waiting import blocking_until
 
 from pyraft.processes import free_ports
 
 PAGE = "docs/guide/own-loop.md"
-COMPLETE = "node.py (complete)"
-"""The blocks before this one are the steps to it, and those after it change it to use pyraft.aio."""
 MISTYPED = [b"", b"set", b"set a", b"get", b"add", b"add x", b"add 0", b"remove -1", b"add " + b"9" * 5000, b"\xff a"]
 
 
@@ -38,7 +35,7 @@ def patched(text, diff):
 def follow_steps():
     """Return the reader's files at the end, a script that does all that the reader does, and its expected output."""
     files, script, output = {}, "", ""
-    for block in takewhile(lambda block: block.title != COMPLETE, blocks_of(PAGE)):
+    for block in blocks_of(PAGE):
         name, text = block.title, block.code
         if name:
             files[name] = f"{files[name]}\n\n{text}" if name in files else text
@@ -95,12 +92,13 @@ def retry(port, command):
 
 
 def with_raw_node():
-    return code_of(PAGE, COMPLETE)
+    return (ROOT / "docs/guide/node.py").read_text()
 
 
 def with_aio():
-    complete, *diffs = dropwhile(lambda block: block.title != COMPLETE, blocks_of(PAGE))
-    return reduce(patched, (diff.code for diff in diffs), complete.code)
+    diffs = [block.code for block in blocks_of("docs/event-loops.md", "diff")]
+    assert diffs
+    return reduce(patched, diffs, with_raw_node())
 
 
 @pytest.mark.long
