@@ -1,6 +1,7 @@
 """docs/guide/own-loop.md, by its own text."""
 
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -23,7 +24,9 @@ MISTYPED = [b"", b"set", b"set a", b"get", b"add", b"add x", b"add 0", b"remove 
 
 
 def at(text, base):
-    return text.replace("7100", str(base)).replace("8100", str(base + 10))
+    """Replace both ports in one pass, because a base such as 28100 contains one of them."""
+    ports = {"7100": base, "8100": base + 10}
+    return re.sub("7100|8100", lambda match: str(ports[match[0]]), text)
 
 
 def patched(text, diff):
