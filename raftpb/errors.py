@@ -34,16 +34,53 @@ class InvalidReason(Enum):
     """The reason why a message cannot have been sent to this node."""
 
     MALFORMED = "malformed"
+    """The message cannot be decoded, has a number out of range, or has a type that the method does not accept."""
+
     WRONG_DESTINATION = "wrong destination"
+    """The message is addressed to another node."""
+
     BAD_SENDER = "bad sender"
+    """The sender is missing, is a storage thread, or is this node itself. Three message types may name this node as
+    their sender. `MsgProp` and `MsgReadIndex` can be forwarded back to their origin, and `MsgTransferLeader` uses the
+    sender field for the target of the transfer.
+    """
+
     ZERO_TERM = "term is zero"
+    """The message has no term. etcd/raft would treat it as a local message."""
+
     UNEXPECTED_TERM = "unexpected term"
+    """A `MsgProp` or `MsgReadIndex` has a term, although these types never carry one."""
+
     TERM_JUMP = "term too far ahead"
+    """The term is more than 2^32 above this node's term. The check also covers pre-votes and their responses. It
+    prevents a message from using up the terms that later elections need. A new node, whose term is 0, can join any
+    group with a term up to 2^32.
+    """
+
     BAD_PROPOSAL = "bad proposal"
+    """A `MsgProp` has no entries, entries that already have a position in the log, or a membership change that cannot
+    be decoded.
+    """
+
     BAD_ENTRIES = "bad entries"
+    """A `MsgApp` has gaps, decreasing terms, entries from a later term than the leader's, or a membership change that
+    cannot be decoded.
+    """
+
     BAD_CONTEXT = "bad context"
+    """The context of a heartbeat or heartbeat response is longer than 256 bytes, or that of a forwarded read is not 1
+    to 256 bytes long. A leader also refuses a heartbeat response in its own term if it never issued the context. Such a
+    response does not count as a sign that the follower is alive.
+    """
+
     BAD_ACK = "bad acknowledgement"
+    """A follower acknowledges an index beyond the end of this leader's log."""
+
     BAD_SNAPSHOT = "bad snapshot"
+    """A `MsgSnap` has no snapshot. The reason is also given if the snapshot is from a later term than the leader's, has
+    an impossible configuration, or contradicts a committed entry. In the last case, etcd/raft would replace its
+    committed log.
+    """
 
 
 class InvalidMessageError(StepError):

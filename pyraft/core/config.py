@@ -126,7 +126,7 @@ class Config:
 
     max_size_per_msg: int = MEBIBYTE
     """The maximum encoded size of the entries in one message to a follower. A single larger entry is still sent. With
-    0, each message carries exactly one entry.
+    0, each message carries exactly one entry. That is etcd's default.
     """
 
     max_committed_size_per_ready: int = 0
@@ -134,7 +134,9 @@ class Config:
     `max_size_per_msg`."""
 
     max_uncommitted_entries_size: int = 64 * MEBIBYTE
-    """Payload bytes of a leader's entries that are not applied yet; beyond it proposals are dropped. (etcd: none.)"""
+    """Payload bytes of a leader's entries that are not applied yet; beyond it proposals are dropped. This stops the log
+    from growing without bound while the leader has no quorum. By default, etcd has no limit.
+    """
 
     max_inflight_msgs: int = 256
     """MsgApps with entries that one follower has not acknowledged yet."""
@@ -142,7 +144,9 @@ class Config:
     max_inflight_bytes: int | None = None
     """Payload bytes that one follower has not acknowledged yet; the message that exceeds the limit is still sent. At
     least `max_size_per_msg`, or 0 for no limit. None: 32 MiB or four messages of `max_size_per_msg`, whichever is more.
-    (etcd: no limit.)"""
+    Without a limit, as by default in etcd, 256 messages of 1 MiB can be in flight to each follower that does not
+    answer.
+    """
 
     batch_append: bool = False
     """An append that has not left yet takes on further entries for its follower, up to `max_size_per_msg`: fewer and
@@ -155,18 +159,25 @@ class Config:
     the same. (raft-rs's skip_bcast_commit; etcd has none.)"""
 
     max_entry_size: int = 8 * MEBIBYTE
-    """The maximum size of the data in one proposal on this node. etcd has no such limit."""
+    """The maximum size of the data in one proposal on this node. It keeps out proposals that are too large for the
+    transport. etcd has no such limit.
+    """
 
     max_pending_reads: int = 65536
-    """Reads that may wait here for an answer at a time. (etcd: no limit.)"""
+    """Reads that may wait here for an answer at a time. The limit stops them from filling the memory. etcd has no such
+    limit.
+    """
 
     check_quorum: bool = True
     """A leader that finds, once in an election timeout, that no quorum has answered since the last time steps down;
-    votes are refused while a leader is alive. (etcd: off.)"""
+    votes are refused while a leader is alive. Without it, as by default in etcd, a leader that can reach no other node
+    still believes that it leads.
+    """
 
     pre_vote: bool = True
     """Ask whether an election could be won before raising the term; a node that was cut off does not disturb the others
-    when it returns. Thesis §9.6. (etcd: off.)"""
+    when it returns. Thesis §9.6. Without it, as by default in etcd, such a node forces a working leader to step down.
+    """
 
     read_only_option: ReadOnlyOption = SAFE
     """The way in which reads are confirmed. Lease-based reads need `check_quorum`, the same `election_tick` on every
@@ -187,11 +198,15 @@ class Config:
     """
 
     step_down_on_removal: bool = True
-    """A leader that applies its own removal or demotion becomes a follower. (etcd: off.)"""
+    """A leader that applies its own removal or demotion becomes a follower. Without it, as by default in etcd, a
+    removed leader remains the leader and drops all proposals.
+    """
 
     persist_before_vote_request: bool = True
     """With asynchronous writes, makes a candidate store its term and its own vote before it asks for votes. Otherwise a
-    crash could make it ask twice in one term, with two different logs. etcd asks at once.
+    crash could make it ask twice in one term, with two different logs. etcd asks at once. A candidate can then campaign
+    again with a shorter log, win with a vote that was granted to its first request, and lead without some committed
+    entries.
     """
 
     lease_outlives_term: bool = True
@@ -205,24 +220,32 @@ class Config:
 
     lease_ends_with_transfer: bool = True
     """Lease-based reads: once MsgTimeoutNow has left in a term, reads of that term ask a quorum, since the new leader's
-    votes ignore the lease. (etcd: not so.)"""
+    votes ignore the lease. In etcd, late votes from a transfer can elect a new leader during the lease.
+    """
 
     bounded_lease: bool = True
     """Lease-based reads: the lease runs for one election timeout, less two ticks, from the sending of a heartbeat that
-    a quorum has answered; without one, reads ask a quorum. (etcd: until check-quorum fails, up to two election timeouts
-    after the last word, in which others may elect a leader.)"""
+    a quorum has answered; without one, reads ask a quorum. In etcd, a lease lasts until check-quorum fails. That can
+    take two election timeouts, or longer with repeated leadership transfers, but the other nodes can elect a new leader
+    after only one.
+    """
 
     single_voter_reads_need_commit: bool = True
-    """A cluster of one voter answers reads only when an entry of its term is committed, like any other. (etcd: at once,
-    possibly with an index older than an acknowledged write.)"""
+    """A cluster of one voter answers reads only when an entry of its term is committed, like any other. etcd answers at
+    once, and can serve a stale read if that voter has restarted or is not the leader.
+    """
 
     strict_pre_votes: bool = True
     """Count a pre-vote only if it answers the term asked for. (etcd: also late answers to an earlier request.)"""
 
     commit_in_votes: bool = True
     """Requests for votes and pre-votes, and their rejections, carry the sender's commit index, and a receiver that has
-    that entry commits it. Members may differ in this; one that has it off neither tells nor learns. (etcd: only a
-    leader tells, so that a group which loses its leader during a membership change may never elect another.)"""
+    that entry commits it. Members may differ in this; one that has it off neither tells nor learns. The index is in the
+    field `commit`, and that entry's term in `rejectHint`. etcd ignores both fields in these messages. Without the
+    option, a group that loses its leader during a membership change may never elect another, although enough nodes are
+    running. This happens when only the removed nodes know that the change was committed. The remaining nodes still ask
+    for their votes, and are refused.
+    """
 
     abort_reads_on_step_down: bool = True
     """A leader that steps down before the first commit of its term reports the reads that waited for it in
@@ -233,8 +256,10 @@ class Config:
     been emptied. (etcd: at once, so that the two may do nothing else.)"""
 
     recheck_reads: bool = True
-    """At a change of the configuration, answer the waiting reads that its new quorum has confirmed already. (etcd: they
-    wait for another answer, which never comes where the leader is now the only voter.)"""
+    """At a change of the configuration, answer the waiting reads that its new quorum has confirmed already. In etcd, a
+    pending read waits for ever if the leader becomes the only voter, or the only voter in one half of a joint
+    configuration.
+    """
 
     retry_auto_leave: bool = True
     """A leader tries at each tick to leave a joint configuration that is to be left by itself. (etcd: only when it
@@ -253,8 +278,11 @@ class Config:
     # A new field comes last, because a pickle holds the values by position.
     back_off_retries: bool = True
     """Between two ticks, a leader sends again to a follower that makes no progress only at its 1st, 2nd, 4th, 8th...
-    answer. It also warns once if its snapshot does not list the follower. (etcd: sends again at every answer, so each
-    read can repeat an append or a snapshot.)"""
+    answer. It also warns once if its snapshot does not list the follower. The count also starts again when the follower
+    acknowledges a new entry. Every answer still counts for reads and for `check_quorum`. etcd sends again at every
+    answer. Each read causes a heartbeat, so a thousand reads can repeat one append or snapshot a thousand times, and a
+    snapshot that does not list its receiver is resent in a tight loop.
+    """
 
     def __post_init__(self) -> None:
         self._check_types()

@@ -3,7 +3,7 @@
 A peer may be old, broken, misconfigured or hostile; whatever it sends, this node stays as it was unless the message is
 one that a node of Raft could have sent it. Requests from strangers pass: a new member hears of its cluster that way.
 
-Source: docs/differences.md, which lists each check that the reference lacks; etcd rawnode.go Step.
+Source: docs/differences.md and InvalidReason, which list each check that the reference lacks; etcd rawnode.go Step.
 """
 
 from __future__ import annotations
