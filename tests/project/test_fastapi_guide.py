@@ -15,7 +15,7 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-from code_blocks import blocks_in
+from code_blocks import blocks_in, code_of
 from installing import install_with_web_servers
 from waiting import blocking_until
 
@@ -38,8 +38,7 @@ class Reader(Supervisor):
         super().__init__({})
         self.folder = folder
         self.base = -(-free_ports(50)[0] // 10) * 10
-        tens = {row: str(self.base // 10 + place) for place, row in enumerate(("800", "900", "910", "920"))}
-        text = re.sub(r"(?:(?<=1:)|(?<=--port ))(800|900|910|920)", lambda found: tens[found[1]], PAGE.read_text())
+        text = self._with_free_ports(PAGE.read_text())
         for block in blocks_in(text):
             if block.title:
                 (folder / block.title).write_text(block.code)
@@ -47,6 +46,15 @@ class Reader(Supervisor):
         self.blocks = [code.splitlines() for code in typed]
         self.outputs = [block.code for block in blocks_in(text, "text")]
         (self.change,) = (block.code for block in blocks_in(text, "diff"))
+
+    def _with_free_ports(self, text):
+        tens = {row: str(self.base // 10 + place) for place, row in enumerate(("800", "900", "910", "920"))}
+        return re.sub(r"(?:(?<=1:)|(?<=--port ))(800|900|910|920)", lambda found: tens[found[1]], text)
+
+    def operating_commands(self, title):
+        """Return the commands of a block of docs/operating.md, where the tutorial's backup is restored."""
+        code = self._with_free_ports(code_of("docs/operating.md", title))
+        return code.replace("\\\n", "").splitlines()
 
     def edit(self, name):
         """Make the change of the page in a file."""
@@ -167,6 +175,9 @@ def reader(tmp_path_factory, monkeypatch):
 @pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
 def test_nothing_acknowledged_is_lost_in_a_crash_a_replacement_a_deploy_or_a_restore(reader):
     first, nodes, to_nodes, gunicorn, to_flask, *operations, unserved, backup = reader.blocks
+    restore = reader.operating_commands("Restore the shop")
+    restored = reader.operating_commands("Start the restored shop")
+    assert backup == reader.operating_commands("Back up the shop")
     assert first == INSTALL
     reader.open_terminals(nodes + gunicorn)
     reader.wait_for(1, 2, 3, FLASK)
@@ -197,20 +208,13 @@ def test_nothing_acknowledged_is_lost_in_a_crash_a_replacement_a_deploy_or_a_res
 
     for id in (FLASK, 1, 2, 4):
         reader.interrupt(id)
-    restore(reader)
-    reader.open_terminals(gunicorn)
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(reader.type, restore))
+    reader.open_terminals(restored + gunicorn)
     assert_has(reader.state(), before)
     assert int(reader.type(to_flask[1])) > last_token > load.tokens[-1]
     assert "orders/after-the-backup" not in reader.state()
     reader.until(lambda: reader.state()["report"] > turn + 1)
-
-
-def restore(reader):
-    """Start a new cluster from the tutorial's backup. The page leaves these steps to docs/operating.md."""
-    members = " ".join(re.findall(r"\d=127.0.0.1:\d+", (reader.folder / "node.sh").read_text()))
-    for id in (1, 2, 3):
-        reader.type(f"env/bin/pyraft restore shop.backup restored-{id} --name pyraft --node {id} {members}")
-    reader.open_terminals(f"sh node.sh {id} restored-{id}" for id in (1, 2, 3))
 
 
 def lose_the_quorum(reader, commands):
