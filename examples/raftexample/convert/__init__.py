@@ -1,4 +1,4 @@
-"""`raftexample convert`: data directories of format 1 become those of today. docs/upgrading.md is the guide.
+"""`raftexample convert`: data directories of format 1 become those of today. docs/releases/older.md is the guide.
 
 command         the command line, and what is printed
 old_directory   lock, read and check a directory of format 1
