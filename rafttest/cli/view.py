@@ -1,7 +1,8 @@
 """`python -m rafttest view FILE` or `--seed S`: show what happened, as one HTML page for a browser.
 
-FILE is a trace of a cluster, or a recording (*.rec). The page loads no other files. With --screenshot, a headless
-Chromium also saves a picture of it. Exit code: 0, or 2 if there is nothing to show.
+FILE is a trace of a cluster, or a recording (*.rec), or a directory that holds one such file. The page loads no other
+files. With --screenshot, a headless Chromium also saves a picture of it. Exit code: 0, or 2 if there is nothing to
+show.
 """
 
 from __future__ import annotations
@@ -15,6 +16,8 @@ from pathlib import Path
 from typing import Final
 
 from pyraft.user_input import argument, typed_path
+from rafttest.cli.recordings import recordings_in
+from rafttest.cli.replay import files_below
 from rafttest.record.format import RecordingError, is_recording
 from rafttest.trace.comparison import visible
 from rafttest.trace.file import MalformedTraceError
@@ -28,6 +31,7 @@ EXIT_NOTHING: Final = 2
 
 CHROMIUM_NAMES: Final = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable")
 
+_LISTED_FILES: Final = 20
 _SIZE: Final = "1400x900"
 _TIMEOUT_SECONDS: Final = 120
 
@@ -84,6 +88,8 @@ def run(options: argparse.Namespace) -> int:
     dark: bool = options.dark
     show_all: bool = options.all
     try:
+        if file is not None and file.is_dir():
+            file = _only_file_in(file)
         timeline = _timeline(file, seed, host_seed)
         if event is not None and not 0 <= event < len(timeline.events):
             raise _UsageError(f"there is no event {event}; they go from 0 to {len(timeline.events) - 1}")
@@ -101,6 +107,18 @@ def run(options: argparse.Namespace) -> int:
         print(visible(f"error: {error}"), file=sys.stderr)
         return EXIT_NOTHING
     return 0
+
+
+def _only_file_in(folder: Path) -> Path:
+    """Return the file that `replay` would find in the folder. If there are several, the user has to choose."""
+    files = recordings_in([str(folder)]) or [Path(name) for name in files_below(str(folder))]
+    if not files:
+        raise _UsageError(f"{folder}: there is no recording or trace in this folder")
+    if len(files) > 1:
+        names = ", ".join(str(file) for file in files[:_LISTED_FILES])
+        more = ", ..." if len(files) > _LISTED_FILES else ""
+        raise _UsageError(f"a page shows one file, but {folder} has {len(files)}; name one of them: {names}{more}")
+    return files[0]
 
 
 def _timeline(file: Path | None, seed: int | None, host_seed: int | None) -> Timeline:

@@ -467,6 +467,33 @@ def test_the_command_says_what_it_wrote(
     assert (tmp_path / "node.html").is_file()
 
 
+def test_a_directory_stands_for_its_only_recording(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    segment = record(Path("recording"))
+    Path("recording/notes.txt").write_text("This is no trace.")
+    assert main(["view", "recording", "-o", str(segment)]) == 2
+    assert main(["view", "recording", "-o", "directory.html"]) == 0
+    assert main(["view", str(segment), "-o", "file.html"]) == 0
+    assert Path("directory.html").read_bytes() == Path("file.html").read_bytes()
+
+
+@pytest.mark.parametrize(
+    ("names", "code", "said"),
+    [
+        (["a.txt", "README.md"], 0, "a.txt.html: "),
+        ([], 2, "there is no recording or trace"),
+        (["a.txt", "b.txt"], 2, "has 2; name one of them: a.txt, b.txt\n"),
+        ([f"{number:02}.rec" for number in range(21)], 2, "19.rec, ...\n"),
+    ],
+)
+def test_a_directory_must_hold_one_file_to_show(names, code, said, tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    for name in names:
+        Path(name).write_text(ELECTION, encoding="utf-8")
+    assert main(["view", "."]) == code
+    assert said in "".join(capsys.readouterr())
+
+
 @pytest.mark.parametrize(
     ("arguments", "complaint"),
     [
