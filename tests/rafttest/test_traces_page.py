@@ -1,6 +1,5 @@
-"""A trace can be written from docs/traces.md: its example runs, and a mistyped name gets the nearest right one."""
+"""The examples of docs/traces.md run, and a mistyped name gets the nearest right one."""
 
-import re
 import shlex
 import subprocess
 import sys
@@ -17,17 +16,17 @@ PAGE = Path(__file__).parents[2] / "docs" / "traces.md"
 
 
 @pytest.mark.slow
-def test_the_example_is_filled_in_and_passes_its_test(tmp_path, monkeypatch):
+def test_the_commands_fill_in_a_trace(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    whole, path, names = code_of(PAGE, "election.txt"), Path("election.txt"), {}
-    exec(code_of(PAGE, "test_election.py"), names)
-    path.write_text(re.sub(r"----\n(.+\n)+", "----\n", whole))
-    with pytest.raises(AssertionError, match=r"election.txt:\d+: raft-log 3"):
-        names["test_election"]()
+    path = Path("catch_up.txt")
+    path.write_text("add-nodes 1 voters=(1) index=10\n----\n\nraft-state\n----\n")
+    result = run_trace(path)
+    assert not result.matches()
+    assert "catch_up.txt:4: raft-state" in str(result)
     for line in code_of(PAGE, "Fill in and replay").splitlines():
         subprocess.run([sys.executable, "-m", *shlex.split(line)], check=True, timeout=60)
-    assert path.read_text() == whole
-    names["test_election"]()
+    assert path.read_text().endswith("1: StateFollower (Voter) Term:0 Lead:0\n")
+    assert run_trace(path).matches()
 
 
 def test_the_example_of_a_state_trace_writes_an_election(tmp_path, monkeypatch):
