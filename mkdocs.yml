@@ -13,6 +13,11 @@ theme:
     - toc.follow
 extra_css:
   - css/manual.css
+hooks:
+  - tests/project/site_hooks.py
+extra:
+  polyfills:
+    - search/worker_from_disk.js  # written by the hooks
 plugins:
   - search
   - mkdocstrings:
@@ -20,7 +25,7 @@ plugins:
         python:
           paths: [.]
           options:
-            extensions: [tests/project/api_pages.py]  # hides members of particular classes
+            extensions: [tests/project/api_pages.py]  # orders and hides members
             filters: ["!^_", "!^(look|call_held|call_seconds|running_tasks|leading_tasks)$"]
             preload_modules: [raftpb]
             docstring_style: google
@@ -95,10 +100,7 @@ nav:
       - Traces: traces.md
       - Recordings: recording.md
       - Simulators: simulator.md
-  - Example stores:
-      - raftexample: raftexample.md
-      - Operating raftexample: operating-the-store.md
-      - shardkv: shardkv.md
+  - The example store: raftexample.md
   - API:
       - Public import paths: api/index.md
       - pyraft: api/pyraft.md
@@ -116,20 +118,26 @@ nav:
       - Exceptions: reference/exceptions.md
       - Metrics: metrics.md
       - Trace commands: reference/trace-commands.md
-      - Invariants: laws.md
-      - Protocols and stored formats: wire.md
   - Limits and rare cases:
       - Core: reference/core.md
       - Service: reference/service.md
       - Host: reference/host.md
       - Operations: reference/operations.md
-      - Simulators and recordings: reference/simulators.md
-      - Example stores: reference/stores.md
   - Background:
-      - Design: design.md
-      - Decisions: decisions/index.md
       - Performance: performance.md
       - Coming from etcd: differences.md
       - Coming from other libraries: other-libraries.md
+  - Older releases:
+      - Releases 0.1 to 0.3: releases/older.md
+  - For contributors:
+      - Design: contributing/design.md
+      - Decisions: contributing/decisions/index.md
+      - Protocols and stored formats: contributing/wire.md
+      - Inside the simulators: contributing/simulators.md
+      - Invariants: contributing/invariants.md
+# The decisions have their own index. The other pages only point onward, because released messages name them.
 not_in_nav: |
-  decisions/0*.md
+  contributing/decisions/0*.md
+  converting.md
+  operating-the-store.md
+  running-the-store.md

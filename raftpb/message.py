@@ -1,8 +1,8 @@
 """The values that Raft is made of: entries, messages, snapshots, hard state.
 
 Native slotted values rather than protobuf objects: they are created and read on every step, and a protobuf object costs
-ten times as much (docs/design.md). The wire format is protobuf all the same (`raftpb.codec`), field for field that of
-etcd's raft.proto.
+ten times as much (docs/contributing/decisions). The wire format is protobuf all the same (`raftpb.codec`), field
+for field that of etcd's raft.proto.
 
 Invariants: a value is never changed once it has been handed over, by either side; an absent field and its default are
 the same thing; every number lies in [0, 2^63) except the two local thread ids, which never reach a wire.

@@ -2,7 +2,7 @@
 
 A `Host` is one node of a cluster, with one port and one log store. It runs any number of Raft groups, and drives a
 `pyraft.RawNode` for each. You implement `StateMachine`, and send requests through `Group`. The package needs only the
-core and the standard library. docs/design.md describes its internals.
+core and the standard library. docs/contributing/design.md describes its internals.
 
 Example:
     ```python

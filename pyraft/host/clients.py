@@ -1,6 +1,7 @@
 """Clients: a port where programs elsewhere use groups, each with many requests over one connection.
 
-`pyraft.host.connected_client` serves each of them, `pyraft.host.client` is the other side, docs/wire.md has the format.
+`pyraft.host.connected_client` serves each of them, `pyraft.host.client` is the other side.
+docs/contributing/wire.md has the format.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ FailedRequestError, open_store                        for `pyraft.service` alone
 differing_from, quorum_against                        the members whose states differ, by their announcements
 disk_space                                            the free bytes of a host's disk, and those that it needs
 LATE_MILLISECONDS                                     the buckets of late ticks in `Host.figures`
-HELLO_BYTES, decode_hello, split_frame, Kind, Lane    what nodes send each other (docs/wire.md)
+HELLO_BYTES, decode_hello, split_frame, Kind, Lane    what nodes send each other (docs/contributing/wire.md)
 """
 
 from pyraft.host.base.announcements import differing_from, quorum_against

@@ -1,6 +1,6 @@
-"""A griffe extension, loaded by mkdocs.yml, that leaves internal members out of the API pages.
+"""Griffe extensions, loaded by mkdocs.yml, that order the API page of the core and hide internal members.
 
-These members have released names without an underscore, so they stay in the code. The filters of mkdocstrings cannot
+Such members have released names without an underscore, so they stay in the code. The filters of mkdocstrings cannot
 hide them, because a filter matches a name in every class: `Host.send` is internal, but `Transport.send` is not.
 """
 
@@ -34,6 +34,19 @@ HIDDEN = {
     "rafttest.service.ClusterNode": "__init__",
 }
 """The members to hide, by class or module. `__init__` is listed where only the library creates the objects."""
+
+FIRST = "RawNode Config Ready Peer MemoryStorage Storage WritableStorage ReadState Status SoftState Role SnapshotStatus"
+"""What the page of `pyraft` begins with. The other names follow in the order of `__all__`."""
+
+
+class PutMainClassesFirst(griffe.Extension):
+    """Reorders griffe's copy of `pyraft.__all__`. A name that no longer exists fails the build."""
+
+    def on_package(self, *, pkg, **_):
+        if pkg.name == "pyraft":
+            for name in reversed(FIRST.split()):
+                pkg.exports.remove(name)
+                pkg.exports.insert(0, name)
 
 
 class HideInternals(griffe.Extension):

@@ -1,4 +1,4 @@
-"""The tables of docs/laws.md, from the declarations that the checkers use."""
+"""The tables of docs/contributing/invariants.md, from the declarations that the checkers use."""
 
 from __future__ import annotations
 
@@ -33,4 +33,4 @@ _LAWS: dict[str, Mapping[str, str]] = {
     "streams": {name: str(check.__doc__) for name, check in streams.CHECKS.items()},
 }
 
-BLOCKS = {"docs/laws.md": {name: partial(_list, laws) for name, laws in _LAWS.items()}}
+BLOCKS = {"docs/contributing/invariants.md": {name: partial(_list, laws) for name, laws in _LAWS.items()}}

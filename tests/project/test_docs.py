@@ -21,11 +21,13 @@ from raftpb.message import LOCAL_APPEND_THREAD, Message
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
+STORE_PAGES = sorted([*ROOT.glob("examples/raftexample/*.md"), *ROOT.glob("examples/shardkv/*.md")])
+PAGES = [*sorted(DOCS.rglob("*.md")), *STORE_PAGES]
 TESTED_BY = re.compile(r"^<!-- tested by: (\S+) -->$", re.MULTILINE)
 """Marks a page whose code another test runs."""
 CODE = {
-    f"{path.relative_to(DOCS)}-{number}": block.code
-    for path in sorted(DOCS.rglob("*.md"))
+    f"{path.relative_to(ROOT)}-{number}": block.code
+    for path in PAGES
     if not TESTED_BY.search(path.read_text())
     for number, block in enumerate(blocks_of(path, "python"))
 }
@@ -39,7 +41,7 @@ def test_a_block_of_code_runs(name: str, tmp_path: Path, monkeypatch: pytest.Mon
 
 
 def test_the_test_that_a_page_names_exists() -> None:
-    named = {Path(name).name for page in DOCS.rglob("*.md") for name in TESTED_BY.findall(page.read_text())}
+    named = {Path(name).name for page in PAGES for name in TESTED_BY.findall(page.read_text())}
     assert named
     assert named <= {path.name for path in (ROOT / "tests").rglob("test_*.py")}
 
@@ -69,9 +71,9 @@ def _machines_in(page: Path) -> list[str]:
 
 MACHINES = [
     (path.relative_to(ROOT).as_posix(), name)
-    for path in (ROOT / "README.md", *sorted(DOCS.rglob("*.md")))
+    for path in (ROOT / "README.md", *PAGES)
     for name in _machines_in(path)
-    if (path.name, name) != ("upgrading.md", "Adapter")  # it only passes requests on
+    if (path.name, name) != ("older.md", "Adapter")  # it only passes requests on
 ]
 
 
@@ -109,6 +111,8 @@ def _class_of(page: Path, name: str) -> Any:
         ("examples.durable_state", "Accounts"),
         ("examples.durable_rocksdb", "Words"),
         ("examples.large_state", "Words"),
+        ("examples.other_libraries.braft", "Counter"),
+        ("examples.other_libraries.floyd", "Store"),
     ],
 )
 def test_a_state_machine_of_the_manual_survives_mistyped_requests(source: str, name: str, tmp_path: Path) -> None:
@@ -158,7 +162,7 @@ def test_local_messages_cannot_be_encoded() -> None:
 
 def commands() -> list[str]:
     found = set()
-    for path in [*DOCS.rglob("*.md"), ROOT / "README.md"]:
+    for path in [*PAGES, ROOT / "README.md"]:
         found |= set(re.findall(r"\bpython -m ([a-z_.]+[a-z_])", path.read_text()))
     return sorted(found)
 
@@ -174,7 +178,7 @@ def test_a_command_names_a_module_that_can_be_run(module: str) -> None:
         assert '__name__ == "__main__"' in Path(spec.origin).read_text()
 
 
-@pytest.mark.parametrize("path", sorted(DOCS.rglob("*.md")), ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", PAGES, ids=lambda path: path.stem)
 @pytest.mark.checkout
 def test_a_file_that_is_named_is_there(path: Path) -> None:
     """Names in backticks that look like paths from the project's root or below a package."""
@@ -194,12 +198,26 @@ def test_a_file_that_is_named_is_there(path: Path) -> None:
     assert [name for name in missing if not name.startswith(("/", "tla/"))] == []
 
 
-def test_every_page_is_in_the_index_and_in_the_site():
+@pytest.mark.checkout
+@pytest.mark.parametrize("page", STORE_PAGES, ids=lambda page: f"{page.parent.name}-{page.stem}")
+def test_the_links_of_a_page_outside_the_site_lead_somewhere(page):
+    """`make docs` checks the links of the pages in docs/."""
+    for link in re.findall(r"\]\(([^)\s:]+)\)", page.read_text()):
+        name, _, anchor = link.partition("#")
+        target = page.parent / name if name else page
+        assert target.exists(), link
+        if anchor:
+            headings = re.findall(r"^#+ (.*)", target.read_text().lower(), re.MULTILINE)
+            assert anchor in {re.sub(r"[^\w -]", "", heading).replace(" ", "-") for heading in headings}, link
+
+
+def test_every_page_is_in_the_navigation_or_points_onward():
     if not (ROOT / "mkdocs.yml").exists():
         pytest.skip("needs the checkout")
+    named_by_released_messages = {"converting.md", "operating-the-store.md", "running-the-store.md"}
+    navigation = set(re.findall(r": ([\w/-]+\.md)$", (ROOT / "mkdocs.yml").read_text(), re.MULTILINE))
     pages = {path.relative_to(DOCS).as_posix() for path in DOCS.rglob("*.md") if not path.name[0].isdigit()}
-    assert pages == set(re.findall(r": ([\w/-]+\.md)$", (ROOT / "mkdocs.yml").read_text(), re.MULTILINE))
-    assert pages - {"index.md"} == set(re.findall(r"\]\(([\w/-]+\.md)", (DOCS / "index.md").read_text()))
+    assert pages == navigation | named_by_released_messages
 
 
 @pytest.mark.checkout

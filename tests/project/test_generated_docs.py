@@ -4,7 +4,7 @@ import shutil
 
 import generate_docs
 import pytest
-from generate_docs import COMMAND, ROOT, filled, outdated
+from generate_docs import COMMAND, ROOT, SITE_ONLY, declared, filled, outdated
 
 
 def test_the_generated_pages_are_up_to_date():
@@ -12,10 +12,23 @@ def test_the_generated_pages_are_up_to_date():
     assert not stale, f"{', '.join(stale)}: out of date; run `make generate` or `{COMMAND}`"
 
 
+@pytest.mark.parametrize("page", SITE_ONLY)
+def test_a_long_page_is_filled_only_for_the_site(page):
+    expected = {
+        "docs/reference/command-lines.md": ["pyraft status", "rafttest view", "raftexample serve", "shardkv ctl"],
+        "docs/reference/exceptions.md": ["`pyraft.RaftError`", "`pyraft.host.NotServedError`"],
+    }
+    stored = (ROOT / page).read_text()
+    built = filled(page, stored, declared()[page])
+    for heading in expected[page]:
+        assert f"### {heading}\n" in built
+        assert f"### {heading}\n" not in stored
+
+
 def test_an_edited_block_is_noticed_and_restored(tmp_path):
     shutil.copytree(ROOT / "docs", tmp_path / "docs", ignore=shutil.ignore_patterns("images"))
     generate_docs.main(tmp_path)
-    page = tmp_path / "docs" / "laws.md"
+    page = tmp_path / "docs" / "contributing" / "invariants.md"
     right = page.read_text()
     page.write_text(right.replace("at most one leader", "two leaders"))
     assert list(outdated(tmp_path)) == [page]

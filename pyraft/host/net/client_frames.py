@@ -1,4 +1,4 @@
-"""Client frames: what clients and a node say to each other, as bytes. docs/wire.md describes them.
+"""Client frames: what clients and a node say to each other, as bytes. docs/contributing/wire.md describes them.
 
     requests   session u64 | low u64 | (number u64 | kind u8 | length u32 | data)*
     answers    (number u64 | code u8 | length u32 | data)*

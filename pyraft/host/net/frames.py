@@ -1,4 +1,6 @@
-"""Frames: what hosts say to each other, as bytes. docs/wire.md describes them for other implementations.
+"""Frames: what hosts say to each other, as bytes.
+
+docs/contributing/wire.md describes them for other implementations.
 
     length u32 | crc32 u32 | kind u8 | body
 

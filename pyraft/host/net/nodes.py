@@ -1,7 +1,7 @@
 """NodeTable: what this node knows of the nodes of its cluster, and whom it speaks to.
 
 Two nodes that connect tell each other who they are (`Hello`), and each judges the other by the same rules; see the
-table in docs/wire.md. A refusal has one text, written so that it makes sense on both sides.
+table in docs/contributing/wire.md. A refusal has one text, written so that it makes sense on both sides.
 
 Invariants: a node's directory never changes once it is known; its incarnation never falls; nothing is learnt from a
 node that is refused, or refuses this one.

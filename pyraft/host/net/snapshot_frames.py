@@ -1,4 +1,7 @@
-"""Frames about snapshots: who offers one, which blocks are wanted, and the blocks. docs/wire.md has the order."""
+"""Frames about snapshots: who offers one, which blocks are wanted, and the blocks.
+
+docs/contributing/wire.md has the order.
+"""
 
 from __future__ import annotations
 

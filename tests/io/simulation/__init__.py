@@ -3,5 +3,5 @@
     options ─> run ─> machines ─> programs ─> Transport on the virtual network, SqliteStorage on real files
                 └───> faults, trials        └─> checker, traffic, recorder
 
-tests/README.md says how to run it, and what it checks.
+docs/contributing/simulators.md says how to run it, and what it checks.
 """

@@ -1,0 +1,44 @@
+"""The hooks of mkdocs.yml. They fill in the long generated pages, and make the search work without a web server."""
+
+import json
+import sys
+from pathlib import Path
+
+# MkDocs restores the path once it has loaded this file, so the generators are loaded now.
+sys.path.insert(0, str(Path(__file__).parents[2]))
+
+from generate_docs import SITE_ONLY, declared, filled
+
+PAGES = declared()
+
+WORKER_FROM_DISK = """\
+if (location.protocol === "file:") {
+  const source = new Blob([%s], {type: "text/javascript"});
+  window.Worker = class extends Worker {
+    constructor() {
+      super(URL.createObjectURL(source));
+    }
+  };
+}
+"""
+"""Starts the theme's only worker, the search, from a copy of its source."""
+
+
+def on_page_markdown(markdown, *, page, **_):
+    path = f"docs/{page.file.src_uri}"
+    if path in SITE_ONLY:
+        return filled(path, markdown, PAGES[path])
+    return markdown
+
+
+def on_post_build(*, config):
+    """Wrap the search index and the search worker in scripts, since a page on the disk may load neither directly.
+
+    The theme's `offline` plugin serves the same purpose, but its pages load a script from the network.
+    """
+    site = Path(config.site_dir)
+    index = (site / "search/search_index.json").read_text(encoding="utf-8")
+    (site / "search/search_index.js").write_text(f"var __index = {index}", encoding="utf-8")
+    (worker,) = site.glob("assets/javascripts/workers/*.js")
+    source = json.dumps(worker.read_text(encoding="utf-8"))
+    (site / "search/worker_from_disk.js").write_text(WORKER_FROM_DISK % source, encoding="utf-8")
