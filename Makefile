@@ -20,7 +20,7 @@ PARALLEL := --numprocesses $(shell expr $(JOBS) + 1) --dist loadfile --no-loadsc
 # Tests start hundreds of processes, and planted bugs get a copy of the source each. None should compile it all again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: chaos docs generate interpreters demo test test-long check coverage replay reference interop leases proto wheel compiled bench soak mutants clean help
+.PHONY: chaos docs generate interpreters demo test test-long check coverage replay reference etcd-traces power-loss interop leases proto wheel compiled bench soak mutants clean help
 
 help:  ## print this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -75,6 +75,14 @@ replay: $(VENV)/.runs  ## traces against the core: make replay TRACES=path
 reference: $(VENV)/.ready  ## the project's traces and generated scripts against the Go reference (needs Go): make reference TRACES=path
 	@$(PY) -m rafttest compare $(TRACES)
 	@$(PY) -m rafttest compare --generated 500
+
+etcd-traces: $(VENV)/.ready  ## replay the test scripts that come with etcd's library (needs Go)
+	@go -C rafttest/reference mod download go.etcd.io/raft/v3
+	@etcd=$$(go -C rafttest/reference list -m -f '{{.Dir}}' go.etcd.io/raft/v3) && \
+	  $(PY) -m rafttest replay "$$etcd/testdata" "$$etcd/confchange/testdata" "$$etcd/quorum/testdata"
+
+power-loss: $(VENV)/.ready  ## reopen the logs and the durable states after simulated power failures
+	@$(PY) -m pytest -m 'not extended' tests/rafttest/storage/test_power_failures.py
 
 interop: $(VENV)/.ready  ## groups of this library and Go's, 400 of each release (needs Go)
 	@$(PY) -m rafttest mixed --runs 400 --jobs $(JOBS)

@@ -34,7 +34,7 @@ reader searches for a Mark, or for any record within 64 KiB.)
 **What it costs.** For each input: encoding the message once more (for a Ready: its messages and entries), one CRC-32
 (0.5 ms a MiB), and two small bytes objects. For each Ready: one write into the page cache. For each segment: one
 exported state. There is no compression and no thread. Each call of the core to its Storage takes one more Python call,
-but in normal operation there are none. docs/performance.md has figures.
+but in normal operation there are none. benchmarks/figures.md has measurements.
 
 **Files from strangers.** Reading raises only RecordingError, whoever wrote the file. Lengths are compared with the size
 of the file, nothing is evaluated, and no class is found by a name in the file. If a state or an input from the file
