@@ -16,7 +16,7 @@ from benchmarks.versus.rows import FAILOVER, TAIL, Load
 _PANELS: Final = {
     ("raftexample", "etcd"): ("raftexample, the key-value store, beside etcd", "#1b6ca8"),
     ("host", "dragonboat"): ("pyraft.host, the library, beside dragonboat", "#2a9d5c"),
-    ("own_loop", "dragonboat"): ("examples/own_loop, a node on RawNode, beside dragonboat", "#b5651d"),
+    ("own_loop", "dragonboat"): ("examples/own_loop, on RawNode, beside dragonboat", "#b5651d"),
 }
 _KINDS: Final = {"put": "writes", "get": "linearizable reads", TAIL: "p99.9 of writes"}
 _LONGEST: Final = 3.0

@@ -88,7 +88,7 @@ def run(options: argparse.Namespace) -> int:
     dark: bool = options.dark
     show_all: bool = options.all
     try:
-        if file is not None and file.is_dir():
+        if file is not None and seed is None and host_seed is None and file.is_dir():
             file = _only_file_in(file)
         timeline = _timeline(file, seed, host_seed)
         if event is not None and not 0 <= event < len(timeline.events):

@@ -492,6 +492,8 @@ def test_a_directory_must_hold_one_file_to_show(names, code, said, tmp_path, mon
         Path(name).write_text(ELECTION, encoding="utf-8")
     assert main(["view", "."]) == code
     assert said in "".join(capsys.readouterr())
+    assert main(["view", ".", "--seed", "7"]) == 2
+    assert "either a file or --seed" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

@@ -22,7 +22,7 @@ def member_in(asked: Asked) -> int | None:
 
 def refuse_join(asked: Asked) -> None:
     """Refuse `POST /ID` on a node without `--go-compat`, and say how to add a member there."""
-    if asked.method == "POST" and (id := member_in(asked)) is not None:
+    if asked.method == "POST" and (id := member_in(asked)) is not None and 0 < id < 2**63:
         raise not_allowed(
             METHODS,
             f"to add a member, run `raftexample ctl add {id} URL`, or start this node with --go-compat "
