@@ -23,6 +23,7 @@ from functools import partial
 from hashlib import blake2b
 from random import Random
 from typing import Any, Final
+from unittest.mock import patch
 
 from examples.shardkv.chaos import Counted
 from examples.shardkv.client import ShardClient
@@ -223,7 +224,9 @@ class Run:
         logging.disable(logging.CRITICAL)
         gc.disable()  # it would close coroutines of processes that died
         try:
-            self.loop.run_until_complete(self._play())
+            # A session's nonce decides the bucket of its record, and so the requests that a move needs.
+            with patch("secrets.token_bytes", Random(f"{self.seed} nonces").randbytes):
+                self.loop.run_until_complete(self._play())
         finally:
             self.loop.end()
             gc.enable()
