@@ -83,15 +83,14 @@ def numbers_in(value):
     return [value] if isinstance(value, int) and value >= FIRST_NUMBER else []
 
 
-def with_fax(value):
-    """Return a stored value with a field that both versions have removed, in each record that has names."""
+def with_fax(value, ids):
+    """Return a stored value with a field that both versions have removed, in each of these records that has names."""
     if isinstance(value, list):
-        return [with_fax(one) for one in value]
+        return [with_fax(one, ids) for one in value]
     if not isinstance(value, dict):
         return value
-    # What is within an unknown field is kept as it is.
-    inner = {name: one if name.startswith("extra") else with_fax(one) for name, one in value.items()}
-    return inner | {"fax": ""} if value.keys() & {"record_id", "recordId"} else inner
+    inner = {name: with_fax(one, ids) for name, one in value.items()}
+    return inner | {"fax": ""} if value.get("record_id", value.get("recordId")) in ids else inner
 
 
 def touched(step, records):
@@ -132,12 +131,17 @@ class Application:
             error.add_note("\n".join([f"seed {self.seed}", describe(self.shape), *map(str, self.history)]))
             raise
 
+    def _numbers_seen_by(self, version):
+        return set(numbers_in([view(Dicts(version), self.shape, record) for record in self.records.values()]))
+
     async def _plant_removed_field(self):
+        # What is within an unknown field is kept as it is, so only the records that both versions see get one.
+        ids = self._numbers_seen_by(OLD) & self._numbers_seen_by(NEW)
         for key in await self.node.kv.items(f"{self.seed}/"):
             item = await self.node.kv.find(key)
             if item.revision != self.planted.get(key):
                 assert "fax" not in repr(item.value), "a write has kept a removed field"
-                self.planted[key] = await self.node.kv.set(key, with_fax(item.value))
+                self.planted[key] = await self.node.kv.set(key, with_fax(item.value, ids))
 
     async def _draw_step(self, number):
         while True:
