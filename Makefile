@@ -77,8 +77,8 @@ reference: $(VENV)/.ready  ## the project's traces and generated scripts against
 	@$(PY) -m rafttest compare --generated 500
 
 etcd-traces: $(VENV)/.ready  ## replay the test scripts that come with etcd's library (needs Go)
-	@go -C rafttest/reference mod download go.etcd.io/raft/v3
-	@etcd=$$(go -C rafttest/reference list -m -f '{{.Dir}}' go.etcd.io/raft/v3) && \
+	@go -C rafttest/etcd mod download go.etcd.io/raft/v3
+	@etcd=$$(go -C rafttest/etcd list -m -f '{{.Dir}}' go.etcd.io/raft/v3) && \
 	  $(PY) -m rafttest replay "$$etcd/testdata" "$$etcd/confchange/testdata" "$$etcd/quorum/testdata"
 
 power-loss: $(VENV)/.ready  ## reopen the logs and the durable states after simulated power failures

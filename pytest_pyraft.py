@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 if TYPE_CHECKING:
-    from rafttest.fixture_loop import FixtureLoop
     from rafttest.service import Cluster
+    from rafttest.service.fixture_loop import FixtureLoop
 
 _LOOP: pytest.StashKey[FixtureLoop] = pytest.StashKey()
 """The virtual loop of a test whose async fixtures run on it."""
@@ -96,7 +96,7 @@ def _on_virtual_loop(fixturedef: Any, request: Any) -> Iterator[None]:
 
     def plain(**arguments: object) -> Iterator[object]:
         __tracebackhide__ = True
-        from rafttest.fixture_loop import FixtureLoop
+        from rafttest.service.fixture_loop import FixtureLoop
 
         if _LOOP not in request.node.stash:
             request.node.stash[_LOOP] = FixtureLoop(**_options(request.node))

@@ -23,7 +23,7 @@ from typing import Final
 from pyraft.host import Group, GroupOptions, Host, HostOptions, NotServedError, Request
 from pyraft.host.event_loop import new_event_loop
 from pyraft.processes import Child, NodeDiedError, Supervisor
-from rafttest.cli.progress_bar import ProgressBar
+from rafttest.progress_bar import ProgressBar
 
 NODES: Final = (1, 2, 3)
 LEAST_SHARE: Final = 0.8

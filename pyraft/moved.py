@@ -6,7 +6,7 @@ Programs import these paths, and pickles name them.
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from types import ModuleType
@@ -116,27 +116,36 @@ NEW_PATHS: Final = {
 """Today's path of each module, by its old one."""
 
 
-class _OldPathImporter:
-    """Python asks it last, for a module that it has found no file for."""
+class OldPathImporter:
+    """An entry for `sys.meta_path` that imports a module by an old path. The test kit uses it too.
+
+    Args:
+        new_path: Returns today's path for an old one, and None for any other path.
+    """
+
+    def __init__(self, new_path: Callable[[str], str | None]) -> None:
+        self._new_path = new_path
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
-        return ModuleSpec(name, self) if name in NEW_PATHS else None  # type: ignore[arg-type]
+        """Return a spec for an old path, and leave any other path to the other importers."""
+        new = self._new_path(name)
+        return None if new is None else ModuleSpec(name, self, loader_state=new)  # type: ignore[arg-type]
 
     def create_module(self, spec: ModuleSpec) -> None:
-        return None
+        """Let Python create an empty module."""
 
-    def exec_module(self, module: ModuleType) -> None:
-        # An import returns what is in sys.modules afterwards, so the empty module is dropped.
-        sys.modules[module.__name__] = import_module(NEW_PATHS[module.__name__])
+    def exec_module(self, module: Any) -> None:
+        """Replace the empty module by the moved one. An import returns what is in `sys.modules` afterwards."""
+        sys.modules[module.__name__] = import_module(module.__spec__.loader_state)
 
 
-_IMPORTER: Final = _OldPathImporter()
+_IMPORTER: Final = OldPathImporter(NEW_PATHS.get)
 
 
 def keep_old_paths() -> None:
     """Make the old paths importable. Call it at the end of each package that has lost modules."""
     if _IMPORTER not in sys.meta_path:
-        sys.meta_path.append(_IMPORTER)
+        sys.meta_path.append(_IMPORTER)  # last, so that it is asked only for a module that has no file
     for old, new in NEW_PATHS.items():
         parent, _, name = old.rpartition(".")
         # Programs use a loaded module as an attribute, without importing it. Below a package that has moved, Python

@@ -1,4 +1,4 @@
-"""Test Raft clusters with scripted scenarios.
+"""The test kit, for users. This module tests Raft clusters with scripted scenarios.
 
 A script controls a whole cluster one command at a time, without a real clock, network or disk, and shows everything
 that the nodes do. `InteractionEnv` runs such commands from Python. A trace is a file of commands with their expected
@@ -14,14 +14,17 @@ Example:
     ```
 """
 
-from rafttest.arithmetic.confchange_env import ConfigurationEnv
-from rafttest.arithmetic.quorum_env import QuorumEnv
-from rafttest.interaction.env import InteractionEnv
-from rafttest.interaction.ready import RestlessError
-from rafttest.replay import Outcome, TraceResult, run_trace
+from rafttest.moved import keep_old_paths
+from rafttest.trace.arithmetic.confchange_env import ConfigurationEnv
+from rafttest.trace.arithmetic.quorum_env import QuorumEnv
 from rafttest.trace.command import Command, CommandError
 from rafttest.trace.file import MalformedTraceError
+from rafttest.trace.interaction.env import InteractionEnv
+from rafttest.trace.interaction.ready import RestlessError
+from rafttest.trace.replay import Outcome, TraceResult, run_trace
 from rafttest.trace.state_trace_writer import StateTraceWriter
+
+keep_old_paths(__name__)
 
 __all__ = [
     "Command",

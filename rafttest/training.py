@@ -19,7 +19,7 @@ from typing import Final
 from pyraft import Config, DrivenNode, Duties, MemoryStorage, NullLogger, Peer, RawNode, ReadState, ReadyLoop
 from pyraft.host import Client, GroupOptions, Host, HostOptions, Request, serve_clients
 from raftpb import Entry, Message, decode_message, encode_message
-from rafttest.sim.run import run
+from rafttest.sim.core.run import run
 
 _SEEDS: Final = 15
 _ENTRIES: Final = 6400

@@ -24,7 +24,7 @@ jobs:
       - uses: actions/setup-go@v5
         with:
           go-version: stable
-          cache-dependency-path: rafttest/reference/go.sum
+          cache-dependency-path: rafttest/etcd/go.sum
       - run: .ci/run
       - uses: mamba-org/setup-micromamba@v2
         if: github.event_name == 'schedule'
@@ -59,4 +59,4 @@ jobs:
           cd ../away
           python -m pyraft
           python -m rafttest replay tests/traces
-          python -m pytest tests/core tests/raftpb tests/rafttest/test_project_traces.py
+          python -m pytest tests/core tests/raftpb tests/rafttest/trace/test_project_traces.py

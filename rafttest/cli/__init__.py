@@ -1,1 +1,1 @@
-"""The subcommands of `python -m rafttest`, one module each."""
+"""The subcommands of `rafttest`, one module each. The commands are for users; the modules are internal."""

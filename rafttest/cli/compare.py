@@ -7,12 +7,12 @@ import os
 import sys
 
 from pyraft.user_input import argument, typed_path
-from rafttest.cli.replay import files_below
-from rafttest.reference.compare import compare
-from rafttest.reference.compare_generated import compare_generated
-from rafttest.reference.compare_state_traces import compare_state_traces
-from rafttest.replay import check_rewritable
+from rafttest.etcd.compare import compare
+from rafttest.etcd.compare_generated import compare_generated
+from rafttest.etcd.compare_state_traces import compare_state_traces
 from rafttest.trace.file import MalformedTraceError, read_trace
+from rafttest.trace.paths import files_below
+from rafttest.trace.replay import check_rewritable
 
 
 def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:

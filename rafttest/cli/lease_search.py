@@ -16,9 +16,9 @@ from concurrent.futures import Future, ProcessPoolExecutor, as_completed
 from typing import Final, NamedTuple
 
 from pyraft.user_input import argument, typed_choice
-from rafttest.lease_search.group import Budget
-from rafttest.lease_search.search import Found, search
-from rafttest.lease_search.starts import STARTS, VARIANTS, setting_of, start
+from rafttest.sim.leases.group import Budget
+from rafttest.sim.leases.search import Found, search
+from rafttest.sim.leases.starts import STARTS, VARIANTS, setting_of, start
 
 BUDGETS: Final[Mapping[str, Budget]] = {
     "time and messages": Budget(campaigns=0, restarts=0, transfers=0, forgets=0, copies=0, reads=0),

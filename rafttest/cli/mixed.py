@@ -19,11 +19,11 @@ from concurrent.futures import ProcessPoolExecutor
 from typing import Final
 
 from pyraft.user_input import argument, typed_choice
-from rafttest.mixed.coverage import ENOUGH, unseen
-from rafttest.mixed.go_process import RELEASES, GoProcess, GoProcessError, build, library_of
-from rafttest.mixed.python_node import PythonNode
-from rafttest.mixed.run import MixedResult, run
-from rafttest.reference.compare import NoReferenceError
+from rafttest.etcd.compare import NoReferenceError
+from rafttest.etcd.interop.coverage import ENOUGH, unseen
+from rafttest.etcd.interop.go_process import RELEASES, GoProcess, GoProcessError, build, library_of
+from rafttest.etcd.interop.python_node import PythonNode
+from rafttest.etcd.interop.run import MixedResult, run
 
 _PORTION: Final = 10
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from pyraft.core.describe import describe_entry, quote
-from rafttest.cli.progress_bar import ProgressBar
+from rafttest.progress_bar import ProgressBar
 from rafttest.record.format import (
     FIRST_VERSION,
     SUFFIX,

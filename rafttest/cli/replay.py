@@ -8,21 +8,20 @@ written.
 from __future__ import annotations
 
 import argparse
-import os
 import sys
-from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from pyraft.user_input import argument, typed_path
 from rafttest.cli import recordings
-from rafttest.cli.progress_bar import ProgressBar
-from rafttest.interaction.env import InteractionEnv
-from rafttest.replay import Outcome, check_rewritable, replay
+from rafttest.progress_bar import ProgressBar
 from rafttest.trace.comparison import visible
 from rafttest.trace.environment import Environment
 from rafttest.trace.file import MalformedTraceError, Trace, read_trace
+from rafttest.trace.interaction.env import InteractionEnv
+from rafttest.trace.paths import UsageError, trace_files
+from rafttest.trace.replay import Outcome, check_rewritable, replay
 from rafttest.trace.rewrite import replace_file, rewritten
 from rafttest.trace.state_trace_writer import StateTraceWriter
 
@@ -86,10 +85,6 @@ def run(options: argparse.Namespace) -> int:
             raise
         print(visible(f"error: {error}"), file=sys.stderr)
         return EXIT_MALFORMED
-
-
-class UsageError(Exception):
-    """The command line is wrong."""
 
 
 @dataclass(slots=True)
@@ -170,30 +165,6 @@ class _Session:
             f"{counts.matching} of {len(self.files)} traces match,{written} {counts.differing} differ, "
             f"{counts.malformed} malformed; {counts.commands} commands"
         )
-
-
-def trace_files(path: str) -> list[str]:
-    """The file itself, or what lies below a folder, sorted by name. Raises UsageError if there is nothing."""
-    if os.path.isfile(path):
-        return [path]
-    if not os.path.isdir(path):
-        raise UsageError(f"{path}: there is no such file or folder")
-    files = list(files_below(path))
-    if not files:
-        raise UsageError(f"{path}: there is no trace in this folder")
-    return files
-
-
-def files_below(folder: str) -> Iterator[str]:
-    """Files below a folder, but for those that editors leave behind and for Markdown, which explains traces."""
-    for entry in sorted(os.scandir(folder), key=lambda entry: entry.name):
-        name = entry.name
-        if name.startswith((".", "#")) or name.endswith(("~", ".md")):
-            continue
-        if entry.is_dir(follow_symlinks=False):
-            yield from files_below(entry.path)
-        elif entry.is_file():
-            yield entry.path
 
 
 def _check_below_here(files: list[str]) -> None:

@@ -13,11 +13,11 @@ from dataclasses import replace
 from itertools import count
 from typing import Final
 
-from rafttest.cli.campaign import Campaign, Known, Simulator, add_arguments, names, positive
-from rafttest.sim.checker.coverage_points import COVERAGE_POINTS
-from rafttest.sim.corpus import CORPUS
-from rafttest.sim.run import SimResult, run
-from rafttest.sim.shrink import Run, Shrinker
+from rafttest.seeds.campaign import Campaign, Known, Simulator, add_arguments, names, positive
+from rafttest.sim.core.checker.coverage_points import COVERAGE_POINTS
+from rafttest.sim.core.corpus import CORPUS
+from rafttest.sim.core.run import SimResult, run
+from rafttest.sim.core.shrink import Run, Shrinker
 
 _SHOWN: Final = ("crashes", "membership changes applied", "snapshots installed", "elections", "reads checked")
 _ENOUGH: Final = 500

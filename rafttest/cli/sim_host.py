@@ -15,12 +15,12 @@ from importlib import import_module
 from itertools import count
 from typing import Final
 
-from rafttest.cli.campaign import Campaign, Known, Simulator, add_arguments, names, positive
 from rafttest.host_sim.application import UnsupportedMachineError
 from rafttest.host_sim.checker.coverage_points import COVERAGE_POINTS
-from rafttest.host_sim.checker.meetings import PAIRS, matrix
+from rafttest.host_sim.checker.feature_pairs import PAIRS, matrix
 from rafttest.host_sim.corpus import HOST_CORPUS
 from rafttest.host_sim.seeded_run import SeededRun, load_application, shrink, simulate
+from rafttest.seeds.campaign import Campaign, Known, Simulator, add_arguments, names, positive
 
 _SHOWN: Final = ("crashes", "elections", "requests acknowledged", "reads checked")
 _ENOUGH: Final = 1000
@@ -72,9 +72,9 @@ def add_parser(parent: argparse._SubParsersAction[argparse.ArgumentParser]) -> N
 def run_command(options: argparse.Namespace) -> int:
     """Simulate what the command line asks for; return the exit code."""
     if options.parts:
-        return _run_service(options, "--parts", "parts_sim", "PartsRun")
+        return _run_service(options, "--parts", "service", "PartsRun")
     if options.replicas:
-        return _run_service(options, "--replicas", "replica_sim", "ReplicasRun")
+        return _run_service(options, "--replicas", "deployment", "ReplicasRun")
     _check_faults(options, SeededRun(0, options.without).options)
     is_plain = not (options.without or options.until or options.machine)
     simulator = Simulator(
@@ -99,7 +99,7 @@ def run_command(options: argparse.Namespace) -> int:
 
 def _run_service(options: argparse.Namespace, flag: str, package: str, run_class: str) -> int:
     try:  # they need an extra
-        laws, run = (import_module(f"rafttest.{package}.{name}") for name in ("laws", "run"))
+        invariants, run = (import_module(f"rafttest.sim.{package}.{name}") for name in ("invariants", "run"))
     except ModuleNotFoundError as error:
         options.error(f"{flag}: {error}")
 
@@ -109,8 +109,8 @@ def _run_service(options: argparse.Namespace, flag: str, package: str, run_class
         command=f"python -m rafttest sim-host {flag}",
         simulate=run.simulate,
         shrink=run.shrink,
-        coverage_points=laws.COVERAGE_POINTS,
-        shown=laws.SHOWN,
+        coverage_points=invariants.COVERAGE_POINTS,
+        shown=invariants.SHOWN,
         corpus=[],
         enough=_ENOUGH,
     )

@@ -17,10 +17,10 @@ from typing import Final
 
 from pyraft.user_input import argument, typed_path
 from rafttest.cli.recordings import recordings_in
-from rafttest.cli.replay import files_below
 from rafttest.record.format import RecordingError, is_recording
 from rafttest.trace.comparison import visible
 from rafttest.trace.file import MalformedTraceError
+from rafttest.trace.paths import files_below
 from rafttest.view.from_recording import timeline_of_recording
 from rafttest.view.from_seed import timeline_of_seed
 from rafttest.view.from_trace import timeline_of_trace

@@ -1,4 +1,4 @@
-"""Does a state machine depend only on its log? Apply the same requests in two other processes, and compare.
+"""For users: check that a state machine depends only on its log, by applying its requests in two other processes.
 
 Simulated nodes share one process, and so one hash seed and one wall clock. The two processes here differ in both, and
 in their time zone and random numbers. They start with the first check, and end with this process.

@@ -1,1 +1,1 @@
-"""Random traces, for the reference to answer and for this project to reproduce."""
+"""Generates random traces, to compare pyraft with etcd/raft. One of pyraft's own tests, not for users."""

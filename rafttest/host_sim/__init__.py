@@ -1,4 +1,4 @@
-"""Run the real code of `pyraft.host` with a simulated event loop, network and disk, and inject random faults.
+"""For users: run your state machine on the real `pyraft.host`, with a simulated network and disk and random faults.
 
 All random choices come from one seed, so a seed produces the same events in every process. To test your own state
 machine, subclass `Application`. Pass an instance to `run`, or name the class in `python -m rafttest sim-host
@@ -8,5 +8,8 @@ machine, subclass `Application`. Pass an instance to `run`, or name the class in
 from rafttest.host_sim.application import Application, Call, Ledger
 from rafttest.host_sim.options import Options, draw
 from rafttest.host_sim.run import HostResult, run
+from rafttest.moved import keep_old_paths
+
+keep_old_paths(__name__)
 
 __all__ = ["Application", "Call", "HostResult", "Ledger", "Options", "draw", "run"]

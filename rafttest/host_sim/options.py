@@ -13,8 +13,8 @@ from typing import Final
 from pyraft.host import GroupOptions, Limits
 from pyraft.host.options import Unset
 from rafttest.host_sim.calls import Choices, Settings, draw_settings
-from rafttest.host_sim.fault_loop import COMMON_FAULTS
-from rafttest.host_sim.thresholds import is_small
+from rafttest.virtual.fault_loop import COMMON_FAULTS
+from rafttest.virtual.thresholds import is_small
 
 TICK_SECONDS: Final = 0.1
 

@@ -14,7 +14,7 @@ from typing import Final, Protocol
 from pyraft.host import Request
 from rafttest.determinism import DeterminismError, NotImportableError, check_replay
 from rafttest.host_sim.application import Application, Ledger, UnsupportedMachineError
-from rafttest.host_sim.checker.meetings import SLOT_SECONDS
+from rafttest.host_sim.checker.feature_pairs import SLOT_SECONDS
 from rafttest.host_sim.cluster.cluster import Cluster
 from rafttest.host_sim.load.clients import Clients
 from rafttest.host_sim.load.liveness_phase import LivenessPhase
@@ -25,8 +25,8 @@ from rafttest.host_sim.options import Options, draw
 from rafttest.host_sim.simulation import Simulation
 from rafttest.host_sim.slow.plan import draw as draw_plan
 from rafttest.host_sim.slow.run import run_plan
-from rafttest.host_sim.thresholds import draw_thresholds, lowered
-from rafttest.sim.checker.violation import Violation
+from rafttest.seeds.violation import Violation
+from rafttest.virtual.thresholds import draw_thresholds, lowered
 
 _LOOK_SECONDS: Final = 1.0
 _NOT_REPLAYED: Final[set[type]] = set()

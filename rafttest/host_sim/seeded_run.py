@@ -11,8 +11,8 @@ from typing import Final
 from rafttest.host_sim.application import Application, Ledger
 from rafttest.host_sim.options import TICK_SECONDS, Options, draw, without
 from rafttest.host_sim.run import HostResult, run, run_slow
-from rafttest.sim.reduce import Reducer
-from rafttest.sim.seed import Seed
+from rafttest.seeds.reduce import Reducer
+from rafttest.seeds.seed import Seed
 
 _MOST_RUNS: Final = 60
 _LEAST_TICKS: Final = 5

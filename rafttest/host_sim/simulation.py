@@ -13,18 +13,18 @@ from typing import Any, Final
 from pyraft.host import Group, GroupOptions, Members
 from rafttest.host_sim.application import Application
 from rafttest.host_sim.calls.world import OWN_TASK
+from rafttest.host_sim.checker.feature_pairs import Meetings
 from rafttest.host_sim.checker.history import History
 from rafttest.host_sim.checker.installed import MembersHistory
 from rafttest.host_sim.checker.leases import Leases
 from rafttest.host_sim.checker.logs import Logs
-from rafttest.host_sim.checker.meetings import Meetings
 from rafttest.host_sim.checker.reloads import Reloads
 from rafttest.host_sim.observer import HostObserver
 from rafttest.host_sim.options import Options
 from rafttest.host_sim.slow.system import BusyLoop
-from rafttest.host_sim.system.network import VirtualNetwork
-from rafttest.host_sim.system.process import Process
-from rafttest.sim.checker.violation import Violation
+from rafttest.seeds.violation import Violation
+from rafttest.virtual.network import VirtualNetwork
+from rafttest.virtual.process import Process
 
 GROUP: Final = "main"
 SIDE: Final = "side"

@@ -1,4 +1,4 @@
-"""Record the inputs of a production node, and replay them on another machine.
+"""For users: record the inputs of a production node, and replay them on another machine.
 
 The Raft core is deterministic, so its initial state and its inputs are enough to reproduce its behaviour. To record
 them, use `RecordingNode(config, "recording")` instead of `RawNode(config)`. To replay them, use `Player` or `python -m

@@ -1,4 +1,4 @@
-"""Test a `pyraft.service.Service` by running real nodes in one thread, with a simulated clock, network and disk.
+"""For users: test a `pyraft.service.Service` on real nodes in one thread, with a simulated clock, network and disk.
 
 Waiting takes no real time, and a test behaves the same way in every run. In pytest, use the `raft_cluster` fixture.
 Elsewhere, call `start_cluster` in a coroutine that you pass to `run`.
@@ -15,6 +15,9 @@ Example:
 """
 
 from rafttest.determinism import DeterminismError
+from rafttest.moved import keep_old_paths
 from rafttest.service.cluster import Cluster, ClusterNode, run, start_cluster
+
+keep_old_paths(__name__)
 
 __all__ = ["Cluster", "ClusterNode", "DeterminismError", "run", "start_cluster"]

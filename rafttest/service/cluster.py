@@ -18,10 +18,10 @@ from pyraft.service.calls.callers import P, R, S
 from pyraft.service.calls.environment import CLIENT_NAME, WALL_CLOCK
 from pyraft.service.server.node import CURRENT
 from pyraft.service.statemachine.protocol_versions import LEVELS
-from rafttest.host_sim.system.host_machine import HostMachine, make_disk
-from rafttest.host_sim.system.loop import VirtualLoop
-from rafttest.host_sim.system.network import VirtualNetwork
-from rafttest.service.replay import History
+from rafttest.service.history import History
+from rafttest.virtual.host_machine import HostMachine, make_disk
+from rafttest.virtual.loop import VirtualLoop
+from rafttest.virtual.network import VirtualNetwork
 
 _LATENCY_SECONDS: Final = 0.001
 _WAIT_SECONDS: Final = 60.0

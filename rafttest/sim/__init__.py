@@ -1,4 +1,10 @@
-"""The simulator: runs a whole cluster with its disks and its network in one thread, and checks each step.
+"""The simulators that test pyraft itself. Of these, only `directed` and `checker` have names for users.
 
-One seed decides everything in a run.
+    core         the Raft core under random faults: `rafttest sim`
+    directed     the core under a schedule that a test writes out
+    leases       an exhaustive search for a broken lease: `rafttest lease-search`
+    service      keys, tables, locks and jobs: `rafttest sim-host --parts`
+    deployment   replicas and their operator: `rafttest sim-host --replicas`
+
+To simulate your own code, use `rafttest.host_sim` or `rafttest.service`.
 """

@@ -1,4 +1,4 @@
-"""Ready-made tests for your own storage implementation.
+"""For users: ready-made tests for your own storage implementation.
 
 Use `check_storage` for a `pyraft.Storage`, which the core reads. Use `check_log_store` for a
 `pyraft.host.log.interface.LogStore`, which a host writes. `check_crashes` tests whether either kind survives power

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Set
 from typing import TYPE_CHECKING
 
 from pyraft.command import what_is_missing
-from rafttest.cli.progress_bar import ProgressBar
+from rafttest.progress_bar import ProgressBar
 from rafttest.storage import (
     LOG_LAWS,
     READ_LAWS,

@@ -1,1 +1,4 @@
-"""The trace file: commands, each followed by the output expected of it, and the rules by which outputs are compared."""
+"""Reads traces (commands, each with its expected output), runs them and compares the outputs.
+
+The modules are internal: users import their classes and functions from `rafttest`.
+"""

@@ -11,9 +11,9 @@ from typing import Final
 
 from pyraft import RaftError, RawNode
 from raftpb.message import Message
-from rafttest.sim.observer import Observer, Watched
-from rafttest.sim.run import SimResult, run
-from rafttest.sim.schedule import TICK
+from rafttest.sim.core.observer import Observer, Watched
+from rafttest.sim.core.run import SimResult, run
+from rafttest.sim.core.schedule import TICK
 from rafttest.view.inspect import Inspector
 from rafttest.view.timeline import WORLD, Kind, NodeState, Recorder, Section, Timeline
 

@@ -15,13 +15,13 @@ from pyraft import Config, RaftError
 from pyraft.core.describe import describe_entry
 from raftpb.enums import MessageType
 from raftpb.message import Entry, HardState, Message, Snapshot
-from rafttest.interaction.cluster import InteractionCluster
-from rafttest.interaction.env import COMMANDS, InteractionEnv
-from rafttest.interaction.node import EnvironmentStorage, InteractionNode
-from rafttest.interaction.ready import RestlessError
 from rafttest.trace.command import CommandError, suggest
 from rafttest.trace.comparison import significant_lines, visible
 from rafttest.trace.file import Directive, MalformedTraceError, Trace, read_trace
+from rafttest.trace.interaction.cluster import InteractionCluster
+from rafttest.trace.interaction.env import COMMANDS, InteractionEnv
+from rafttest.trace.interaction.node import EnvironmentStorage, InteractionNode
+from rafttest.trace.interaction.ready import RestlessError
 from rafttest.view.inspect import Inspector
 from rafttest.view.timeline import WORLD, Kind, NodeState, Recorder, Section, Timeline
 

@@ -24,9 +24,9 @@ from trial import DOES_NOT_APPLY, LOOSE_VALUES, Trial
 
 import pyraft
 from pyraft.host.base.system import System
-from rafttest.host_sim.system.loop import VirtualLoop
-from rafttest.host_sim.system.network import VirtualNetwork
-from rafttest.host_sim.system.process import Process
+from rafttest.virtual.loop import VirtualLoop
+from rafttest.virtual.network import VirtualNetwork
+from rafttest.virtual.process import Process
 
 SUBJECTS = ("core", "own_loop", "host", "supplied", "offline")
 RECORDED = Path(__file__).with_name("recorded")

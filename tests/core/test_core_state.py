@@ -38,9 +38,9 @@ from pyraft.core.ready_builder import ReadyBuilder
 from pyraft.core.unstable import Unstable
 from raftpb.enums import MSG_HEARTBEAT
 from raftpb.message import Message, Snapshot
-from rafttest.interaction.env import COMMANDS, InteractionEnv
 from rafttest.trace.comparison import significant_lines
 from rafttest.trace.file import read_trace
+from rafttest.trace.interaction.env import COMMANDS, InteractionEnv
 
 T = TypeVar("T")
 

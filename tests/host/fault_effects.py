@@ -1,8 +1,8 @@
 """See what the common faults do to processes, the network and disks, without asking a simulator for its counts."""
 
-from rafttest.host_sim.system.disk import VirtualDisk
-from rafttest.host_sim.system.network import VirtualNetwork
-from rafttest.host_sim.system.process import Process
+from rafttest.virtual.disk import VirtualDisk
+from rafttest.virtual.network import VirtualNetwork
+from rafttest.virtual.process import Process
 
 
 def watch_effects(patch):

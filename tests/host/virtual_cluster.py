@@ -23,8 +23,8 @@ from pyraft.host.log.interface import Write
 from pyraft.host.log.thread import LogThread
 from pyraft.host.net.problems import GroupNotHereError
 from raftpb import MessageType
-from rafttest.host_sim.system.loop import VirtualLoop
-from rafttest.host_sim.system.process import PROCESS
+from rafttest.virtual.loop import VirtualLoop
+from rafttest.virtual.process import PROCESS
 
 TICK_SECONDS = 0.1
 PACKET_BYTES = 1400

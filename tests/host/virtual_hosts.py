@@ -11,11 +11,11 @@ from host_cluster import Notebook
 from waiting import until
 
 from pyraft.host import Group, GroupOptions, Host, HostError, HostOptions, SnapshotStore
-from rafttest.host_sim.system.disk import VirtualDisk
-from rafttest.host_sim.system.host_machine import HostMachine, make_disk
-from rafttest.host_sim.system.loop import VirtualLoop
-from rafttest.host_sim.system.network import VirtualNetwork, directions_between
-from rafttest.host_sim.system.process import Process
+from rafttest.virtual.disk import VirtualDisk
+from rafttest.virtual.host_machine import HostMachine, make_disk
+from rafttest.virtual.loop import VirtualLoop
+from rafttest.virtual.network import VirtualNetwork, directions_between
+from rafttest.virtual.process import Process
 
 T = TypeVar("T")
 

@@ -15,9 +15,9 @@ from pyraft.host.net.tcp import TcpStreams
 from pyraft.io import Transport
 from pyraft.io.joining import joined
 from raftpb import Entry, EntryType, HardState, Message, MessageType, decode_change
-from rafttest.host_sim.system.loop import VirtualLoop
-from rafttest.host_sim.system.machine import VirtualMachine
-from rafttest.host_sim.system.network import VirtualNetwork, directions_between
+from rafttest.virtual.loop import VirtualLoop
+from rafttest.virtual.machine import VirtualMachine
+from rafttest.virtual.network import VirtualNetwork, directions_between
 
 
 def address(machine):

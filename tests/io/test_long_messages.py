@@ -28,9 +28,9 @@ from raftpb import (
     decode_message,
     encode_message,
 )
-from rafttest.host_sim.system.loop import VirtualLoop
-from rafttest.host_sim.system.machine import VirtualMachine
-from rafttest.host_sim.system.network import VirtualNetwork
+from rafttest.virtual.loop import VirtualLoop
+from rafttest.virtual.machine import VirtualMachine
+from rafttest.virtual.network import VirtualNetwork
 
 MIB = 2**20
 PEERS = {id: f"127.0.0.1:{7100 + id}" for id in (1, 2)}

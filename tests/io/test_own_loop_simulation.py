@@ -19,7 +19,7 @@ from pyraft.io import SqliteStorage, Transport
 from pyraft.io.network import Network
 from raftpb import HardState, Message, MessageType
 from rafttest.record import RecordingNode
-from rafttest.sim.checker.violation import Violation
+from rafttest.seeds.violation import Violation
 
 pytestmark = pytest.mark.long
 

@@ -10,8 +10,8 @@ from pyraft import Config, MemoryStorage, MisuseError, Peer, RawNode, Ready, Sto
 from pyraft.host.base.system import System
 from pyraft.io import SqliteStorage, Transport
 from raftpb import ConfState, Entry, HardState, Message, MessageType, Snapshot, SnapshotMetadata, encode_message
-from rafttest.host_sim.system.loop import VirtualLoop
-from rafttest.host_sim.system.network import VirtualNetwork
+from rafttest.virtual.loop import VirtualLoop
+from rafttest.virtual.network import VirtualNetwork
 
 PEERS = {1: "127.0.0.1:7101", 2: "127.0.0.1:7102"}
 THREAD_SECONDS = 0.01

@@ -14,11 +14,11 @@ from unittest.mock import patch
 from manual import copy_now, put_back
 
 from pyraft.host import GroupOptions, Host, HostError, HostOptions, SqliteStateMachine
-from rafttest.host_sim.system.host_machine import make_system
-from rafttest.host_sim.system.loop import VirtualLoop
-from rafttest.host_sim.system.machine import VirtualMachine
-from rafttest.host_sim.system.network import VirtualNetwork, directions_between
-from rafttest.host_sim.system.process import PROCESS
+from rafttest.virtual.host_machine import make_system
+from rafttest.virtual.loop import VirtualLoop
+from rafttest.virtual.machine import VirtualMachine
+from rafttest.virtual.network import VirtualNetwork, directions_between
+from rafttest.virtual.process import PROCESS
 
 PATIENCE = 120
 """Virtual seconds after which something that should happen never will."""

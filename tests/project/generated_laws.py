@@ -7,11 +7,11 @@ from collections.abc import Mapping
 from functools import partial
 
 from rafttest import streams
-from rafttest.host_sim.checker import laws as hosts
+from rafttest.host_sim.checker import invariants as hosts
 from rafttest.host_sim.slow import run as slow
-from rafttest.parts_sim import laws as parts
-from rafttest.replica_sim import laws as replicas
-from rafttest.sim.checker import laws as core
+from rafttest.sim.core.checker import invariants as core
+from rafttest.sim.deployment import invariants as replicas
+from rafttest.sim.service import invariants as parts
 from rafttest.storage import laws as storage
 
 

@@ -7,9 +7,9 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
-from rafttest.arithmetic import confchange_env, quorum_env
-from rafttest.interaction import env
+from rafttest.trace.arithmetic import confchange_env, quorum_env
 from rafttest.trace.command import Spec
+from rafttest.trace.interaction import env
 
 
 def _list(commands: Mapping[str, Spec[Any]]) -> str:

@@ -191,7 +191,7 @@ def test_a_file_that_is_named_is_there(path: Path) -> None:
         ROOT / "pyraft" / "service",
         path.parent,
         ROOT / "rafttest",
-        ROOT / "rafttest" / "sim",
+        ROOT / "rafttest" / "sim" / "core",
     ]
     named = set(re.findall(r"`([\w./-]+/[\w.-]+\.(?:py|md|toml|go))`", path.read_text()))
     missing = [name for name in sorted(named) if not any((folder / name).exists() for folder in folders)]

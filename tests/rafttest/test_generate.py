@@ -9,10 +9,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from rafttest.generate.random_script import main, random_script
-from rafttest.interaction.env import COMMANDS
-from rafttest.replay import replay
 from rafttest.trace.command import Command
 from rafttest.trace.file import MalformedTraceError, parse_trace
+from rafttest.trace.interaction.env import COMMANDS
+from rafttest.trace.replay import replay
 
 MANY = range(1, 181)
 

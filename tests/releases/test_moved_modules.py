@@ -81,6 +81,28 @@ def test_each_module_of_0_4_can_be_imported(release):
     assert set(lacking) <= {"pyraft.service.parts.with_blocks"}  # internal, and deleted rather than moved
 
 
+IMPORT_EACH = """
+import importlib, sys
+modules = [importlib.import_module(name) for name in sys.argv[1:]]
+loaded = {module for name, module in sys.modules.items() if name.startswith("rafttest")}
+assert len({module.__file__ for module in loaded}) == len(loaded), "a file was loaded twice"
+"""
+
+
+@pytest.mark.slow
+def test_each_module_of_the_test_kit_of_0_5_is_imported_once():
+    source = source_of("69813da")
+    paths = [path.relative_to(source).with_suffix("") for path in (source / "rafttest").rglob("*.py")]
+    names = sorted(".".join(path.parts).removesuffix(".__init__") for path in paths)
+    assert len(names) > 250
+    subprocess.run([sys.executable, "-W", "error", "-c", IMPORT_EACH, *names], check=True)
+
+
+def test_a_module_that_never_was_is_not_found_below_a_moved_package():
+    with pytest.raises(ModuleNotFoundError, match=r"rafttest\.mixed\.nothing"):
+        importlib.import_module("rafttest.mixed.nothing")
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("program", "said"),
@@ -93,6 +115,10 @@ def test_each_module_of_0_4_can_be_imported(release):
         ("import pyraft.service as s; print(s.parts.keys.Item is s.Item, s.node.Node is s.Node)", "True True"),
         ("from pyraft.service.shown import rows; print(rows.__name__)", "pyraft.service.server.admin_rows"),
         ("import pyraft.service.shown.metrics as m; print(m.__name__)", "pyraft.service.server.admin_metrics"),
+        ("from rafttest.parts_sim import laws; print(laws.__name__)", "rafttest.sim.service.invariants"),
+        ("from rafttest.sim.checker import laws; print(laws.__name__)", "rafttest.sim.core.checker.invariants"),
+        ("import rafttest; print(rafttest.interaction.env.InteractionEnv is rafttest.InteractionEnv)", "True"),
+        ("import rafttest.host_sim as h; print(h.system.loop.__name__)", "rafttest.virtual.loop"),
     ],
 )
 def test_an_old_path_may_be_the_first_import(program, said):

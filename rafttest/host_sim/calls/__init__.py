@@ -1,6 +1,7 @@
 """The table of all public calls of a host, with drawn arguments, options and points of cancellation.
 
-It knows nothing of the simulator, so it also runs on real hosts: derive from `World` and `Site`, and `play` rows.
+Internal. It knows nothing of the simulator, so it also runs on real hosts: derive from `World` and `Site`, and `play`
+rows.
 
     choices    where draws come from: a seed, or a list of numbers
     world      a cluster, and what is known of its groups

@@ -1,1 +1,1 @@
-"""The laws: checks of logs, of groups, and of the answers to clients."""
+"""The host simulator's invariants, and its checks of logs, groups and answers to clients. Internal."""

@@ -8,7 +8,7 @@ from pyraft.host import SnapshotStore
 from pyraft.host.net import snapshot_frames
 from pyraft.host.snapshots.files import Files
 from raftpb import Snapshot
-from rafttest.host_sim.system.disk import VirtualDisk
+from rafttest.virtual.disk import VirtualDisk
 
 _KINDS: Final = {"bytes": "StateMachine", "files": "FileStateMachine", "durable": "DurableStateMachine"}
 _BLOCKS: Final = "restarts with a file of several blocks"

@@ -15,8 +15,8 @@ from pyraft.host import HasDigest, Request, SnapshotReader, SnapshotWriter, Stat
 from pyraft.host.machine_kinds import is_async
 from rafttest.host_sim.application import UnsupportedMachineError
 from rafttest.host_sim.checker.history import History
-from rafttest.host_sim.system.database import Database
-from rafttest.host_sim.system.process import Process
+from rafttest.virtual.database import Database
+from rafttest.virtual.process import Process
 
 _NUMBER: Final = 8
 _FILE: Final = "state"

@@ -1,1 +1,1 @@
-"""The nodes of a simulated cluster, and their processes."""
+"""The nodes of a simulated cluster of hosts, and their processes. Internal."""

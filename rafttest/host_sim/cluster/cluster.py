@@ -14,7 +14,7 @@ from rafttest.host_sim.calls import ROWS, Choices, SiteEndedError, World, play
 from rafttest.host_sim.cluster.node import Node, Start
 from rafttest.host_sim.cluster.program import Program, leftovers, run_in
 from rafttest.host_sim.simulation import GROUP, Simulation
-from rafttest.host_sim.system.process import PROCESS, Process
+from rafttest.virtual.process import PROCESS, Process
 
 T = TypeVar("T")
 

@@ -24,10 +24,10 @@ from rafttest.host_sim.cluster.watched_core import watch_core
 from rafttest.host_sim.observer import HostObserver
 from rafttest.host_sim.options import NEWEST_VERSION, settings_of
 from rafttest.host_sim.simulation import GROUP, Simulation
-from rafttest.host_sim.system.disk import VirtualDisk
-from rafttest.host_sim.system.files import FilesOfProcess
-from rafttest.host_sim.system.host_machine import HostMachine, make_disk
-from rafttest.host_sim.system.process import Process
+from rafttest.virtual.disk import VirtualDisk
+from rafttest.virtual.files import FilesOfProcess
+from rafttest.virtual.host_machine import HostMachine, make_disk
+from rafttest.virtual.process import Process
 
 T = TypeVar("T")
 

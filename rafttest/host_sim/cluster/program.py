@@ -21,11 +21,11 @@ from rafttest.host_sim.checker.waiting_machine import Waiting, waiting_class
 from rafttest.host_sim.checker.watched_machine import Watched, watch
 from rafttest.host_sim.options import NEWEST_VERSION
 from rafttest.host_sim.simulation import GROUP, Simulation
-from rafttest.host_sim.system.database import Database
-from rafttest.host_sim.system.disk import VirtualDisk
-from rafttest.host_sim.system.files import FilesOfProcess
-from rafttest.host_sim.system.loop import Job
-from rafttest.host_sim.system.process import Process
+from rafttest.virtual.database import Database
+from rafttest.virtual.disk import VirtualDisk
+from rafttest.virtual.files import FilesOfProcess
+from rafttest.virtual.loop import Job
+from rafttest.virtual.process import Process
 
 T = TypeVar("T")
 

@@ -1,1 +1,1 @@
-"""What happens to a simulated cluster: clients, operators and faults."""
+"""The clients, operators and faults of a simulated cluster of hosts. Internal."""

@@ -13,12 +13,12 @@ from typing import Any, Final
 from rafttest.host_sim.calls import GroupFacts
 from rafttest.host_sim.cluster.cluster import Cluster
 from rafttest.host_sim.cluster.node import Node
-from rafttest.host_sim.fault_loop import FaultLoop
 from rafttest.host_sim.load.clients import Clients
 from rafttest.host_sim.load.group_faults import GroupFaults
 from rafttest.host_sim.load.operator import Operator
 from rafttest.host_sim.simulation import GROUP, SIDE
-from rafttest.host_sim.system.machine import VirtualMachine
+from rafttest.virtual.fault_loop import FaultLoop
+from rafttest.virtual.machine import VirtualMachine
 
 _KINDS_OF_CALLS: Final = ("change", "priority", "transfer", "drain", "snapshot", "group", "stop")
 _EVENTS: Final = (

@@ -1,1 +1,1 @@
-"""Runs in which nothing is lost and nothing dies, but disks, links and state machines are slow."""
+"""Runs of hosts in which nothing fails, but disks, links and state machines are slow. Internal."""

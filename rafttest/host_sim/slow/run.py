@@ -28,9 +28,9 @@ from pyraft.host.base.requests import Batch, decode_entry
 from pyraft.host.log.interface import Record, Write
 from rafttest.host_sim.slow.plan import Plan
 from rafttest.host_sim.slow.system import BusyLoop, ShapedNetwork
-from rafttest.host_sim.system.host_machine import make_system
-from rafttest.host_sim.system.machine import VirtualMachine
-from rafttest.sim.checker.violation import Violation
+from rafttest.seeds.violation import Violation
+from rafttest.virtual.host_machine import make_system
+from rafttest.virtual.machine import VirtualMachine
 
 T = TypeVar("T")
 
@@ -39,7 +39,7 @@ LAWS: Final = {
     "H21": "On average, retries put at most three copies of a request into the log, plus one for each new term.",
     "H22": "Writes and reads complete on every member, and through a `Client`, if the caller waits long enough.",
 }
-"""Besides H2, H3, H4 and H8 of `rafttest.host_sim.checker.laws`."""
+"""Besides H2, H3, H4 and H8 of `rafttest.host_sim.checker.invariants`."""
 
 _WAIT_SECONDS: Final = 300.0
 """The time of each call."""

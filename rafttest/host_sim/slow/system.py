@@ -8,9 +8,9 @@ from contextvars import Context
 from random import Random
 from typing import Final
 
-from rafttest.host_sim.system.loop import VirtualLoop
-from rafttest.host_sim.system.network import End, VirtualNetwork
-from rafttest.host_sim.system.process import PROCESS, Process
+from rafttest.virtual.loop import VirtualLoop
+from rafttest.virtual.network import End, VirtualNetwork
+from rafttest.virtual.process import PROCESS, Process
 
 _PIECE_BYTES: Final = 8 << 10
 

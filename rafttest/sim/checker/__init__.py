@@ -1,1 +1,1 @@
-"""The checker: the laws, what it remembers to judge them, and the coverage points of a run."""
+"""For users: the public import path of `Violation`, which `rafttest.seeds.violation` defines."""

@@ -1,1 +1,1 @@
-"""Directed schedules: a cluster that does only what a test says."""
+"""Directed schedules: a cluster of cores that does only what a test says. `schedule` and `mailbox` are for users."""

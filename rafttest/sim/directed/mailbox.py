@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from raftpb.enums import MessageType
 from raftpb.message import Message
-from rafttest.sim.context import describe
+from rafttest.sim.core.context import describe
 
 
 class ScheduleError(ValueError):

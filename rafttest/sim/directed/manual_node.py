@@ -17,9 +17,9 @@ from typing import Final, TypedDict
 
 from pyraft import AbortedRead, BasicStatus, Config, MemoryStorage, ReadOnlyOption, ReadState, Ready, Role, StepError
 from raftpb.message import Message
-from rafttest.sim.checker.safety import Checker
-from rafttest.sim.cluster.disk import SOME, SimDisk, copy_of
-from rafttest.sim.cluster.ready_driver import Judge, ReadyDriver
+from rafttest.sim.core.checker.safety import Checker
+from rafttest.sim.core.cluster.disk import SOME, SimDisk, copy_of
+from rafttest.sim.core.cluster.ready_driver import Judge, ReadyDriver
 from rafttest.sim.directed.mailbox import ScheduleError
 
 _WRITTEN: Final = 1

@@ -38,12 +38,12 @@ from examples.shardkv.shard.records import ALL_BUCKETS
 from examples.shardkv.shard.slot import SlotStatus
 from examples.shardkv.slots import META, slot_of
 from pyraft.host import GroupOptions, Host, HostOptions, Limits, NotServedError
-from rafttest.host_sim.fault_loop import COMMON_SHARES, FaultLoop
-from rafttest.host_sim.system.host_machine import HostMachine, make_disk
-from rafttest.host_sim.system.loop import VirtualLoop
-from rafttest.host_sim.system.machine import VirtualMachine
-from rafttest.host_sim.system.network import VirtualNetwork
-from rafttest.sim.checker.violation import Violation
+from rafttest.seeds.violation import Violation
+from rafttest.virtual.fault_loop import COMMON_SHARES, FaultLoop
+from rafttest.virtual.host_machine import HostMachine, make_disk
+from rafttest.virtual.loop import VirtualLoop
+from rafttest.virtual.machine import VirtualMachine
+from rafttest.virtual.network import VirtualNetwork
 
 SLOTS = 3
 KEYS = [next(key for key in (b"k%d" % n for n in range(99999)) if slot_of(key) == slot) for slot in range(SLOTS)]

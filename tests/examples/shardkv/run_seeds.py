@@ -21,9 +21,9 @@ from typing import Final
 from hosts_by_seed import FAULTS, FAULTY_SECONDS, ROLES, Run, crash_point
 
 from examples.shardkv.shard.commands import Step
-from rafttest.cli.campaign import Campaign, Simulator, add_arguments, positive
-from rafttest.sim.checker.violation import Violation
-from rafttest.sim.reduce import Reducer
+from rafttest.seeds.campaign import Campaign, Simulator, add_arguments, positive
+from rafttest.seeds.reduce import Reducer
+from rafttest.seeds.violation import Violation
 
 _STEPS: Final = {
     Step.PREPARE: "the receiver begins",
@@ -70,7 +70,7 @@ class SeededShards:
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What came of a seed (`rafttest.cli.campaign.Result`)."""
+    """What came of a seed (`rafttest.seeds.campaign.Result`)."""
 
     options: SeededShards
     events: int

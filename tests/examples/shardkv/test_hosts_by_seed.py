@@ -9,7 +9,7 @@ from fault_effects import watch_effects
 from hosts_by_seed import FAULTS, Run
 from run_seeds import POINTS, SeededShards, main, simulate
 
-from rafttest.host_sim.fault_loop import COMMON_FAULTS
+from rafttest.virtual.fault_loop import COMMON_FAULTS
 
 
 @pytest.mark.long

@@ -11,7 +11,7 @@ from virtual_hosts import play
 from pyraft.host import LogError
 from pyraft.host.log.interface import NodesRecord
 from pyraft.host.log.writer import LogWriter
-from rafttest.host_sim.system.host_machine import HostMachine
+from rafttest.virtual.host_machine import HostMachine
 
 
 class FullLog:

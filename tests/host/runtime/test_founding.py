@@ -14,7 +14,7 @@ from waiting import until
 from pyraft.host import MemoryLog, NotServedError
 from pyraft.host.backup import restore, save
 from pyraft.host.recovery import recover
-from rafttest.host_sim.system.disk import VirtualDisk
+from rafttest.virtual.disk import VirtualDisk
 
 
 @pytest.mark.slow

@@ -20,7 +20,7 @@ from pyraft.host.snapshots.files import DiskFiles, Files, MemoryFiles
 from pyraft.host.snapshots.manifest import BLOCK_BYTES, Blocks, Manifest, Reference
 from pyraft.host.snapshots.store import SnapshotDamagedError, SnapshotReader, SnapshotStore, SnapshotWriter
 from raftpb import ConfState, Snapshot, SnapshotMetadata
-from rafttest.host_sim.system.files import VirtualFiles
+from rafttest.virtual.files import VirtualFiles
 
 GROUP = 7
 CONF = ConfState((1, 2))

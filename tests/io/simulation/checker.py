@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from raftpb import ConfState, HardState, Message, MessageType
-from rafttest.sim.checker.violation import Violation, demand
+from rafttest.seeds.violation import Violation, demand
 
 from .state import State
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from rafttest.host_sim.system.machine import VirtualMachine
+from rafttest.virtual.machine import VirtualMachine
 
 from .disk import Disk
 from .programs import PROGRAM_CLASSES

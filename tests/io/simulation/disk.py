@@ -17,7 +17,7 @@ from typing import Final
 from pyraft import NO_LIMIT, LogWrite, Ready, StorageError
 from pyraft.io import SqliteStorage, snapshot_files
 from raftpb import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
-from rafttest.sim.checker.violation import Violation, demand
+from rafttest.seeds.violation import Violation, demand
 
 from .options import KIB
 from .state import State

@@ -7,9 +7,9 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
 from raftpb import ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState
-from rafttest.host_sim.fault_loop import FaultLoop
-from rafttest.host_sim.system.machine import VirtualMachine
-from rafttest.host_sim.system.network import directions_between
+from rafttest.virtual.fault_loop import FaultLoop
+from rafttest.virtual.machine import VirtualMachine
+from rafttest.virtual.network import directions_between
 
 from .cluster import Cluster
 from .options import KIB, MOST_NODES

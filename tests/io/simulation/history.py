@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from rafttest.linearizability import Get, KeyValue, Operation, Put, check
-from rafttest.sim.checker.violation import demand
+from rafttest.seeds.violation import demand
 
 
 class History:

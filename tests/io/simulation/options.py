@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Final
 
-from rafttest.host_sim.fault_loop import COMMON_SHARES
+from rafttest.virtual.fault_loop import COMMON_SHARES
 
 KIB: Final = 1024
 MOST_NODES: Final = 9

@@ -8,7 +8,7 @@ from typing import Final
 
 from pyraft import Config
 from rafttest.record import Player, RecordingNode, read_segment
-from rafttest.sim.checker.violation import Violation, demand
+from rafttest.seeds.violation import Violation, demand
 
 from .options import KIB
 

@@ -21,9 +21,9 @@ from pyraft.host.base.system import System
 from pyraft.host.net.tcp import TcpStreams
 from pyraft.io import network
 from raftpb import ConfChange, ConfChangeType, ConfChangeV2
-from rafttest.host_sim.system.process import PROCESS
-from rafttest.host_sim.thresholds import lowered
-from rafttest.sim.checker.violation import Violation, demand
+from rafttest.seeds.violation import Violation, demand
+from rafttest.virtual.process import PROCESS
+from rafttest.virtual.thresholds import lowered
 
 from .cluster import Cluster
 from .example_cluster import ExampleCluster

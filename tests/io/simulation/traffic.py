@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftpb import Message
-from rafttest.host_sim.system.network import End, VirtualNetwork
-from rafttest.sim.checker.violation import demand
+from rafttest.seeds.violation import demand
+from rafttest.virtual.network import End, VirtualNetwork
 
 from .options import TICK_SECONDS
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 from pyraft.host import Limits
-from rafttest.sim.checker.violation import demand
+from rafttest.seeds.violation import demand
 
 from .cluster import Cluster
 from .traffic import Traffic

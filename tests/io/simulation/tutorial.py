@@ -23,8 +23,8 @@ from pyraft.host import Limits
 from pyraft.io import Transport
 from pyraft.io.nodes import applied_of
 from raftpb import AnyConfChange, ConfState, Entry, EntryType, Message, MessageType, Snapshot, decode_change
-from rafttest.host_sim.system.machine import VirtualMachine
-from rafttest.sim.checker.violation import Violation
+from rafttest.seeds.violation import Violation
+from rafttest.virtual.machine import VirtualMachine
 
 from .disk import Disk
 from .options import TICK_SECONDS

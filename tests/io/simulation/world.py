@@ -10,9 +10,9 @@ from contextvars import Context
 from random import Random
 from typing import Any, Final
 
-from rafttest.host_sim.system.loop import VirtualLoop
-from rafttest.host_sim.system.process import PROCESS
-from rafttest.sim.checker.violation import Violation
+from rafttest.seeds.violation import Violation
+from rafttest.virtual.loop import VirtualLoop
+from rafttest.virtual.process import PROCESS
 
 from .checker import Checker
 from .history import History

@@ -9,9 +9,9 @@ from random import Random
 import pytest
 
 from pyraft.host import Group, GroupOptions, Host, HostOptions, Request
-from rafttest.host_sim.system.host_machine import HostMachine, make_disk
-from rafttest.host_sim.system.loop import VirtualLoop
-from rafttest.host_sim.system.network import VirtualNetwork
+from rafttest.virtual.host_machine import HostMachine, make_disk
+from rafttest.virtual.loop import VirtualLoop
+from rafttest.virtual.network import VirtualNetwork
 
 FOUNDERS = {id: f"10.0.0.{id}:7000" for id in (1, 2, 3)}
 VALUE_BYTES = 10_000

@@ -15,7 +15,7 @@ from pyraft.host.log.interface import Admission
 from pyraft.service import NotServedError, RemovedError, Service, Table
 from pyraft.service.statemachine.protocol_versions import LEVELS
 from rafttest.service import run
-from rafttest.service.replicas import Replicas
+from rafttest.sim.deployment.cluster import Replicas
 
 APP = Service(Shop)
 QUICK = GroupOptions(election_ticks=5, request_seconds=2.0)

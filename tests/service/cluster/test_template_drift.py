@@ -8,7 +8,7 @@ from shops import Shop
 from test_template import APP, QUICK, address, check_waits, check_whole, founded, ready, roll, virtual
 
 from pyraft.service import NotServedError
-from rafttest.service.replicas import Replicas
+from rafttest.sim.deployment.cluster import Replicas
 
 pytestmark = pytest.mark.slow
 

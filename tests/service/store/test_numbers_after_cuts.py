@@ -17,7 +17,7 @@ from pyraft.service.statemachine.protocol_versions import LEVELS
 from pyraft.service.store.state import PartsState
 from rafttest.service import cluster as virtual
 from rafttest.service import run, start_cluster
-from rafttest.service.replicas import Replicas
+from rafttest.sim.deployment.cluster import Replicas
 
 TODAY = 1_800_000_000
 YEAR = 365 * 86_400

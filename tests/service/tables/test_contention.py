@@ -275,7 +275,7 @@ def test_writers_who_pass_one_name_after_each_other_may_end_in_any_order(order):
 @pytest.mark.parametrize("write", [add, put])
 @pytest.mark.parametrize("end", ["", "/"])
 def test_waiting_at_ever_new_names_leaves_nothing_behind(end, write, monkeypatch):
-    monkeypatch.setattr("rafttest.host_sim.system.loop._MANY_TASKS", 0)  # or the simulated loop keeps ended tasks
+    monkeypatch.setattr("rafttest.virtual.loop._MANY_TASKS", 0)  # or the simulated loop keeps ended tasks
 
     async def count_after_waits(nodes, client, names):
         for name in names:

@@ -1,1 +1,0 @@
-"""Traces of quorums and configurations, without any node."""

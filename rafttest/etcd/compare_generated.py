@@ -1,0 +1,133 @@
+"""Generated scripts against the reference: it answers them, and this library must give the same outputs.
+
+docs/differences.md has two differences that no knob switches off and that a script can reach. Each is recognised by its
+cause, in the node where it arises, and not by the look of the output. From that command on a script may differ. Any
+other difference fails.
+"""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import tempfile
+from collections import Counter
+from pathlib import Path
+from typing import Final
+
+from pyraft import Ready
+from rafttest.etcd.compare import NoReferenceError, build_reference
+from rafttest.generate.random_script import random_script
+from rafttest.trace.file import MalformedTraceError, Trace, read_trace
+from rafttest.trace.interaction.cluster import InteractionCluster
+from rafttest.trace.interaction.env import InteractionEnv
+from rafttest.trace.interaction.node import InteractionNode
+from rafttest.trace.output import Output
+from rafttest.trace.replay import Outcome, replay
+
+IMPOSSIBLE_CHANGE: Final = "an impossible membership change"
+SMALLER_ENTRY: Final = "the empty entry in place of a refused membership change"
+"""The recognised differences, in the words of docs/differences.md."""
+
+_SAVED_BYTES: Final = 2
+"""What that empty entry costs less than in the reference."""
+
+_BATCH: Final = 100
+"""Scripts between two lines of progress."""
+
+
+class _WatchedCluster(InteractionCluster):
+    """A cluster that notes the first cause of a known difference in `cause`."""
+
+    def __init__(self, output: Output) -> None:
+        super().__init__(output)
+        self.cause = ""
+        self._emptied: set[int] = set()
+
+    def take_ready(self, node: InteractionNode) -> Ready:
+        ready = super().take_ready(node)
+        for refused in ready.refused_conf_changes:
+            self._emptied.add(refused.index)
+            if refused.reason.startswith("impossible"):
+                self.cause = self.cause or IMPOSSIBLE_CHANGE
+        if ready.committed_entries and self._emptied and self._reaches_limit_only_in_reference(node):
+            self.cause = self.cause or SMALLER_ENTRY
+        return ready
+
+    def _reaches_limit_only_in_reference(self, node: InteractionNode) -> bool:
+        """True if the entries that are out for applying fit the limit here, and fill it with the reference's sizes."""
+        log = node.raw.export_state().log
+        size = sum(size for _, size in log.handed_out)
+        saved = _SAVED_BYTES * sum(log.applied < index <= log.applying for index in self._emptied)
+        return saved > 0 and size <= node.config.max_committed_size_per_ready <= size + saved
+
+
+def first_difference(trace: Trace) -> tuple[Outcome, str] | None:
+    """Return the first command of `trace` whose output differs here, and the known difference that explains it (empty
+    if none does); None if all match. Raises MalformedTraceError.
+    """
+    environment = InteractionEnv()
+    cluster = environment.cluster = _WatchedCluster(environment.output)
+    for outcome in replay(trace, environment):
+        if not outcome.matches():
+            return outcome, "" if outcome.crashed else cluster.cause
+    return None
+
+
+def compare_generated(seeds: range) -> int:
+    """Compare the scripts of `seeds`, and print each difference that is not recognised.
+
+    Returns 0 if there is none or nothing could be asked, 1 if there is one, 2 if the Go program is at fault.
+    """
+    ends: Counter[str] = Counter()
+    commands = 0
+    with tempfile.TemporaryDirectory() as folder:
+        try:
+            program = build_reference(folder)
+            for start in range(0, len(seeds), _BATCH):
+                traces = _answered(program, Path(folder), seeds[start : start + _BATCH])
+                commands += sum(len(trace.directives) for trace in traces.values())
+                ends.update(_judge(seed, trace) for seed, trace in traces.items())
+                print(f"{ends.total()}/{len(seeds)} scripts", file=sys.stderr, flush=True)
+        except NoReferenceError as error:
+            print(error)
+            return error.exit_code
+    for cause in (IMPOSSIBLE_CHANGE, SMALLER_ENTRY):
+        if ends[cause]:
+            print(f"{ends[cause]} differ as documented, after {cause}")
+    print(f"{commands} commands in {len(seeds)} scripts: {ends['same']} match, {ends['']} differ for no known reason")
+    return 1 if ends[""] else 0
+
+
+def _answered(program: str, folder: Path, seeds: range) -> dict[int, Trace]:
+    """Return the scripts with the reference's outputs; one ends early where that panics. Raises NoReferenceError."""
+    paths = {seed: folder / f"seed_{seed}.txt" for seed in seeds}
+    for seed, path in paths.items():
+        path.write_text(random_script(seed), encoding="utf-8")
+    done = subprocess.run([program, "-rewrite", "--", *paths.values()], capture_output=True, check=False)
+    if done.returncode != 0:
+        raise NoReferenceError(f"the reference's program failed: {done.stderr.decode(errors='replace')}", 2)
+    traces = {seed: read_trace(path) for seed, path in paths.items()}
+    for path in paths.values():
+        path.unlink()
+    return traces
+
+
+def _judge(seed: int, trace: Trace) -> str:
+    """Return "same", or the known difference; or print the difference and return an empty text."""
+    try:
+        found = first_difference(trace)
+    except MalformedTraceError as error:
+        report = [f"seed {seed}: a command that the reference runs is refused here: {error}"]
+    else:
+        if found is None:
+            return "same"
+        outcome, cause = found
+        if cause:
+            return cause
+        report = outcome.report(f"seed {seed}")
+    print(*report, sep="\n")
+    print(
+        f"for the whole trace: python -m rafttest.generate --seed {seed} --out scripts"
+        " && rafttest compare --rewrite scripts && rafttest replay scripts\n"
+    )
+    return ""

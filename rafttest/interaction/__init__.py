@@ -1,1 +1,0 @@
-"""Traces of whole clusters: nodes in one thread, moved by commands."""

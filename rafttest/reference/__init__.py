@@ -1,1 +1,0 @@
-"""The reference, go.etcd.io/raft/v3: small Go programs that drive it, and the comparison with what it says."""

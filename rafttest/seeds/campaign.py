@@ -1,0 +1,463 @@
+"""Campaign: runs many seeds of one simulator, here or on other machines, and prints a summary.
+
+    seeds ─> this process, several, or a Dask cluster ─> results as they come ─> a line each in a file, a summary
+
+A campaign can continue a file of results: it does not run the seeds in the file again, but counts their results.
+
+A campaign with a time simulates nothing in its own process, so that whatever still runs at the end can be killed. Only
+its first seed always ends: a campaign without any would prove nothing. A seed that hangs is a violation.
+"""
+
+from __future__ import annotations
+
+import argparse
+import hashlib
+import json
+import re
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from functools import partial
+from itertools import islice
+from pathlib import Path
+from typing import Final, Generic, Protocol, TypeVar
+
+from pyraft.user_input import InputError, argument, parse_json, read_lines, typed_list, typed_path, typed_text
+from rafttest.progress_bar import ProgressBar
+from rafttest.seeds.dask import spread_on_cluster
+from rafttest.seeds.processes import HANG_SECONDS, WorkerDiedError, spread_on_processes
+from rafttest.seeds.violation import Violation
+from rafttest.trace.rewrite import replace_file
+
+_MOST_SHRUNK: Final = 3
+"""Failing seeds that are shrunk in one call."""
+
+
+class Run(Protocol):
+    """A seed, and the names of what is left out of its run."""
+
+    @property
+    def seed(self) -> int:
+        """The seed."""
+        ...
+
+    def arguments(self) -> str:
+        """Return the arguments of the command that repeats it."""
+        ...
+
+
+class Result(Protocol):
+    """The result of a run."""
+
+    @property
+    def options(self) -> object:
+        """The options of the seed."""
+        ...
+
+    @property
+    def events(self) -> int:
+        """The number of events."""
+        ...
+
+    @property
+    def trace_hash(self) -> str:
+        """The hash of all of them."""
+        ...
+
+    @property
+    def counts(self) -> dict[str, int]:
+        """The number of times that each coverage point was reached."""
+        ...
+
+    @property
+    def violation(self) -> Violation | None:
+        """The law that was broken."""
+        ...
+
+    @property
+    def last_events(self) -> tuple[str, ...]:
+        """Lines of the trace."""
+        ...
+
+
+R = TypeVar("R", bound=Run)
+
+
+@dataclass(frozen=True, slots=True)
+class Known(Generic[R]):
+    """A run that failed in the past."""
+
+    run: R
+    law: str
+    scenario: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Simulator(Generic[R]):
+    """One simulator, as a campaign uses it. Its functions must be importable, because other processes call them."""
+
+    command: str
+    """The command line that runs it, without arguments."""
+    simulate: Callable[[R, bool], Result]
+    """Runs a seed; True: with the whole trace."""
+    shrink: Callable[[R, str], R]
+    """Returns the smallest run that breaks the same law."""
+    coverage_points: Mapping[str, str]
+    shown: Sequence[str]
+    """The counts that the last line has."""
+    corpus: Sequence[Known[R]]
+    enough: int
+    """Seeds of a run of --minutes from which on every coverage point must have been seen."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Kept:
+    """A result as the file has it. `command` and `commit`: what was run, and of which sources."""
+
+    command: str
+    commit: str
+    seed: int
+    arguments: str
+    events: int
+    trace_hash: str
+    counts: dict[str, int]
+    violation: str
+
+    @staticmethod
+    def of(command: str, commit: str, one: Run, result: Result) -> _Kept:
+        violation = str(result.violation) if result.violation is not None else ""
+        return _Kept(
+            command, commit, one.seed, one.arguments(), result.events, result.trace_hash, result.counts, violation
+        )
+
+    def line(self) -> str:
+        """Return it as a line of JSON."""
+        return json.dumps({name: getattr(self, name) for name in self.__slots__}) + "\n"
+
+
+def _is_cut_short(line: str) -> bool:
+    """Return True for the start of a line of results, which ends with the text of its violation."""
+    start = '{"command": '
+    return start.startswith(line[: len(start)]) and not re.search(r'"violation": ".*"\s*}\s*$', line)
+
+
+class Results:
+    """The file of results, if there is one."""
+
+    def __init__(self, path: Path | None, command: str, commit: str) -> None:
+        """Read what is there of `command` and `commit`; a last line that was cut short is left out, and its seed is run
+        again. Raises InputError, and changes nothing, if the file has anything else.
+        """
+        self.kept: dict[str, _Kept] = {}
+        """Earlier results, by the arguments of their runs."""
+        self._path = path
+        if path is None or not path.exists():
+            return
+        lines = list(read_lines(path))
+        if lines and _is_cut_short(lines[-1]):
+            lines.pop()
+        for number, line in enumerate(lines, start=1):
+            found = parse_json(line, str(path), number) if line.strip() else {}
+            try:
+                if (found.get("command"), found.get("commit")) == (command, commit):
+                    self.kept[found["arguments"]] = _Kept(**found)
+            except (AttributeError, KeyError, TypeError):
+                raise InputError("expected the result of a seed", str(path), number) from None
+        whole = "".join(f"{line}\n" for line in lines)
+        if whole.encode() != path.read_bytes():
+            replace_file(path, whole)
+
+    def add(self, one: _Kept) -> None:
+        """Write a line."""
+        if self._path is not None:
+            with self._path.open("a", encoding="utf-8") as file:
+                file.write(one.line())
+
+
+Spread = Callable[[Iterator[R]], Iterator[tuple[R, Result]]]
+"""Runs what it is given, little ahead of what is asked for, and returns each with its result."""
+
+
+def add_arguments(parser: argparse.ArgumentParser, simulator: str) -> None:
+    """Add what all simulators have in common to a command line."""
+    parser.add_argument(
+        "--seed",
+        type=int,
+        help="the first seed; without --runs or --minutes, run only this seed and show its last events if it fails",
+    )
+    parser.add_argument("--runs", type=positive, help="number of seeds to run (default: 100)")
+    parser.add_argument(
+        "--minutes", type=float, help="run for this many minutes; a long search fails if it misses a coverage point"
+    )
+    parser.add_argument("--jobs", type=positive, default=1, help="number of worker processes (default: 1)")
+    parser.add_argument(
+        "--dask",
+        type=typed_text,
+        metavar="ADDRESS",
+        help="run the seeds on the Dask cluster with this scheduler address",
+    )
+    parser.add_argument(
+        "--results",
+        type=argument(typed_path),
+        metavar="FILE",
+        help="append a line of JSON for each seed to this file, and skip the seeds that it already lists",
+    )
+    parser.add_argument("--trace", action="store_true", help=f"print every event of every seed of {simulator}")
+
+
+def names(check: Callable[[tuple[str, ...]], object]) -> Callable[[str], tuple[str, ...]]:
+    """Return a function that reads names with commas between them; `check` raises ValueError if one is not known."""
+
+    def read(text: str) -> tuple[str, ...]:
+        found = tuple(typed_list(text.lower()))
+        try:
+            check(found)
+        except ValueError as error:
+            raise argparse.ArgumentTypeError(str(error)) from error
+        return found
+
+    return read
+
+
+def positive(text: str) -> int:
+    """Read a number of at least 1."""
+    number = int(text)
+    if number < 1:
+        raise argparse.ArgumentTypeError("at least 1")
+    return number
+
+
+def number_of_runs(options: argparse.Namespace) -> int | None:
+    """Return how many seeds the command line asks for; None if it gives a time."""
+    if options.runs is not None or options.minutes is not None:
+        return int(options.runs) if options.runs is not None else None
+    return 1 if options.seed is not None else 100
+
+
+class Campaign(Generic[R]):
+    """All seeds of one command."""
+
+    def __init__(self, simulator: Simulator[R], options: argparse.Namespace) -> None:
+        minutes: float | None = options.minutes
+        self.simulator = simulator
+        self.begin = time.monotonic()
+        self.end = self.begin + 60 * minutes if minutes is not None else None
+        self.runs = number_of_runs(options)
+        self.traces: bool = options.trace
+        self.jobs: int = options.jobs
+        self.dask: str | None = options.dask
+        self.commit = _commit()
+        self.results = Results(options.results, simulator.command, self.commit)
+        total = self.runs if self.runs is not None else max(1, int(60 * (minutes or 1)))
+        self.bar = ProgressBar(total, sys.stderr)
+        self.counts: dict[str, int] = {}
+        self.events = 0
+        self.seeds = 0
+        self.violations = 0
+        self.shrunk = 0
+        self.hashes: dict[int, str] = {}
+        self._unfinished: dict[str, R] = {}
+        """The seeds that were begun and have no result yet, by their arguments."""
+
+    def run(self, wanted: Iterable[R]) -> int:
+        """Simulate what is `wanted`; return the exit code."""
+        try:
+            if self.end is not None:
+                self._repeat_corpus()
+            runs = self._new(islice(wanted, self.runs))
+            simulate = partial(_simulate, self.simulator.simulate, self.traces)
+            if self.dask is not None:
+                try:
+                    self._take_all(spread_on_cluster(self.dask, simulate, runs, self._give_up, self._may_cut_off))
+                except (RuntimeError, OSError) as error:
+                    print(f"error: {error}", file=sys.stderr)
+                    return 2
+                # Nobody sees the clocks of Dask's workers. If a seed hangs there, it becomes the oldest one.
+                oldest = list(self._unfinished.values())[:1]
+                self._run_on_processes(simulate, iter(oldest), may_cut_off=lambda: False)
+            elif self.jobs == 1 and self.end is None:
+                self._take_all(simulate(one) for one in runs)
+            else:
+                self._run_on_processes(simulate, runs, self._may_cut_off)
+        except WorkerDiedError:
+            print("error: a worker process has died", file=sys.stderr)
+            for arguments in self._unfinished:
+                print(f"  perhaps with: {self.simulator.command} {arguments}", file=sys.stderr)
+            return 2
+        self.bar.clear()
+        for arguments in self._unfinished:
+            print(f"cut off when the time was over, and not counted: {arguments}")
+        return self._summarise()
+
+    def _new(self, runs: Iterable[R]) -> Iterator[R]:
+        """Yield what the file has no result of, until the time is over; count the others."""
+        for place, one in enumerate(runs):
+            if place and self._is_over():
+                return
+            kept = self.results.kept.get(one.arguments())
+            if kept is None:
+                self._unfinished[one.arguments()] = one
+                yield one
+            else:
+                self._count(kept)
+
+    def _repeat_corpus(self) -> None:
+        """Repeat the runs that ever failed, until the time is over."""
+        left = list(self.simulator.corpus)
+        simulate = partial(_simulate, self.simulator.simulate, False)
+        runs = iter([case.run for case in left])
+        with closing(spread_on_processes(self.jobs, simulate, runs, self._is_over, on_hang=self._hangs)) as results:
+            for one, result in results:
+                case = next(case for case in left if case.run.arguments() == one.arguments())
+                left.remove(case)
+                if result.violation is not None:
+                    self.violations += 1
+                    print(f"this has failed before, with {case.law}: {case.scenario}")
+                    self._show(one, result)
+        if left:
+            print(f"the time was too short to repeat {len(left)} of {len(self.simulator.corpus)} runs that once failed")
+
+    def _run_on_processes(
+        self, simulate: Callable[[R], tuple[R, Result]], runs: Iterator[R], may_cut_off: Callable[[], bool]
+    ) -> None:
+        self._take_all(
+            spread_on_processes(self.jobs, simulate, runs, self._is_over, on_hang=self._hangs, may_cut_off=may_cut_off)
+        )
+
+    def _take_all(self, results: Generator[tuple[R, Result], None, None]) -> None:
+        with closing(results):
+            for one, result in results:
+                self._take(one, result)
+
+    def _is_over(self) -> bool:
+        return self.end is not None and time.monotonic() >= self.end
+
+    def _may_cut_off(self) -> bool:
+        return self.seeds > 0 and self._is_over()
+
+    def _take(self, one: R, result: Result) -> None:
+        del self._unfinished[one.arguments()]
+        kept = _Kept.of(self.simulator.command, self.commit, one, result)
+        self.results.add(kept)
+        self._count(kept)
+        if self.traces:
+            self.bar.clear()
+            print("".join(result.last_events), end="")
+        if result.violation is not None:
+            self._show(one, result)
+        self.bar.done = self.seeds if self.runs is not None else int(time.monotonic() - self.begin)
+        self.bar.done = min(self.bar.done, self.bar.total)
+        self.bar.show(f"{self.seeds} seeds, {self.events} events, {self.violations} violations")
+
+    def _give_up(self, one: R) -> None:
+        self._fail_without_result(one, "kills the workers that run it, also when it runs alone")
+
+    def _hangs(self, one: R) -> None:
+        self._fail_without_result(one, f"hangs: its virtual clock has stood still for {HANG_SECONDS:g} s")
+
+    def _fail_without_result(self, one: R, problem: str) -> None:
+        """Count a seed as a violation. It gets no line of results, so it is tried again next time."""
+        self._unfinished.pop(one.arguments(), None)
+        self.seeds += 1
+        self.violations += 1
+        self.bar.clear()
+        print(f"seed {one.seed} {problem}")
+        print(f"  again: {self.simulator.command} {one.arguments()}")
+
+    def _count(self, kept: _Kept) -> None:
+        self.seeds += 1
+        self.events += kept.events
+        self.hashes[kept.seed] = kept.trace_hash
+        self.violations += bool(kept.violation)
+        for name, number in kept.counts.items():
+            self.counts[name] = self.counts.get(name, 0) + number
+
+    # -- what is printed
+
+    def _show(self, one: R, result: Result) -> None:
+        violation, simulator = result.violation, self.simulator
+        if violation is None:
+            return
+        self.bar.clear()
+        if self.runs == 1 and not self.traces:
+            print("".join(result.last_events), end="")
+        print(f"seed {one.seed} violates {violation}")
+        print(f"  commit {self.commit}; {result.options}")
+        print(f"  again: {simulator.command} {one.arguments()}")
+        if self.shrunk < _MOST_SHRUNK:
+            self.shrunk += 1
+            self._show_shrunk(one, violation.law, result.events)
+
+    def _show_shrunk(self, one: R, law: str, events: int) -> None:
+        simulator = self.simulator
+        shrink = partial(_shrink, simulator.shrink, simulator.simulate, law)
+        found = [shrink(one)] if self.end is None else list(spread_on_processes(1, shrink, iter([one]), self._is_over))
+        if not found:
+            print("  not shrunk, because the time is over; that command shrinks it")
+            return
+        smaller, ends = found[0]
+        print(f"  shrunk to {ends.events} events from {events}: {ends.violation}")
+        print(f"  again: {simulator.command} {smaller.arguments()} --trace")
+
+    def _summarise(self) -> int:
+        points = self.simulator.coverage_points
+        for name, number in sorted(self.counts.items()):
+            if name not in points:
+                print(f"{number:>10}  {name}")
+        print("coverage points:")
+        for name, meaning in points.items():
+            print(f"{self.counts.get(name, 0):>10}  {name}: {meaning}")
+        missing = [name for name in points if not self.counts.get(name)]
+        if missing:
+            print(f"not seen: {', '.join(missing)}")
+        print(f"trace {self._trace_hash()}")
+        if self.violations == 0 and self.seeds:
+            percent = 100 * (1 - 0.05 ** (1 / self.seeds))
+            print(
+                f"0 of {self.seeds} seeds: with 95 % confidence fewer than {percent:.2g} % of the schedules that "
+                "this simulator generates fail"
+            )
+        seconds = max(time.monotonic() - self.begin, 1e-9)
+        counts = ", ".join(f"{self.counts.get(name, 0)} {name}" for name in self.simulator.shown)
+        print(
+            f"{self.seeds} seeds, {self.events} events, {counts}; {self.violations} violations; "
+            f"{self.events / seconds:.0f} events/s"
+        )
+        owes_points = self.end is not None and self.seeds >= self.simulator.enough
+        return 1 if self.violations or (missing and owes_points) else 0
+
+    def _trace_hash(self) -> str:
+        """Return the hash of the only seed, or of all of them in their order."""
+        if self.runs == 1 and self.hashes:
+            return next(iter(self.hashes.values()))
+        whole = hashlib.blake2b(digest_size=16)
+        for _, one in sorted(self.hashes.items()):
+            whole.update(one.encode())
+        return whole.hexdigest()
+
+
+def _simulate(simulate: Callable[[R, bool], Result], traces: bool, one: R) -> tuple[R, Result]:
+    return one, simulate(one, traces)
+
+
+def _shrink(shrink: Callable[[R, str], R], simulate: Callable[[R, bool], Result], law: str, one: R) -> tuple[R, Result]:
+    smaller = shrink(one, law)
+    return smaller, simulate(smaller, False)
+
+
+def _commit() -> str:
+    """Return the commit of these sources, with a checksum of what has changed since, if git knows it."""
+
+    def ask(*words: str) -> bytes:
+        return subprocess.run(["git", *words], cwd=Path(__file__).parent, capture_output=True, check=True).stdout
+
+    try:
+        commit = ask("describe", "--always", "--dirty").decode().strip()
+        if commit.endswith("-dirty"):
+            commit += f"-{hashlib.blake2b(ask('diff', 'HEAD'), digest_size=4).hexdigest()}"
+    except (OSError, subprocess.CalledProcessError):
+        return "unknown"
+    return commit

@@ -1,1 +1,0 @@
-"""A simulated cluster: nodes, their disks and threads, and the network between them."""

@@ -1,0 +1,308 @@
+"""Ready driver: a core with its disk and its application, and the steps of a node for each Ready. It has no clock.
+
+    synchronous    open_ready: check, answer reads, write - sync_ready - send_ready - apply_ready: apply, advance
+    asynchronous   open_ready: check, answer reads, send, queue the work of the two storage threads - append_next and
+                   apply_next, each in order
+
+A node derives from it and decides when each step happens. It may stop at the crash points between two steps. The
+checker gets everything that the node shows, sends, writes and applies.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from contextlib import AbstractContextManager, nullcontext, suppress
+from typing import Final
+
+from pyraft import (
+    AbortedRead,
+    BasicStatus,
+    ConfChangeError,
+    Config,
+    ForwardedProposalDroppedError,
+    RawNode,
+    ReadState,
+    Ready,
+    StepError,
+)
+from raftpb.codec import decode_change
+from raftpb.enums import ENTRY_NORMAL
+from raftpb.message import LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, Entry, HardState, Message, Snapshot
+from rafttest.sim.core.checker import oracle
+from rafttest.sim.core.checker.history import digest_after
+from rafttest.sim.core.checker.safety import Checker
+from rafttest.sim.core.cluster.disk import SimDisk, term_on
+
+Judge = AbstractContextManager[None]
+"""Surrounds each check, and may forgive what it finds."""
+
+_FORGIVES_NOTHING: Final = nullcontext()
+
+
+class ReadyDriver:
+    """One node without time. Its disk alone survives a crash."""
+
+    raw: RawNode
+
+    def __init__(self, id: int, disk: SimDisk, checker: Checker, judge: Judge = _FORGIVES_NOTHING) -> None:
+        self.id = id
+        self.disk = disk
+        self.boot = 0
+        self.is_up = False
+        self.append_work: deque[Message] = deque()
+        """Writes that the append thread has yet to do, oldest first."""
+        self.apply_work: deque[Message] = deque()
+        """Entries that the apply thread has yet to apply, oldest first."""
+        self._checker = checker
+        self._judge = judge
+
+    # -- what a node adds
+
+    def transmit(self, m: Message) -> None:
+        """Give a message to the network."""
+        raise NotImplementedError
+
+    def answer_read(self, read: ReadState) -> None:
+        """Serve a read of this node once its index is applied."""
+        raise NotImplementedError
+
+    def abort_read(self, read: AbortedRead) -> None:
+        """Give up a read of this node."""
+        raise NotImplementedError
+
+    def hear(self, response: Message) -> None:
+        """Report to the core, now or later, the answer of one of its own storage threads."""
+        raise NotImplementedError
+
+    def wake(self, thread: int) -> None:
+        """Let a storage thread do its oldest work, now or later. By default it waits for a call."""
+
+    def crashes_here(self, where: str) -> bool:
+        """Stop at this crash point, perhaps; True if the node did. By default it never does."""
+        return False
+
+    def settle(self) -> None:
+        """Show the checker what came of a call, and see to the work that it brought."""
+        self.observe()
+
+    # -- start
+
+    def load_disk(self) -> None:
+        """Start again with what the disk holds; `start_core` comes next."""
+        snapshot = self.disk.cache.snapshot()
+        self.boot += 1
+        self.is_up = True
+        self.opened: Ready | None = None
+        """The Ready that is being handled; always None with asynchronous writes."""
+        self.append_work.clear()
+        self.apply_work.clear()
+        self.applied = snapshot.metadata.index
+        self.state = snapshot.data
+        self.conf = snapshot.metadata.conf_state
+        self._checker.booted(self.id, self.boot, self.disk.durable, self.disk.cache, self.conf)
+
+    def start_core(self, config: Config) -> None:
+        """Make the core. Raises what its Storage raises."""
+        self.is_asynchronous = config.async_storage_writes
+        self.raw = RawNode(config)
+
+    # -- what the core shows
+
+    def observe(self) -> None:
+        """Show the checker what became of the core."""
+        self.show(self.raw.basic_status())
+
+    def show(self, status: BasicStatus) -> None:
+        """Show the checker the present state of the core."""
+        with self._judge:
+            if self._checker.observed(self.id, status):
+                self.show_election(status)
+
+    def show_election(self, status: BasicStatus) -> None:
+        """Show the checker the log with which this node has become leader."""
+        state = self.raw.export_state()
+        index = self._checker.index_to_show(status.term)
+        position = index - state.log.unstable.base
+        if position >= 0:
+            there = state.log.unstable.entries[position].term if position < len(state.log.unstable.entries) else None
+        else:
+            there = term_on(self.disk.cache, index)
+        self._checker.elected(self.id, status.term, status.last_index, index, there)
+
+    def step(self, m: Message, compares: bool = True) -> StepError | None:
+        """Give the core a message from the network; why it was refused, or None.
+
+        `compares`: check that a refused message has changed nothing.
+        """
+        before = self.raw.export_state() if compares else None
+        self._checker.arrives(self.id, m)
+        try:
+            self.raw.step(m)
+        except ForwardedProposalDroppedError as error:
+            return error
+        except StepError as error:
+            if before is not None:
+                with self._judge:
+                    self._checker.refused(self.id, before, self.raw.export_state(), m)
+            return error
+        return None
+
+    # -- a Ready, step by step
+
+    def open_ready(self, ready: Ready) -> None:
+        """Check a Ready, answer its reads, and write it without syncing or queue its work. Raises SimDiskError."""
+        with self._judge:
+            self._checker.handed_out(self.id, ready.entries, ready.snapshot)
+        for read in ready.read_states:
+            with self._judge:
+                self._checker.read_answered(self.id, read.context, read.index)
+            self.answer_read(read)
+        for aborted in ready.aborted_reads:
+            self._checker.read_floors.pop(aborted.context, None)
+            self.abort_read(aborted)
+        if self.is_asynchronous:
+            self._start_work(ready.messages)
+        else:
+            self.opened = ready
+            self.disk.write(ready.snapshot, ready.entries, ready.hard_state)
+
+    def sync_ready(self, ready: Ready) -> None:
+        """Make durable what must be before the messages leave. Raises SimDiskError."""
+        if ready.must_sync:
+            self.sync()
+
+    def send_ready(self, ready: Ready) -> None:
+        """Send the messages."""
+        for m in ready.messages:
+            self.send_message(m)
+
+    def apply_ready(self, ready: Ready) -> None:
+        """Install the snapshot, apply the entries, and advance."""
+        if ready.snapshot is not None:
+            self.install_snapshot(ready.snapshot)
+        if self._apply_all(ready.committed_entries):
+            self.raw.advance()
+            self.opened = None
+            self.settle()
+
+    def sync(self) -> None:
+        """Make durable what was written. Raises SimDiskError."""
+        self.disk.sync()
+        with self._judge:
+            self._checker.persisted(self.id)
+
+    def send_message(self, m: Message) -> None:
+        """Send a message."""
+        with self._judge:
+            self._checker.left(self.id, m)
+        self.transmit(m)
+        if m.snapshot is not None and m.to not in oracle.members_of(m.snapshot.metadata.conf_state):
+            # It is from before the receiver joined, who will ignore it: the application owes the core a newer one.
+            self.keep_snapshot(self.applied)
+
+    # -- the two storage threads
+
+    def _start_work(self, messages: list[Message]) -> None:
+        for m in messages:
+            if m.to == LOCAL_APPEND_THREAD:
+                self._queue(self.append_work, m)
+            elif m.to == LOCAL_APPLY_THREAD:
+                self._queue(self.apply_work, m)
+            else:
+                self.send_message(m)
+        if not self.crashes_here("after handing out work"):
+            self.settle()
+
+    def _queue(self, work: deque[Message], m: Message) -> None:
+        work.append(m)
+        if len(work) == 1:
+            self.wake(m.to)
+
+    def append_next(self) -> None:
+        """Do the oldest work of the append thread. Raises SimDiskError."""
+        m = self.append_work[0]
+        state = HardState(m.term, m.vote, m.commit)
+        self.disk.write(m.snapshot, m.entries, None if state.is_empty() else state)
+        if self.crashes_here("before the write is durable"):
+            return
+        if m.responses:
+            self.sync()
+        if m.snapshot is not None:
+            self.install_snapshot(m.snapshot)
+        self._finish(self.append_work)
+        if not self.crashes_here("before sending"):
+            self._respond(m)
+
+    def apply_next(self) -> None:
+        """Do the oldest work of the apply thread."""
+        m = self.apply_work[0]
+        if self._apply_all(m.entries):
+            self._finish(self.apply_work)
+            self._respond(m)
+
+    def _finish(self, work: deque[Message]) -> None:
+        done = work.popleft()
+        if work:
+            self.wake(done.to)
+
+    def _respond(self, m: Message) -> None:
+        for response in m.responses:
+            if response.to == self.id:
+                self.hear(response)
+            else:
+                self.send_message(response)
+        self.settle()
+
+    # -- the application
+
+    def install_snapshot(self, snapshot: Snapshot) -> None:
+        """Put a snapshot in place of what was applied."""
+        with self._judge:
+            self._checker.restored(self.id, snapshot)
+        self.applied = snapshot.metadata.index
+        self.state = snapshot.data
+        self.conf = snapshot.metadata.conf_state
+
+    def _apply_all(self, entries: list[Entry]) -> bool:
+        """Apply committed entries, but for those that a snapshot has brought; False if the node crashed meanwhile."""
+        for entry in entries:
+            if entry.index > self.applied:
+                self.apply_entry(entry)
+            if self.crashes_here("while applying"):
+                return False
+        return True
+
+    def apply_entry(self, entry: Entry) -> None:
+        """Apply the next committed entry."""
+        with self._judge:
+            self._checker.applied(self.id, entry)
+        self.applied = entry.index
+        self.state = digest_after(self.state, entry.index, entry.term, entry.type, entry.data)
+        if entry.type is ENTRY_NORMAL:
+            return
+        with suppress(ConfChangeError):  # from a leader that does not check: the configuration stays
+            self.change_members(entry)
+        with self._judge:
+            self._checker.configured(self.id, entry.index, self.conf)
+        self.settle()
+
+    def change_members(self, entry: Entry) -> None:
+        """Let the core apply a membership change. Raises ConfChangeError if it is impossible."""
+        self.conf = self.raw.apply_conf_change(decode_change(entry))
+
+    def keep_snapshot(self, behind: int) -> bool:
+        """Make a snapshot of all that is applied, and compact the log but for the last `behind` entries of that.
+
+        False, and nothing changes, if nothing new is applied that the core allows to be compacted. Raises SimDiskError.
+        """
+        cache = self.disk.cache
+        known = min(self.raw.basic_status().applied, cache.initial_state()[0].commit)
+        if not cache.snapshot().metadata.index < self.applied <= known:
+            return False
+        self.write_snapshot(behind)
+        return True
+
+    def write_snapshot(self, behind: int) -> None:
+        """Write the snapshot that `keep_snapshot` makes."""
+        self.disk.keep_snapshot(self.applied, self.conf, self.state, self.applied - behind)
+        self._checker.compacted(self.id, self.disk.cache)

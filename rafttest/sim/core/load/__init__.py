@@ -1,0 +1,1 @@
+"""The core simulator's client requests, faults and final liveness phase. Internal."""

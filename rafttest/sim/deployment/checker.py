@@ -1,0 +1,159 @@
+"""Judge: hears what the replicas write and answer, and checks the invariants that hold at every moment."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
+from typing import cast
+
+from pyraft.admin.problems import Problem
+from pyraft.host import Members
+from pyraft.host.log.interface import Admission, Record
+from rafttest.sim.deployment.cluster import Replica, Replicas
+from rafttest.sim.deployment.invariants import Exemption
+from rafttest.sim.service.checked_run import Trace
+from rafttest.virtual.disk import VirtualDisk
+from rafttest.virtual.loop import VirtualLoop
+
+
+class Judge(Trace):
+    """See the module. `recover` and `restore` begin new clusters, so it keeps the writes of each cluster apart."""
+
+    def __init__(self, is_careless: bool) -> None:
+        super().__init__()
+        self.acknowledged: defaultdict[str, dict[int, int]] = defaultdict(dict)
+        """By cluster id: the values that it must have, each with an index of the log at or after its entry."""
+        self.serving: set[str] = set()
+        """The clusters that have served a call, or that began with data."""
+        self.with_old_copy: set[str] = set()
+        """The clusters that have `Exemption.OLD_COPY`."""
+        self.may_be_removed: set[int] = set()
+        """The nodes whose volumes were taken away once, and those that the operator has tried to remove."""
+        self.wrong: set[int] = set()
+        """The nodes whose state the simulator has damaged. All others are right."""
+        self._is_careless = is_careless
+        self._clusters: set[str] = set()
+        self._tokens: set[int] = set()
+        self._shortest_list: dict[str, int] = {}
+        """By cluster id: the length of the shortest list with which one of its replicas has run."""
+        self._started_at: dict[str, float] = {}
+        self._started_with: dict[str, Sequence[str]] = {}
+        """By address: the list of its replica's process. The template may have another one by now."""
+        self._empty_until: dict[str, float] = {}
+        """By address: when its replica last had a volume that was of no cluster."""
+
+    def exempt(self, exemption: Exemption, detail: str) -> None:
+        """Count the use of an exemption."""
+        self.note(f"{exemption.point}: {detail}", exemption.point)
+
+    # -- clusters
+
+    def see_start(self, replica: Replica) -> None:
+        """Take note that a replica starts."""
+        self._started_at[replica.settings.advertise] = _now()
+        self._started_with[replica.settings.advertise] = replica.settings.listed
+        self._see_list(replica.cluster_id, len(replica.settings.listed))
+
+    def _see_list(self, cluster_id: str, length: int) -> None:
+        self._shortest_list[cluster_id] = min(length, self._shortest_list.get(cluster_id, length))
+
+    def see_unmount(self, replica: Replica) -> None:
+        """Take note that a replica is about to lose its volume."""
+        self.may_be_removed.add(replica.id)
+        if not replica.cluster_id:
+            self._empty_until[replica.settings.advertise] = _now()
+
+    def see_write(self, cluster: Replicas, replica: Replica, records: Sequence[Record]) -> None:
+        """Check what a replica has written."""
+        for record in records:
+            if isinstance(record, Admission):
+                self.note(f"{replica} enters cluster {record.cluster_id}")
+                self._empty_until[replica.settings.advertise] = _now()
+                self._see_list(record.cluster_id, len(self._started_with[replica.settings.advertise]))
+                if record.cluster_id not in self._clusters:
+                    self._see_bootstrap(cluster, replica)
+                    self._clusters.add(record.cluster_id)
+
+    def _see_bootstrap(self, cluster: Replicas, founder: Replica) -> None:
+        # An answer may be old by the time that the founder acts on it, but not older than the founder's process.
+        since = self._started_at[founder.settings.advertise]
+        listed = self._started_with[founder.settings.advertise]
+        for one in cluster.all:
+            address = one.settings.advertise
+            if address in listed and one.cluster_id and self._empty_until.get(address, -1) < since:
+                self.report("T1", f"{founder} bootstraps a cluster, and the listed {one} is of another one")
+        if self.serving and not self._is_careless:
+            self.report("T1", f"{founder} bootstraps a second cluster, though the operator has followed the manual")
+        elif self.serving:
+            self.exempt(Exemption.ALL_VOLUMES_LOST, f"{founder} bootstraps another cluster")
+
+    def see_recovery(self, before: str, volume: VirtualDisk, last: int) -> None:
+        """Take note that a volume of the cluster `before`, which knew of the commits up to `last`, was recovered."""
+        writes = {} if before in self.with_old_copy else self.acknowledged[before]
+        kept = {value: index for value, index in writes.items() if index <= last}
+        if len(kept) < len(writes):
+            self.exempt(Exemption.LONE_SURVIVOR, f"it may lack {len(writes) - len(kept)} writes")
+        self.see_successor(volume, kept)
+
+    def see_successor(self, volume: VirtualDisk, writes: Mapping[int, int]) -> None:
+        """Take note that a volume is the first of a cluster that begins with these writes."""
+        cluster_id = volume.identity.cluster_id
+        self._clusters.add(cluster_id)
+        self.serving.add(cluster_id)
+        self.acknowledged[cluster_id].update(writes)
+
+    # -- answers
+
+    def see_answer(self, replica: Replica, cluster_id: str, members: Members) -> None:
+        """Check the first call that a cluster serves. It may have begun under a shorter list than it has now."""
+        is_checked = cluster_id not in self.serving and cluster_id not in self.with_old_copy
+        if is_checked and 2 * len(members.voters) <= self._shortest_list[cluster_id]:
+            self.report("T3", f"{replica} has served a call with the voters {sorted(members.voters)}")
+        self.serving.add(cluster_id)
+
+    def see_read(self, replica: Replica, cluster_id: str, values: Collection[int], known: Collection[int]) -> None:
+        """Check the answer to a query that began when the writes `known` were acknowledged."""
+        lost = sorted({*known}.difference(values))
+        if lost and cluster_id not in self.with_old_copy:
+            self.report("T2", f"{replica} answers without the acknowledged writes {lost[:5]}")
+
+    def see_token(self, replica: Replica, token: int) -> None:
+        """Check the token of a lock that was granted."""
+        self.note(f"token {token} on replica {replica.number}", "tokens given")
+        if token in self._tokens:
+            self.report("T8", f"{replica} gives the token {token} a second time")
+        self._tokens.add(token)
+
+    def see_ready(self, replica: Replica) -> None:
+        """Check a replica that has become ready."""
+        settings, state = replica.node.settings, replica.node.group.members.conf_state
+        if settings.advertise in settings.listed and replica.id not in (state.voters_outgoing or state.voters):
+            self.report("T4", f"{replica} is ready before its own change has ended: {state}")
+
+    def see_problems(self, replica: Replica, problems: Sequence[Problem]) -> None:
+        """Check the problems that a replica has in its group."""
+        if replica.id not in self.wrong and replica.cluster_id not in self.with_old_copy:
+            for problem in problems:
+                if problem.bars_serving and problem.code.startswith("differs"):
+                    self.report("T13", f"{replica} has the right state, and is not ready: {problem.text}")
+
+    def see_members(self, cluster: Replicas) -> None:
+        """Check who was removed. After a mistake, two replicas may claim one address, and either may win."""
+        if not self._is_careless:
+            removed = {id for one in cluster.all if one.is_up for id in one.node.group.members.removed}
+            for one in cluster.all:
+                if one.id in removed and one.id not in self.may_be_removed:
+                    self.report("T11", f"{one} was removed, though no volume has followed it")
+
+
+def has_quorum(cluster: Replicas, cluster_id: str) -> bool:
+    """Return True if the mounted volumes are a quorum of the newest members that a running replica knows."""
+    state = cluster.members(cluster_id).conf_state
+    mounted = {one.id for one in cluster.all if one.cluster_id == cluster_id}
+    halves = [state.voters, state.voters_outgoing or state.voters]
+    return all(2 * len(mounted.intersection(half)) > len(half) for half in halves)
+
+
+def _now() -> float:
+    return cast(VirtualLoop, asyncio.get_running_loop()).now

@@ -1,0 +1,51 @@
+"""Readiness: no guard takes right replicas out of service (T12 and T13)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from pyraft.admin.problems import group_problems
+from rafttest.sim.deployment import admin
+from rafttest.sim.deployment.checker import has_quorum
+from rafttest.sim.deployment.operator import Site
+from rafttest.sim.deployment.options import TICK_SECONDS
+from rafttest.sim.deployment.repair import explain
+
+_LOOK_SECONDS: Final = 3 * TICK_SECONDS
+_READY_SECONDS: Final = 15.0
+
+
+async def holds_within(seconds: float, condition: Callable[[], Awaitable[bool]]) -> bool:
+    """Return True as soon as the condition holds, and False if it does not within this time."""
+    clock = asyncio.get_running_loop().time
+    end = clock() + seconds
+    while not await condition():
+        if clock() >= end:
+            return False
+        await asyncio.sleep(_LOOK_SECONDS)
+    return True
+
+
+async def watch_problems(site: Site) -> None:
+    """Show the judge the problems of each replica, until cancelled. This sends nothing."""
+    while True:
+        await asyncio.sleep(_LOOK_SECONDS)
+        for replica in site.cluster.all:
+            if replica.is_up:
+                site.judge.see_problems(replica, group_problems(replica.node.group))
+
+
+async def expect_one_ready(site: Site) -> None:
+    """Check T12, at a time when all replicas run, there are no faults, and no mistake is left."""
+
+    async def is_one_ready() -> bool:
+        right = [one for one in site.cluster.all if one.id not in site.judge.wrong]
+        return "" in await asyncio.gather(*map(admin.probe, right))
+
+    if await holds_within(_READY_SECONDS, is_one_ready):
+        return
+    if any(has_quorum(site.cluster, one.cluster_id) for one in site.cluster.all):
+        await explain(site)
+        site.judge.report("T12", "a quorum of right replicas runs, and none is ready")

@@ -1,0 +1,152 @@
+"""Run: one seed from beginning to end, and the search for a smaller run that fails.
+
+faults and the operator's work ─> inspection of what mistakes have left ─> repair
+    ─> low space, a deploy and a damaged state, if the seed has them, each followed by a repair ─> inspection
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from functools import partial
+from random import Random
+from typing import Final, cast
+
+from pyraft.host import GroupOptions
+from pyraft.service import Service
+from rafttest.seeds.reduce import Reducer
+from rafttest.seeds.seed import Seed
+from rafttest.service.cluster import _Loop
+from rafttest.sim.deployment.checker import Judge
+from rafttest.sim.deployment.cluster import Replicas
+from rafttest.sim.deployment.deploys import Deploys
+from rafttest.sim.deployment.disks import Disks
+from rafttest.sim.deployment.dns import Names
+from rafttest.sim.deployment.faults import Nemesis
+from rafttest.sim.deployment.health_check import inspect
+from rafttest.sim.deployment.mistakes import Mistakes
+from rafttest.sim.deployment.operator import Site
+from rafttest.sim.deployment.options import (
+    FAULTS,
+    TICK_SECONDS,
+    Options,
+    draw_options,
+    with_deploys_and_disks,
+    with_small_sizes,
+)
+from rafttest.sim.deployment.procedures import Procedures
+from rafttest.sim.deployment.readiness import expect_one_ready, watch_problems
+from rafttest.sim.deployment.repair import Repair, explain
+from rafttest.sim.deployment.workload import Load, Numbers
+from rafttest.sim.service.checked_run import Result, run_judged
+from rafttest.virtual.thresholds import DIGEST_INTERVAL, draw_thresholds, is_small, lowered
+
+_FAULTS_END_SECONDS: Final = 90.0
+_SETTLE_SECONDS: Final = 2.0
+_CALLERS: Final = 2
+_DIGEST_ENTRIES: Final = 16
+"""With deploys, members compare their states this often. A run is too short for the real interval."""
+_EARLY_SNAPSHOTS: Final = {"pyraft.host.snapshots.space.LEAST_FREED_BYTES": 100}
+"""With small disks, the short log of a run is enough for an early snapshot."""
+_MOST_RUNS: Final = 30
+
+_Trial = Callable[[], Awaitable[None]]
+"""Does something to a healthy cluster at a time without faults, and checks the outcome."""
+
+
+class ReplicasRun(Seed):
+    """A run of replicas."""
+
+    def options(self) -> Options:
+        """Return the options of the run. Raises ValueError for an unknown fault."""
+        drawn = draw_options(Random(f"{self.seed} options"))
+        if is_small(self.seed):
+            drawn = with_small_sizes(drawn)
+        drawn = with_deploys_and_disks(drawn, self.seed)
+        seconds = self.seconds(drawn.seconds, TICK_SECONDS)
+        return replace(drawn, seconds=seconds, faults=self.faults(drawn.faults, FAULTS))
+
+
+def simulate(one: ReplicasRun, keeps_all: bool = False) -> Result:
+    """Run a seed: faults first, then a time without. It stops at the first violation."""
+    options = one.options()
+    judge = Judge(options.is_careless)
+    names = Names(Random(f"{one.seed} names"))
+    play = partial(_play, one.seed, options, judge, names)
+    thresholds = draw_thresholds(one.seed) if "thresholds" in options.faults else {}
+    if "deploy" in options.faults:
+        thresholds = DIGEST_INTERVAL.at(_DIGEST_ENTRIES) | thresholds
+    if "small-disk" in options.faults:
+        thresholds |= _EARLY_SNAPSHOTS
+    with names.in_use(), lowered(thresholds):
+        return run_judged(
+            play, judge, options, law_of=lambda _: "T6", keeps_all=keeps_all, seed=one.seed, latency=options.latency
+        )
+
+
+async def _play(seed: int, options: Options, judge: Judge, names: Names) -> None:
+    threads = Random(f"{seed} threads")
+    cast(_Loop, asyncio.get_running_loop()).thread_seconds = lambda: threads.random() * options.thread_seconds
+    group = GroupOptions(
+        election_ticks=5, request_seconds=2.0, snapshot_entries=options.snapshot_entries, catch_up_entries=3
+    )
+    cluster = Replicas(Service(Numbers), options.listed, group, has_names=True, tick_seconds=TICK_SECONDS)
+    cluster.wrote = partial(judge.see_write, cluster)
+    names.replicas = cluster.all
+    load = Load(cluster, judge)
+    async with asyncio.TaskGroup() as tasks:
+        nemesis = Nemesis(cluster, judge, names, tasks, Random(f"{seed} faults"))
+        site = Site(cluster, judge, nemesis, Random(f"{seed} operator"))
+        callers = [tasks.create_task(load.call_at_random(Random(f"{seed} {n}"))) for n in range(_CALLERS)]
+        callers.append(tasks.create_task(load.probe()))
+        callers.append(tasks.create_task(watch_problems(site)))
+        trials: list[_Trial] = []
+        if "small-disk" in options.faults:
+            trials.append(partial(Disks(site, Random(f"{seed} disks")).inspect, load))
+        if "deploy" in options.faults:
+            deploys = Deploys(site, Random(f"{seed} deploys"))
+            callers.append(tasks.create_task(deploys.call_at_random()))
+            trials += (deploys.deploy, deploys.damage_one)
+        await _operate(site, load, options, trials)
+        for caller in callers:
+            caller.cancel()
+
+
+async def _operate(site: Site, load: Load, options: Options, trials: list[_Trial]) -> None:
+    Procedures(site, options.is_careless)
+    if options.is_careless:
+        Mistakes(site)
+    try:
+        await asyncio.wait_for(site.nemesis.run(options.faults, options.seconds), options.seconds + _FAULTS_END_SECONDS)
+    except TimeoutError:
+        await explain(site)
+        site.judge.report("T5", "a procedure of the manual does not end")
+        return
+    if options.is_careless:
+        await asyncio.sleep(_SETTLE_SECONDS)
+        if not await inspect(site, load):
+            site.judge.note("the check is red", "checks red after mistakes")
+    else:
+        await expect_one_ready(site)
+    if not await Repair(site, options.is_careless).run():
+        return
+    for trial in trials:
+        await trial()
+        if not await Repair(site, is_careless=False).run():
+            return
+    for replica in site.cluster.all:
+        await load.read(replica)
+    await inspect(site, load)
+
+
+def shrink(one: ReplicasRun, law: str) -> ReplicasRun:
+    """Return the smallest run that breaks `law` as this one does, as far as a few attempts show."""
+
+    def law_of(other: ReplicasRun) -> str:
+        violation = simulate(other).violation
+        return violation.law if violation is not None else ""
+
+    reducer = Reducer(law, law_of, _MOST_RUNS)
+    one = reducer.drop(one, list(one.options().faults))
+    return reducer.shorten(one, 5, round(one.options().seconds / TICK_SECONDS))

@@ -1,0 +1,90 @@
+"""Load: the service, its callers, and the prober. All use any replica, ready or not."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from itertools import count
+from random import Random
+from typing import Final
+
+from pyraft.service import HostError, LockLostError, Node, State, command, query
+from rafttest.sim.deployment.checker import Judge
+from rafttest.sim.deployment.cluster import Replica, Replicas
+from rafttest.sim.deployment.options import TICK_SECONDS
+
+_LOCKS: Final = 4
+
+
+class Numbers(State):
+    """The state of the service."""
+
+    values: list[int] = []  # noqa: RUF012
+
+    @command
+    def add(self, value: int) -> None:
+        """Write a number."""
+        self.values.append(value)
+
+    @query
+    def read(self) -> list[int]:
+        """Return all."""
+        return self.values
+
+
+class Load:
+    """Makes calls, and shows the judge their answers. A call that is not served raises HostError."""
+
+    def __init__(self, cluster: Replicas, judge: Judge) -> None:
+        self._cluster = cluster
+        self._judge = judge
+        self._values = count()
+
+    async def call_at_random(self, random: Random) -> None:
+        """Write, read and lock, until cancelled."""
+        while True:
+            await asyncio.sleep(random.uniform(0.0, 0.4))
+            replica, kind = random.choice(self._cluster.all), random.random()
+            with suppress(HostError, TimeoutError, LockLostError):
+                if kind < 0.35:
+                    await self.read(replica)
+                elif kind < 0.75:
+                    await self.write(replica)
+                else:
+                    await replica.run(self._lock(replica, f"lock {random.randrange(_LOCKS)}"))
+
+    async def write(self, replica: Replica) -> None:
+        """Write a new number."""
+        node, value = replica.node, next(self._values)
+        await replica.call(Numbers.add, value)
+        self._see_answer(replica, node)
+        self._judge.acknowledged[node.host.cluster_id][value] = node.group.status().applied
+        self._judge.note(f"write {value} on replica {replica.number}", "writes acknowledged")
+
+    async def read(self, replica: Replica) -> None:
+        """Read all numbers."""
+        node = replica.node
+        known = [*self._judge.acknowledged[node.host.cluster_id]]
+        values = await replica.call(Numbers.read)
+        self._see_answer(replica, node)
+        self._judge.see_read(replica, node.host.cluster_id, values, known)
+
+    async def _lock(self, replica: Replica, name: str) -> None:
+        node = replica.node
+        async with node.lock(name, ttl=2.0, timeout=1.0) as held:
+            self._see_answer(replica, node)
+            self._judge.see_token(replica, held.token)
+
+    def _see_answer(self, replica: Replica, node: Node) -> None:
+        self._judge.see_answer(replica, node.host.cluster_id, node.group.members)
+
+    async def probe(self) -> None:
+        """Show the judge each process at the moment when it becomes ready, and the members, until cancelled."""
+        seen: dict[Replica, Node] = {}
+        while True:
+            await asyncio.sleep(TICK_SECONDS / 2)
+            self._judge.see_members(self._cluster)
+            for replica in self._cluster.all:
+                if replica.is_up and seen.get(replica) is not replica.node and not replica.node.why_not_ready:
+                    seen[replica] = replica.node
+                    self._judge.see_ready(replica)

@@ -1,0 +1,198 @@
+"""Lateness: how long after its time a key may expire, a turn begin, or the lock of a dead holder be released.
+
+    allowed = the length, by the slowest clock + half a second + some ways through the network + excused time
+
+Time is excused while no leader has a working quorum. A member does not work while it is down, paused, cut off from the
+leader, or has a slow link or disk; nor for the next few ticks and ways, in which it catches up. The faults of a
+minority excuse nothing. At level 1, and while more leases are due than one step handles, each step of time excuses its
+own commit. If all members are gone at once, as in a restore, nobody knows the time since the last step, and leases are
+timed anew.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final
+
+from pyraft.service import Change, Held, Node, Turn
+from pyraft.service.store.state import PartsState
+from rafttest.sim.service.cluster import SimulatedCluster
+from rafttest.sim.service.invariants import Judge, running_process, virtual_loop
+from rafttest.sim.service.options import Options
+from rafttest.virtual.process import Process
+
+_SPARE_SECONDS: Final = 0.5
+_LEASE_WAYS: Final = 8
+"""Two round trips until a lease begins, and two until it ends: one for a step that is under way, one for the next."""
+_TURN_WAYS: Final = _LEASE_WAYS + 4
+"""The leader then asks for the job's lock, and claims the turn."""
+_STEP_WAYS: Final = 2
+_RECOVERY_TICKS: Final = 3
+_RECOVERY_WAYS: Final = 6
+_RETRY_SECONDS: Final = 1.0
+"""A job whose claim has failed tries again after so long."""
+
+
+@dataclass(slots=True, eq=False)
+class _Deadline:
+    """Something that is due `length` seconds after `begin`."""
+
+    law: str
+    what: str
+    point: str
+    """The coverage point, if it happens with no time excused."""
+    is_over: Callable[[PartsState], bool]
+    begin: float
+    length: float
+    ways: int
+    way: float
+    """The longest that one way has taken since the begin."""
+    excused: float = 0.0
+
+
+class Deadlines:
+    """Knows what is due, and looks at the leader's state twice in each tick."""
+
+    def __init__(self, judge: Judge, options: Options) -> None:
+        self.latency = options.latency
+        """That of the network, at the last look."""
+        self._judge = judge
+        self._options = options
+        self._latencies: deque[tuple[float, float]] = deque()
+        """The time at which a message of a recent look has arrived, and its latency."""
+        self._way = 0.0
+        """The seconds from a request on one machine to its effect on the disk of another, at most."""
+        self._leases: list[_Deadline] = []
+        self._turns: dict[str, tuple[_Deadline, float, Held, Process]] = {}
+        """By job: its next turn, its period, and the lock and the process of the last turn."""
+        self._running: list[Node] = []
+        """The members that were up at the last look."""
+        self._recovered_at: dict[tuple[Node, int], float] = {}
+        """By working member and term: the time from which it counts for a quorum."""
+        self._steps: int | None = None
+        """The number of steps at the last look, if those that follow excuse their commits."""
+        self._dead: set[int] = set()
+        """The tokens of dead holders that have a deadline."""
+
+    def note_key(self, write: Change, ttl: float) -> None:
+        """A write with a ttl has returned."""
+
+        def is_over(state: PartsState) -> bool:
+            return state.keys.revision_of(write.key.encode()) != write.revision
+
+        what = f"the expiry of {write.key} (revision {write.revision}, ttl {ttl:g} s)"
+        point = "long leases timed" if ttl == self._options.long_lease else ""
+        self._leases.append(_Deadline("P10", what, point, is_over, virtual_loop().now, ttl, _LEASE_WAYS, self._way))
+
+    def note_turn(self, turn: Turn, every: float) -> None:
+        """The running process, a leader, has begun a turn."""
+        name = turn.lock.name
+        if name in self._turns and not self._turns[name][0].excused:
+            self._judge.note(f"timed {name}", "turns timed")
+        what = f"turn {turn.number + 1} of {name} (every {every:g} s)"
+        deadline = _Deadline("P11", what, "", lambda _: False, virtual_loop().now, every, _TURN_WAYS, self._way)
+        self._turns[name] = (deadline, every, turn.lock, running_process())
+
+    def _note_death(self, held: Held) -> None:
+        def is_over(state: PartsState) -> bool:
+            return held.token not in state.queues.get(held.name, ())
+
+        self._dead.add(held.token)
+        what, ttl = f"the release of {held.name} (token {held.token}, whose holder is dead)", self._options.ttl
+        now = virtual_loop().now
+        self._leases.append(_Deadline("P12", what, "dead holders timed", is_over, now, ttl, _LEASE_WAYS, self._way))
+
+    async def enforce(self, cluster: SimulatedCluster) -> None:
+        """Report what is too late, until cancelled."""
+        tick = self._options.tick
+        while True:
+            await asyncio.sleep(tick / 2)
+            self._note_latency(cluster.latency)
+            for held, process in self._judge.holders.values():
+                if held.until and not process.is_alive and held.token not in self._dead:
+                    self._note_death(held)
+            self._note_running([one.node for one in cluster.members if one.is_up])
+            working = [one.node for one in cluster.working_members()]
+            self._note_working(working)
+            if working and self._has_quorum(working[0]):
+                self._put_off_turns(is_excused=False)
+                self._excuse(self._count_costly_steps(working[0]) * _STEP_WAYS * self._way)
+                self._check(working[0].state(PartsState), is_member_away=len(working) < len(cluster.members))
+            else:
+                self._put_off_turns(is_excused=True)
+                self._excuse(tick / 2)
+                self._steps = None
+
+    def _note_working(self, working: list[Node]) -> None:
+        soonest = virtual_loop().now + _RECOVERY_TICKS * self._options.tick + _RECOVERY_WAYS * self._way
+        keys = [(node, node.group.term) for node in working]
+        self._recovered_at = {key: self._recovered_at.get(key, soonest) for key in keys}
+
+    def _has_quorum(self, leader: Node) -> bool:
+        recovered = {node.id for (node, _), at in self._recovered_at.items() if at <= virtual_loop().now}
+        conf_state = leader.group.members.conf_state
+        halves = (conf_state.voters, conf_state.voters_outgoing)
+        return all(2 * len(recovered.intersection(voters)) > len(voters) for voters in halves if voters)
+
+    def _count_costly_steps(self, leader: Node) -> int:
+        """Return the number of steps since the last look whose commits may have made leases longer."""
+        state = leader.state(PartsState)
+        steps = 0 if self._steps is None else state.leases.steps - self._steps
+        is_behind = state.leases.is_behind() or state.holds.is_behind()
+        if is_behind and leader.level > 1:
+            self._judge.note("behind", "steps that left leases to the next")
+        self._steps = state.leases.steps if is_behind or leader.level == 1 else None
+        return steps
+
+    def _excuse(self, seconds: float) -> None:
+        for deadline in self._all():
+            deadline.way = max(deadline.way, self._way)
+            deadline.excused += seconds
+
+    def _all(self) -> list[_Deadline]:
+        return self._leases + [deadline for deadline, *_ in self._turns.values()]
+
+    def _note_latency(self, latency: float) -> None:
+        """A connection keeps its order, so a high latency counts until the messages that had it have arrived."""
+        now = virtual_loop().now
+        self.latency = latency
+        self._latencies.append((now + latency + self._options.tick, latency))
+        while self._latencies[0][0] < now:
+            self._latencies.popleft()
+        self._way = max(one for _, one in self._latencies) + 2 * self._options.thread_seconds
+
+    def _note_running(self, running: list[Node]) -> None:
+        if not any(node in self._running for node in running):
+            for deadline in self._leases:
+                deadline.begin, deadline.excused = virtual_loop().now, 0.0
+        self._running = running
+
+    def _put_off_turns(self, is_excused: bool) -> None:
+        """A turn waits for the end of the last one. After a fault, or if the network is too slow for the ttl of the
+        job's lock, it may also wait for a token or a claim whose answer nobody got.
+        """
+        now, ttl = virtual_loop().now, self._options.ttl
+        for deadline, every, held, process in self._turns.values():
+            if is_excused or ttl < _LEASE_WAYS * self._way:
+                deadline.begin, deadline.length = now, max(every, ttl) + _RETRY_SECONDS
+                deadline.excused = self._options.tick / 2
+            elif held.until and process.is_alive:
+                deadline.length = max(deadline.length, now - deadline.begin + self._options.tick / 2)
+
+    def _check(self, state: PartsState, is_member_away: bool) -> None:
+        now, judge = virtual_loop().now, self._judge
+        for deadline in self._all():
+            if deadline.is_over(state):
+                self._leases.remove(deadline)
+                if deadline.point and not deadline.excused:
+                    judge.note(f"timed {deadline.law}", deadline.point)
+                if is_member_away and not deadline.excused:
+                    judge.note(f"timed {deadline.law}", "leases timed while a member is away")
+                continue
+            late = now - deadline.begin - deadline.length / (1 - judge.drift) - deadline.excused
+            if late > (allowed := _SPARE_SECONDS + deadline.ways * deadline.way):
+                beyond = f"beyond {deadline.excused:.2f} s that are excused; {allowed:.2f} s are allowed"
+                judge.report(deadline.law, f"{deadline.what} is {late:.2f} s late, {beyond}")

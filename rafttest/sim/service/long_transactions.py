@@ -1,0 +1,172 @@
+"""Reports: a cluster without faults, in which slow transactions read whole tables beside busy writers.
+
+The writers do not conflict with each other, so all their waiting is due to the reports. Meanwhile keys may expire in
+the tables, and other transactions read pages around their own writes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+from itertools import count
+from random import Random
+from typing import Final, cast
+
+from pyraft.host import GroupOptions
+from pyraft.service import ContentionError, Service, Table, Transaction
+from pyraft.service.api import AsyncParts
+from rafttest.service.cluster import _Loop, start_cluster
+from rafttest.sim.service.invariants import Judge, virtual_loop
+from rafttest.sim.service.pages import read_pages
+
+_LATENCY: Final = 0.02
+_TIMEOUT: Final = 6.0
+_WRITERS: Final = 8
+_SPARE_SECONDS: Final = 60 * _LATENCY
+"""What a writer may wait beyond the runs of reports: for the commands of locks, and for its own commit."""
+_MEASURED_SECONDS: Final = 1.0
+_TABLES: Final = (Table("accounts/", int), Table("user:", int))
+_TOTALS: Final = Table("totals/", int)
+
+
+@dataclass(frozen=True, slots=True)
+class _Plan:
+    nodes: int
+    clients: int
+    tables: int
+    writes: str
+    """What each writer does: "add" to its key, list a "range" of its own and add, or "set" a key without reading."""
+    reports: int
+    """How many run at once."""
+    rounds: int
+    run_seconds: float
+    prefix: str
+    is_read_only: bool
+    has_expiry: bool
+
+
+def _draw_plan(random: Random) -> _Plan:
+    return _Plan(
+        nodes=random.choice((1, 1, 3)),
+        clients=random.choice((0, 1, 3)),
+        tables=random.choice((1, 1, 2)),
+        writes=random.choice(("add", "add", "range", "set")),
+        reports=random.choice((1, 1, 3)),
+        rounds=random.choice((1, 1, 2)),
+        run_seconds=random.choice((0.05, 0.5, 2.0)),
+        prefix=random.choice(("", "", "w")),
+        is_read_only=random.random() < 0.3,
+        has_expiry=random.random() < 0.3,
+    )
+
+
+async def play_reports(judge: Judge, random: Random) -> None:
+    """Run the cluster to its end."""
+    plan = _draw_plan(random)
+    judge.note(str(plan))
+    cast(_Loop, virtual_loop()).latency = lambda *_: _LATENCY
+    options = GroupOptions(request_seconds=_TIMEOUT)
+    cluster = await start_cluster(Service(), plan.nodes, options=options, replay=False)
+    callers: list[AsyncParts] = [cluster.client(seconds=_TIMEOUT) for _ in range(plan.clients)]
+    callers += [node.node for node in cluster]
+    await _ReportRun(judge, random, plan, callers).play()
+
+
+class _ReportRun:
+    """Writers alone, then with reports, then alone again."""
+
+    def __init__(self, judge: Judge, random: Random, plan: _Plan, callers: list[AsyncParts]) -> None:
+        self._judge = judge
+        self._random = random
+        self._plan = plan
+        self._callers = callers
+        self._tables = _TABLES[: plan.tables]
+        self._commits = 0
+        self._began: dict[int, float] = {}
+        """By writer: when the transaction began that it is waiting for."""
+        # Reports share their locks. But after expiry has spoiled a run, each tries with a lock of its own.
+        runs = plan.reports if plan.has_expiry else 1
+        self._longest_wait = runs * plan.tables * (plan.run_seconds + _SPARE_SECONDS)
+
+    async def play(self) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            load = [tasks.create_task(self._write(number)) for number in range(_WRITERS)]
+            load += [tasks.create_task(self._read_pages()) for _ in range(2)]
+            if self._plan.has_expiry:
+                load.append(tasks.create_task(self._visit()))
+            before = await self._count_commits()
+            for _ in range(self._plan.rounds):
+                await asyncio.gather(*(self._report(number) for number in range(self._plan.reports)))
+            await asyncio.sleep(_SPARE_SECONDS)
+            after = await self._count_commits()
+            if before == 0 or after < 0.7 * before:
+                self._judge.report("P32", f"writers made {before} commits before the reports, and {after} after them")
+            for began in self._began.values():
+                self._check_wait(began)
+            for task in load:
+                task.cancel()
+
+    async def _count_commits(self) -> int:
+        before = self._commits
+        await asyncio.sleep(_MEASURED_SECONDS)
+        return self._commits - before
+
+    async def _write(self, number: int) -> None:
+        caller = self._callers[number % len(self._callers)]
+        table = self._tables[number % len(self._tables)]
+        key = f"w{number}"
+
+        async def write(tx: Transaction) -> None:
+            if self._plan.writes == "range":
+                tx.set(table, key, 1 + sum((await tx.items(table, key)).values()))
+            elif self._plan.writes == "add":
+                tx.set(table, key, 1 + await tx.get(table, key, 0))
+            else:
+                tx.set(table, "w", number)
+
+        while True:
+            self._began[number] = virtual_loop().now
+            try:
+                await caller.transact(write)
+                self._commits += 1
+            except ContentionError:
+                self._judge.note(f"writer {number} gives up")
+            self._check_wait(self._began.pop(number))
+            await asyncio.sleep(_LATENCY)  # A lone node answers in no time.
+
+    def _check_wait(self, began: float) -> None:
+        waited = virtual_loop().now - began
+        if waited > self._longest_wait:
+            self._judge.report("P31", f"a writer waits {waited:.2f} s for reports of {self._plan.run_seconds} s")
+
+    async def _visit(self) -> None:
+        """Keep keys expiring. They are written by `kv`, which no lock holds up."""
+        for number in count():
+            await self._callers[-1].kv.set(f"{self._tables[0].prefix}w-guest{number}", 0, ttl=0.5)
+            await asyncio.sleep(0.2)
+
+    async def _report(self, number: int) -> None:
+        plan = self._plan
+
+        async def report(tx: Transaction) -> None:
+            total = 0
+            for table in self._tables:
+                total += sum((await tx.items(table, plan.prefix)).values())
+                await asyncio.sleep(plan.run_seconds / plan.tables)
+            total += await tx.get(_TOTALS, "carried over", 0)  # Only a later read tells a reader of a conflict.
+            if not plan.is_read_only:
+                tx.set(_TOTALS, str(number), total)
+
+        await asyncio.sleep(self._random.random() * plan.run_seconds)
+        try:
+            await self._random.choice(self._callers).transact(report)
+            self._judge.note(f"report {number}", "reports beside writers")
+        except ContentionError as error:
+            if not plan.has_expiry:
+                self._judge.report("P30", f"a report of {plan.run_seconds} s does not commit: {error}")
+            self._judge.note(f"report {number} gives up", "reports that expiry has defeated")
+
+    async def _read_pages(self) -> None:
+        caller = self._random.choice(self._callers)
+        for _ in range(3):
+            await caller.transact(read_pages, self._judge, self._random)

@@ -1,0 +1,211 @@
+"""Run: one seed from beginning to end, and the search for a smaller run that fails."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import nullcontext
+from dataclasses import replace
+from functools import partial
+from hashlib import blake2b
+from random import Random
+from typing import Any, Final
+from unittest.mock import AsyncMock, patch
+
+from pyraft.service import HostError, LockLostError, NewerVersionError
+from pyraft.service.statemachine.protocol_versions import LEVELS
+from rafttest.seeds.reduce import Reducer
+from rafttest.seeds.seed import Seed
+from rafttest.sim.service.checked_run import Result, run_judged
+from rafttest.sim.service.cluster import SimulatedCluster
+from rafttest.sim.service.deadlines import Deadlines
+from rafttest.sim.service.failing_commands import play_failing
+from rafttest.sim.service.faults import Nemesis
+from rafttest.sim.service.invariants import MOST_DRIFT, TABLES, Judge
+from rafttest.sim.service.long_transactions import play_reports
+from rafttest.sim.service.options import FAULTS, Options, draw_options
+from rafttest.sim.service.thresholds import draw_short_history, draw_thresholds
+from rafttest.sim.service.transactions import Transactions
+from rafttest.sim.service.workload import Sum, Workload
+from rafttest.sim.service.write_races import play_rivals
+from rafttest.virtual.thresholds import lowered
+
+_HEALING_SECONDS: Final = 60.0
+_LOOK_SECONDS: Final = 0.1
+_MOST_RUNS: Final = 30
+
+
+class PartsRun(Seed):
+    """A run of a service's parts."""
+
+    def options(self) -> Options:
+        """Return the options of the run. Raises ValueError for an unknown fault."""
+        drawn = draw_options(self.seed)
+        seconds = self.seconds(drawn.seconds, drawn.tick)
+        return replace(drawn, seconds=seconds, faults=self.faults(drawn.faults, FAULTS))
+
+
+def simulate(one: PartsRun, keeps_all: bool = False) -> Result:
+    """Run a seed: faults first, then a time without; then its clusters with commands that fail, with reports, and
+    with rivals. It stops at the first violation.
+    """
+    result = simulate_parts(one, keeps_all)
+    for simulate_next in (simulate_failing, simulate_reports, simulate_rivals):
+        if result.violation is not None:
+            break
+        later = simulate_next(one, keeps_all)
+        result = replace(
+            later,
+            events=result.events + later.events,
+            trace_hash=blake2b((result.trace_hash + later.trace_hash).encode(), digest_size=16).hexdigest(),
+            counts=result.counts | later.counts,
+            last_events=(*(result.last_events if keeps_all else ()), *later.last_events),
+        )
+    return result
+
+
+def simulate_parts(one: PartsRun, keeps_all: bool = False) -> Result:
+    """Run only the seed's cluster with keys, locks and jobs."""
+    options = one.options()
+    judge = Judge(MOST_DRIFT if "clocks" in options.faults else 0.0)
+    thresholds = draw_thresholds(Random(f"{one.seed} thresholds")) if "thresholds" in options.faults else {}
+    with lowered(thresholds):
+        return _simulate(one, judge, lambda: _play(one.seed, options, judge), keeps_all)
+
+
+def simulate_failing(one: PartsRun, keeps_all: bool = False) -> Result:
+    """Run only the seed's cluster with commands that fail."""
+    judge, random = Judge(0.0), Random(f"{one.seed} failing")
+    return _simulate(one, judge, lambda: play_failing(judge, random, one.options()), keeps_all)
+
+
+def simulate_reports(one: PartsRun, keeps_all: bool = False) -> Result:
+    """Run only the seed's cluster with reports. It has no faults."""
+    judge, random = Judge(0.0), Random(f"{one.seed} reports")
+    play = partial(play_reports, judge, random)
+    return run_judged(play, judge, one.options(), law_of=_law_of, keeps_all=keeps_all, seed=one.seed)
+
+
+def simulate_rivals(one: PartsRun, keeps_all: bool = False) -> Result:
+    """Run only the seed's cluster with rivals. Of the faults it has only the small thresholds."""
+    judge, random, options = Judge(0.0), Random(f"{one.seed} rivals"), one.options()
+    thresholds = draw_thresholds(random) | draw_short_history(random)
+    play = partial(play_rivals, judge, random)
+    with lowered(thresholds if "thresholds" in options.faults else {}):
+        return run_judged(play, judge, options, law_of=_law_of, keeps_all=keeps_all, seed=one.seed)
+
+
+def _simulate(one: PartsRun, judge: Judge, play: Callable[[], Coroutine[Any, Any, None]], keeps_all: bool) -> Result:
+    options = one.options()
+    stays_at_level_1 = patch("pyraft.service.server.node.raise_at_founding", AsyncMock(return_value=True))
+    with stays_at_level_1 if "level" in options.faults else nullcontext():
+        return run_judged(play, judge, options, law_of=_law_of, keeps_all=keeps_all, seed=one.seed)
+
+
+def _law_of(error: BaseException) -> str:
+    return "P6" if isinstance(error, NewerVersionError) else "P9"
+
+
+async def _play(seed: int, options: Options, judge: Judge) -> None:
+    deadlines = Deadlines(judge, options)
+    workload = Workload(judge, deadlines, Random(f"{seed} workload"), options)
+    cluster = SimulatedCluster(workload.services[1], judge, Random(f"{seed} threads"), options)
+    workload.runs_old_version = lambda node: any(
+        cluster[id].service is workload.services[1] for id in node.group.members.ids
+    )
+    transactions = Transactions(cluster, workload, judge, Random(f"{seed} transactions"), options)
+    async with asyncio.TaskGroup() as tasks:
+        nemesis = Nemesis(cluster, workload, judge, tasks, Random(f"{seed} faults"), options)
+        checks = [tasks.create_task(one) for one in (deadlines.enforce(cluster), cluster.look_for_snapshot_problems())]
+        await nemesis.start()
+        await asyncio.sleep(options.seconds)
+        workload.is_calm = True
+        await _check_the_end(cluster, nemesis, transactions, judge, options.pace)
+        for check in checks:
+            check.cancel()
+
+
+async def _check_the_end(
+    cluster: SimulatedCluster, nemesis: Nemesis, transactions: Transactions, judge: Judge, pace: float
+) -> None:
+    """Without faults, all parts must work again, and all members be equal."""
+    demand = partial(_demand, judge, pace)
+    await demand("P8", "a change of members or a restore does not end", nemesis.heal)
+    first, turn = cluster.members[0], judge.turns.get("job:report", 0)
+
+    async def upgrade() -> bool:
+        return await first.upgrade() == 2 and first.node.level == LEVELS.newest
+
+    async def lock() -> bool:
+        async with first.node.lock("a", ttl=10 * pace) as held:
+            judge.hold(held)
+        return True
+
+    async def run_job() -> bool:
+        return judge.turns.get("job:report", 0) > turn
+
+    async def expire() -> bool:
+        items, watched = await first.kv.items(), judge.begin_watch("", 0)
+        watched.is_open = False  # nobody reads it beyond the items
+        watch = first.kv.watch(after=watched.after)
+        while judge.timeline.revision < items.revision:
+            judge.see(watched, await anext(watch))
+        return not any(value for key, value in items.items() if not key.startswith(TABLES))
+
+    async def end_watches() -> bool:
+        return not judge.has_old_watches()
+
+    async def catch_up() -> bool:
+        return not judge.has_lagging_watches()
+
+    async def agree() -> bool:
+        for node in cluster.members:
+            judge.compare(node.id, node.state(Sum).changes, node.state(Sum).total)
+        machines = [node.node.machine for node in cluster.members]
+        digests = {(machine.digest(is_whole=True), machine.digest()) for machine in machines}
+        if machines[0].has_partial_digest:
+            judge.note("partial digest", "digests of a window")
+        return len(digests) == 1
+
+    await demand("P8", "no upgrade", upgrade)
+    await demand("P8", "the lock is not granted", lambda: first.run(lock()))
+    await transactions.check_the_end()
+    await demand("P8", "the job does not run", run_job)
+    await demand("P8", "keys do not expire, or a watch does not bring it", lambda: first.run(expire()))
+    await demand("P13", "a watch from before the restore goes on", end_watches)
+    await demand("P5", "a watch does not bring the last changes", catch_up)
+    judge.check_watches()
+    await demand("P6", "the members differ", agree)
+
+
+async def _demand(judge: Judge, pace: float, law: str, failure: str, attempt: Callable[[], Awaitable[bool]]) -> None:
+    """Repeat `attempt` until it returns True; report `law` if that takes too long."""
+    problem, seconds = "", _HEALING_SECONDS * pace
+
+    async def succeeds() -> bool:
+        nonlocal problem
+        try:
+            return await attempt()
+        except (HostError, LockLostError) as error:
+            problem = f": {error}"
+            return False
+
+    try:
+        async with asyncio.timeout(seconds):
+            while not await succeeds():
+                await asyncio.sleep(_LOOK_SECONDS * pace)
+    except TimeoutError:
+        judge.report(law, f"{seconds:g} s after the last fault, {failure}{problem}")
+        raise
+
+
+def shrink(one: PartsRun, law: str) -> PartsRun:
+    """Return the smallest run that breaks `law` as this one does, as far as a few attempts show."""
+
+    def law_of(other: PartsRun) -> str:
+        violation = simulate(other).violation
+        return violation.law if violation is not None else ""
+
+    reducer = Reducer(law, law_of, _MOST_RUNS)
+    one = reducer.drop(one, list(one.options().faults))
+    return reducer.shorten(one, 5, round(one.options().seconds / one.options().tick))

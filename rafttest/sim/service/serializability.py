@@ -1,0 +1,173 @@
+"""Serial: the laws of transactions. The order of the log must be one in which they could have run one by one.
+
+Each value names the attempt that wrote it. So the judge compares values alone: what a function was given with what
+the tables held just before its commit. It knows nothing of revisions, nor of how a commit is encoded or checked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+
+from rafttest.sim.service.invariants import Judge, virtual_loop
+from rafttest.sim.service.records import Cell, LogReader, Step, Writes
+
+
+@dataclass(frozen=True, slots=True)
+class Read:
+    """A read of one key, or of the keys that begin with `key`, and what it has returned."""
+
+    key: str
+    got: dict[str, Cell]
+    own: Writes
+    """What the attempt had written before."""
+    is_range: bool = False
+    after: str = ""
+    last: str | None = None
+    """The end of a page after which more follow."""
+
+    def of(self, tables: Mapping[str, Cell]) -> dict[str, Cell]:
+        """Return what it gives if the tables hold this."""
+        seen = {key: cell for key, cell in {**tables, **self.own}.items() if cell is not None}
+        keys = [key for key in seen if (key.startswith(self.key) if self.is_range else key == self.key)]
+        return {key: seen[key] for key in keys if self.after < key <= (self.last or key)}
+
+
+@dataclass(slots=True, eq=False)
+class Call:
+    """A call of `transact`."""
+
+    name: str
+    oldest: int
+    """The oldest of `Ledger._states` that it may read: that of the last acknowledged commit."""
+    applied_at: int = 0
+    """The index of its commit in the log of the present cluster; 0: none."""
+    refusal: str = ""
+    """The error that has said that it has no effect."""
+
+
+@dataclass(slots=True, eq=False)
+class Attempt:
+    """One run of the function of a call."""
+
+    call: Call
+    number: int
+    reads: list[Read] = field(default_factory=list)
+    writes: Writes = field(default_factory=dict)
+    """If there are any, one is no deletion."""
+    fence: int = 0
+    state: int = 0
+    """The one of `Ledger._states` that its commit has made; 0: none."""
+
+    def __str__(self) -> str:
+        return f"attempt {self.number} ({self.call.name})"
+
+
+class Ledger:
+    """Hears what each transaction reads, writes and is told, and compares it with the log."""
+
+    def __init__(self, judge: Judge, read_log: Callable[[], LogReader]) -> None:
+        self._judge = judge
+        self._read_log = read_log
+        self._log = read_log()
+        self._attempts: list[Attempt] = []
+        self._states: list[tuple[int, dict[str, Cell]]] = [(0, {})]
+        """All that the tables have held, each with its index in the log. A restore repeats one."""
+        self._lineage = [0]
+        """Those of them that have led to the last."""
+        self._acknowledged = 0
+
+    # -- what callers see
+
+    def begin_call(self, name: str) -> Call:
+        """The running process calls `transact`."""
+        return Call(name, self._acknowledged)
+
+    def begin_attempt(self, call: Call) -> Attempt:
+        """The function of a call begins to run."""
+        self._attempts.append(Attempt(call, len(self._attempts)))
+        return self._attempts[-1]
+
+    def see(self, attempt: Attempt, read: Read) -> None:
+        """A read has returned. There must be a moment at which the tables held all that the attempt has got."""
+        self.catch_up()
+        attempt.reads.append(read)
+        for number in reversed(range(len(self._states))):
+            if all(one.of(self._states[number][1]) == one.got for one in attempt.reads):
+                if number < attempt.call.oldest:
+                    self._judge.report("P22", f"{attempt} misses a commit that was acknowledged before: {read}")
+                return
+        self._judge.report("P18", f"the tables never held what {attempt} has read: {attempt.reads}")
+
+    def acknowledge(self, call: Call, number: int) -> None:
+        """`transact` has returned the result of this attempt."""
+        self.catch_up()
+        attempt = self._attempts[number]
+        self._judge.note(f"returned {attempt}", "transactions")
+        if attempt.call is not call or (attempt.writes and not attempt.state):
+            self._judge.report("P22", f"{call.name} has returned the result of {attempt}, which is not in the log")
+        self._acknowledged = max(self._acknowledged, attempt.state)
+
+    def refuse(self, call: Call, error: Exception) -> None:
+        """`transact` has raised an error which says that it has no effect, and never will."""
+        self.catch_up()
+        call.refusal = f"{type(error).__name__}: {error}"
+        self._check_refusal(call)
+
+    def _check_refusal(self, call: Call) -> None:
+        if call.refusal and call.applied_at:
+            self._judge.report("P21", f"{call.name} is applied at index {call.applied_at}, but raised {call.refusal}")
+
+    # -- what the log says
+
+    def catch_up(self) -> None:
+        """Judge what has been applied since the last time."""
+        for step in self._log.steps():
+            before = self._states[-1][1]
+            after = {key: cell for key, cell in {**before, **step.changes}.items() if cell is not None}
+            self._add_state(step.index, after)
+            writers = sorted({cell.attempt for cell in step.changes.values() if cell is not None})
+            for number in writers:
+                self._check_commit(self._attempts[number], step, before)
+            writes = self._attempts[writers[0]].writes if writers else {}
+            self._check_writes(step.index, {**before, **writes}, after)
+
+    def _add_state(self, index: int, tables: dict[str, Cell]) -> None:
+        self._lineage.append(len(self._states))
+        self._states.append((index, tables))
+
+    def _check_commit(self, attempt: Attempt, step: Step, before: dict[str, Cell]) -> None:
+        call, report = attempt.call, self._judge.report
+        if call.applied_at:
+            report("P19", f"{call.name} is applied at index {call.applied_at}, and as {attempt} at {step.index}")
+        call.applied_at, attempt.state = step.index, len(self._states) - 1
+        self._check_refusal(call)
+        if attempt.fence and attempt.fence != step.holder:
+            report("P23", f"{attempt} is fenced by token {attempt.fence}, and commits while {step.holder} has the lock")
+        for read in attempt.reads:
+            held = read.of(before)
+            for key in sorted(key for key in held | read.got if held.get(key) != read.got.get(key)):
+                is_phantom = read.is_range and (key in held) != (key in read.got)
+                law = "P17" if is_phantom else "P15" if key in attempt.writes else "P16"
+                got = f"has read {read.got.get(key)} for {key}"
+                report(law, f"{attempt} {got}, which had {held.get(key)} before its commit at index {step.index}")
+
+    def _check_writes(self, index: int, expected: Writes, after: dict[str, Cell]) -> None:
+        """Beside the writes of one attempt, a request may only let keys expire whose time has come."""
+        for key in sorted({*expected, *after}):
+            due, got = expected.get(key), after.get(key)
+            if got is None and due is not None and due.expiry is not None and due.expiry <= virtual_loop().now:
+                self._judge.note(f"expired {key}", "records expired")
+            elif got != due:
+                self._judge.report("P20", f"after index {index}, {key} has {got}; expected {due}")
+
+    def restore(self, index: int) -> None:
+        """The log has lost its entries after `index`. `catch_up` was called before."""
+        self._lineage = [number for number in self._lineage if self._states[number][0] <= index]
+        self._add_state(*self._states[self._lineage[-1]])
+        for attempt in self._attempts:
+            if attempt.call.applied_at > index:
+                attempt.call.applied_at = 0
+        self._log = self._read_log()
+        for _ in self._log.steps():
+            pass

@@ -1,0 +1,1 @@
+"""Runs traces of quorums and configurations, without any node. Users import its classes from `rafttest`."""

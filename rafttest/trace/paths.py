@@ -1,0 +1,34 @@
+"""Finds the trace files in the paths of a command line."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+
+
+class UsageError(Exception):
+    """The command line is wrong."""
+
+
+def trace_files(path: str) -> list[str]:
+    """The file itself, or what lies below a folder, sorted by name. Raises UsageError if there is nothing."""
+    if os.path.isfile(path):
+        return [path]
+    if not os.path.isdir(path):
+        raise UsageError(f"{path}: there is no such file or folder")
+    files = list(files_below(path))
+    if not files:
+        raise UsageError(f"{path}: there is no trace in this folder")
+    return files
+
+
+def files_below(folder: str) -> Iterator[str]:
+    """Files below a folder, but for those that editors leave behind and for Markdown, which explains traces."""
+    for entry in sorted(os.scandir(folder), key=lambda entry: entry.name):
+        name = entry.name
+        if name.startswith((".", "#")) or name.endswith(("~", ".md")):
+            continue
+        if entry.is_dir(follow_symlinks=False):
+            yield from files_below(entry.path)
+        elif entry.is_file():
+            yield entry.path

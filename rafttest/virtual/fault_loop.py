@@ -1,0 +1,250 @@
+"""FaultLoop: the faults that any machine can have, and the loop that repeats them and a simulator's own.
+
+    for each kind, independently:  wait a random time ─> cause it ─> wait ...  until the faults are over
+
+A simulator derives its nemesis from FaultLoop. It says which machines there are, starts those that have died, and
+adds the faults that need to know its program. A row in COMMON_FAULTS reaches every simulator.
+
+The order of the draws is the meaning of a seed: `sim-host` has planted bugs that depend on it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Coroutine, Iterable, Mapping
+from contextvars import Context
+from dataclasses import dataclass
+from functools import partial
+from random import Random
+from typing import Any, Final
+
+from rafttest.virtual.machine import VirtualMachine
+from rafttest.virtual.network import VirtualNetwork
+
+Cause = Callable[[], object]
+"""Causes a fault. If it returns a coroutine, the next fault of that kind waits until the coroutine has ended."""
+
+
+class FaultLoop(ABC):
+    """See the module. `pace` stretches all its times, for a cluster whose ticks are longer."""
+
+    pause_seconds = 0.5
+    """The length of a pause, on average."""
+
+    def __init__(self, network: VirtualNetwork, random: Random, pace: float = 1.0) -> None:
+        self._network = network
+        self._random = random
+        self._pace = pace
+        self._has_ended = False
+        self._tasks: list[asyncio.Task[None]] = []
+        self._causes: dict[str, tuple[Cause, float]] = {}
+        for name, fault in COMMON_FAULTS.items():
+            self.add(name, partial(fault.cause, self), fault.mean_seconds)
+
+    # -- what a simulator supplies
+
+    @abstractmethod
+    def machines(self) -> list[VirtualMachine]:
+        """Return the machines that may have faults, whether they are up or not."""
+
+    @abstractmethod
+    def note(self, text: str) -> None:
+        """Add an event to the trace."""
+
+    @abstractmethod
+    def count(self, point: str) -> None:
+        """Count a coverage point."""
+
+    @abstractmethod
+    def create_task(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Run `work` outside all processes; what it raises must end the run."""
+
+    def choose(self) -> VirtualMachine | None:
+        """Return a machine that is up, for the next fault; None if there is none."""
+        up = self._up()
+        return self._random.choice(up) if up else None
+
+    def leader(self) -> VirtualMachine | None:
+        """Return the machine of a leader, if one is known. Half of the cuts are around it."""
+        return None
+
+    def expect_death(self, machine: VirtualMachine) -> None:  # noqa: B027
+        """Prepare for the death of this machine's process, now or soon. Without this, `on_death` has to restart it."""
+
+    def is_over(self) -> bool:
+        """Return True once no fault may begin any more."""
+        return self._has_ended
+
+    # -- the loop
+
+    def add(self, name: str, cause: Cause, mean_seconds: float = 2.0) -> None:
+        """Add a kind of fault, with the average time between two of them."""
+        self._causes[name] = (cause, mean_seconds)
+
+    def begin(self, names: Iterable[str], mean_seconds: Mapping[str, float] | None = None) -> None:
+        """Repeat these kinds until the faults are over. `mean_seconds` replaces their usual times.
+
+        A name without a cause is left out: it stands for something that holds for a whole run.
+        """
+        for name in names:
+            if name in self._causes:
+                cause, usual = self._causes[name]
+                self.repeat(cause, (mean_seconds or {}).get(name, usual))
+
+    def repeat(self, cause: Cause, mean_seconds: float) -> None:
+        """Repeat something until the faults are over, whatever faults the seed has."""
+        self.run_beside(self._repeat(cause, mean_seconds))
+
+    async def _repeat(self, cause: Cause, mean_seconds: float) -> None:
+        while True:
+            await self.wait(mean_seconds)
+            if self.is_over():
+                return
+            result = cause()
+            if isinstance(result, Coroutine):
+                await result
+
+    async def end(self) -> None:
+        """Let no fault begin, wait for those in progress, and heal the network and all machines."""
+        self._has_ended = True
+        while running := [task for task in self._tasks if not task.done()]:
+            await asyncio.wait(running)
+        self._network.heal()
+        for machine in self.machines():
+            machine.heal()
+
+    def run_beside(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run a part of a fault in the background. `end` waits for it."""
+        self._tasks.append(self.create_task(work))
+
+    def draw_seconds(self, mean: float) -> float:
+        """Return a random time with about this mean."""
+        return self._pace * min(self._random.expovariate(1.0 / mean), 4.0 * mean)
+
+    async def wait(self, mean: float) -> None:
+        """Sleep for a random time with about this mean."""
+        await asyncio.sleep(self.draw_seconds(mean))
+
+    def _later(self, seconds: float, call: Callable[[], object]) -> None:
+        # The empty context keeps the timer out of the calling process, which may die or be paused.
+        self._network.loop.call_later(seconds, call, context=Context())
+
+    def _up(self) -> list[VirtualMachine]:
+        return [machine for machine in self.machines() if machine.is_up]
+
+    # -- the common faults
+
+    def crash(self) -> None:
+        """Kill a process: now, between two of its next steps, or in the midst of one."""
+        machine = self.choose()
+        if machine is None:
+            return
+        self.expect_death(machine)
+        where = self._random.random()
+        if where < 0.2:
+            machine.kill()
+        elif where < 0.6:
+            machine.process.doom_after_steps(self._random.randint(1, 60))
+        else:
+            machine.process.doom_after_calls(self._random.randint(1, 10))
+            self.count("crashes in the midst of a step")
+
+    def lose_power(self) -> None:
+        """Let the power of a machine fail between two of its next steps."""
+        machine = self.choose()
+        if machine is None:
+            return
+        self.expect_death(machine)
+        machine.process.loses_power = True
+        machine.process.doom_after_steps(self._random.randint(1, 60))
+
+    def reload(self, machine: VirtualMachine, origin: str) -> None:
+        """Perhaps kill a process that has just `made` or `installed` a snapshot, so that the next one loads it."""
+        share = 0.5 if origin == "installed" else 0.15  # Far more are made than installed.
+        if self.is_over() or self._random.random() >= share:
+            return
+        self.expect_death(machine)
+        machine.process.loses_power = self._random.random() < 0.4
+        machine.process.doom_after_steps(self._random.randint(1, 30))
+
+    def pause(self, machine: VirtualMachine | None = None) -> None:
+        """Let a process stand still for a while, as on a virtual machine that is moved."""
+        machine = machine or self.choose()
+        if machine is None or not machine.is_up:
+            return
+        self.note(f"pause {machine.number}")
+        self.count("processes paused")
+        machine.pause()
+        # Resume this process and not the machine: by then it may run another process, in a pause of its own.
+        resume = partial(self._network.loop.resume, machine.process)
+        self._later(self.draw_seconds(self.pause_seconds), resume)
+
+    def cut(self, machine: VirtualMachine | None = None) -> None:
+        """Let nothing through in one or both directions for a while: around `machine`, a leader, or any machines."""
+        random = self._random
+        numbers = [one.number for one in self._up()]
+        if len(numbers) < 2 or self.is_over():
+            return
+        machine = machine or random.choice((None, self.leader()))
+        if machine is not None:
+            side = {machine.number}
+        else:
+            size = random.randint(1, len(numbers) // 2)
+            side = set(random.sample(numbers, size))
+        outwards = {(one, other) for one in side for other in numbers if other not in side}
+        inwards = {(other, one) for one, other in outwards}
+        directions = random.choice((outwards | inwards, outwards, inwards))
+        if directions is outwards or directions is inwards:
+            self.count("one-way partitions")
+        self.note(f"cut {sorted(directions)}")
+        self._network.cut |= directions
+        seconds = self.draw_seconds(random.choice((0.5, 2.0)))
+        self._later(seconds, partial(self._network.open, directions))
+
+    def slow_link(self) -> None:
+        """Let all data of one machine, or of all, take long for a while."""
+        machines = self.machines()
+        delay = self._pace * self._random.choice((0.05, 0.2, 0.5, 1.0, 2.0))
+        self.count("links slowed down")
+        if self._random.random() >= 0.3:
+            machines = [self._random.choice(machines)]
+        for machine in machines:
+            self.note(f"slow {machine.number} latency={delay}")
+            machine.slow_down_link(delay)
+            self._later(2 * delay + self.draw_seconds(1.5), partial(machine.slow_down_link, 0.0))
+
+    def slow_disk(self) -> None:
+        """Let every write of a machine take long for a while."""
+        machine = self.choose()
+        if machine is None or machine.disk is None:
+            return
+        disk = machine.disk
+        disk.slow_seconds = self._pace * self._random.choice((0.05, 0.5, 2.0))
+        self.count("disks slowed down")
+        seconds = self.draw_seconds(1.0)
+        self._later(seconds, partial(setattr, disk, "slow_seconds", 0.0))
+        self._network.loop.note_delay(seconds + disk.slow_seconds)
+
+
+@dataclass(frozen=True, slots=True)
+class CommonFault:
+    """A kind of fault that every simulator has. A simulator may give it another time and another share."""
+
+    cause: Callable[[FaultLoop], None]
+    mean_seconds: float
+    """The time between two of them, on average."""
+    share: float
+    """The share of the seeds that have it."""
+
+
+COMMON_FAULTS: Final[Mapping[str, CommonFault]] = {
+    "crash": CommonFault(FaultLoop.crash, 2.5, 0.6),
+    "power": CommonFault(FaultLoop.lose_power, 3.0, 0.5),
+    "pause": CommonFault(FaultLoop.pause, 3.0, 0.5),
+    "cut": CommonFault(FaultLoop.cut, 2.5, 0.6),
+    "slow-link": CommonFault(FaultLoop.slow_link, 4.0, 0.25),
+    "slow-disk": CommonFault(FaultLoop.slow_disk, 4.0, 0.25),
+}
+COMMON_SHARES: Final[Mapping[str, float]] = {name: fault.share for name, fault in COMMON_FAULTS.items()}
+"""The first rows in a simulator's table of faults."""

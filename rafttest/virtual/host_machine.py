@@ -1,0 +1,63 @@
+"""HostMachine: a VirtualMachine whose program is a Host, with its log and its snapshots on a virtual disk."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from random import Random
+from typing import TypedDict, cast
+
+from pyraft.host import LogStore, MemoryLog, SnapshotStore, cluster_id
+from pyraft.host.base.system import System
+from pyraft.host.snapshots.files import Files
+from rafttest.virtual.disk import VirtualDisk
+from rafttest.virtual.files import FilesOfProcess
+from rafttest.virtual.loop import VirtualLoop
+from rafttest.virtual.machine import VirtualMachine
+from rafttest.virtual.network import VirtualNetwork
+
+
+class HostArguments(TypedDict):
+    """The arguments of `Host.open` that put a host on a virtual machine."""
+
+    store: LogStore
+    snapshots: SnapshotStore
+    system: System
+
+
+def make_system(machine: VirtualMachine, seed: float) -> System:
+    """Return the sockets and the random numbers for a host on `machine`."""
+    return System(Random(seed), machine.network.make_socket)
+
+
+def make_disk(loop: VirtualLoop, random: Random, cluster: str, node: int, founders: Mapping[int, str]) -> VirtualDisk:
+    """Return the empty data directory of a founder or, without `founders`, of a node that will join."""
+    directory = random.getrandbits(61)
+    founded = cluster_id(cluster, founders) if founders else ""
+
+    def make_log() -> MemoryLog:
+        return MemoryLog(cluster=cluster, cluster_id=founded, node=node, random=lambda _: directory)
+
+    return VirtualDisk(node, random, loop.spend, make_log)
+
+
+class HostMachine(VirtualMachine):
+    """See the module. `random` gives each host its seed."""
+
+    disk: VirtualDisk
+
+    def __init__(
+        self, network: VirtualNetwork, number: int, disk: VirtualDisk, random: Random, clock_rate: float = 1.0
+    ) -> None:
+        super().__init__(network, number, disk, clock_rate)
+        self.files: FilesOfProcess | None = None
+        """The snapshots, as the last host has opened them."""
+        self._random = random
+
+    def host_arguments(self) -> HostArguments:
+        """Open the disk for the process that runs, and return what its `Host.open` needs."""
+        self.files = FilesOfProcess(self.disk.files, self.process)
+        return HostArguments(
+            store=self.disk.open(),
+            snapshots=SnapshotStore(cast(Files, self.files)),
+            system=make_system(self, self._random.getrandbits(64)),
+        )

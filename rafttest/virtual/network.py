@@ -1,0 +1,494 @@
+"""VirtualNetwork: TCP between the machines of a simulation.
+
+Data arrives complete, in order and after a delay. If the connection breaks, data in flight is lost. If a direction is
+cut, everything waits: data, connection requests, and the notice that the other end is closed. A machine without power
+sends nothing until it runs again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import socket
+from collections import deque
+from collections.abc import Callable, Collection
+from contextvars import Context, copy_context
+from random import Random
+from typing import Any, Final, cast
+
+from rafttest.virtual.loop import VirtualLoop
+from rafttest.virtual.process import PROCESS, Process
+
+Place = tuple[str, int]
+
+_OUTSIDE: Final = 0
+"""The machine of whoever belongs to no process."""
+_FIRST_PORT: Final = 40000
+_ACCEPT_AGAIN_SECONDS: Final = 1.0
+
+
+class VirtualSocket:
+    """A socket before it is a connection: one that listens, or is to be connected."""
+
+    def __init__(self, network: VirtualNetwork) -> None:
+        self.process = PROCESS.get()
+        self.place: Place = ("", 0)
+        self.end: End | None = None
+        self.waiting: deque[End] = deque()
+        """Connections that were not accepted yet."""
+        self._network = network
+        self._reader: Callable[[], object] | None = None
+        self._context: Context = copy_context()
+
+    def setsockopt(self, *_: Any) -> None:
+        """Do nothing."""
+
+    def setblocking(self, _: bool) -> None:
+        """Do nothing: it never blocks."""
+
+    def bind(self, place: Place) -> None:
+        """Take an address. Raises OSError if somebody has it."""
+        self.place = self._network.bind(self, place)
+
+    def listen(self, _: int = 0) -> None:
+        """Do nothing more."""
+
+    def getsockname(self) -> Place:
+        """Return the address."""
+        return self.place
+
+    def accept(self) -> tuple[VirtualSocket, Place]:
+        """Return the next connection. Raises OSError."""
+        if not self.waiting:
+            raise BlockingIOError(errno.EAGAIN, "nobody waits")
+        if self._network.refuses_descriptors():
+            raise OSError(errno.EMFILE, "too many open files")
+        accepted = VirtualSocket(self._network)
+        accepted.end = self.waiting.popleft()
+        self._wake()
+        return accepted, ("10.0.0.0", _FIRST_PORT)
+
+    def watch(self, reader: Callable[[], object] | None) -> None:
+        """Call `reader` for each connection that waits."""
+        self._reader = reader
+        self._context = copy_context()
+        self._wake()
+
+    def arrive(self, end: End) -> None:
+        """Let a connection wait."""
+        self.waiting.append(end)
+        self._wake()
+
+    def _wake(self) -> None:
+        if self._reader is not None and self.waiting:
+            self._network.loop.call_soon(self._call, context=self._context)
+
+    def _call(self) -> None:
+        if self._reader is not None and self.waiting:
+            self._reader()
+
+    def close(self) -> None:
+        """Give the address back, or the connection up."""
+        self._reader = None
+        self._network.unbind(self)
+        for end in [*self.waiting, *([self.end] if self.end is not None else [])]:
+            if end.protocol is None:
+                end.abort()
+        self.waiting.clear()
+
+
+class VirtualServer:
+    """What `create_server` returns."""
+
+    def __init__(self, listening: VirtualSocket) -> None:
+        self.sockets = (listening,)
+
+    def close(self) -> None:
+        """Take no more connections."""
+        self.sockets[0].close()
+
+    async def wait_closed(self) -> None:
+        """Return at once."""
+
+
+class End(asyncio.Transport):
+    """One end of a connection."""
+
+    def __init__(self, network: VirtualNetwork, process: Process | None) -> None:
+        super().__init__()
+        self.machine = process.machine if process is not None else _OUTSIDE
+        self.process = process
+        self.other: End = self
+        self.protocol: Any = None
+        self.unsent = 0
+        """Bytes that have not arrived."""
+        self.last_arrival = 0.0
+        self.is_gone = False
+        """It sends and receives nothing any more."""
+        self._network = network
+        self._loop = network.loop
+        self._context = Context()
+        self._inbox: deque[bytes | None] = deque()
+        """What has come and was not read; None: nothing follows."""
+        self._is_reading = True
+        self._has_finished = False
+        self._is_closing = False
+        self._high = 1 << 16
+        self._is_full = False
+
+    def attach(self, protocol: Any) -> None:
+        """Give what comes to `protocol`, in the context of the caller."""
+        self.protocol = protocol
+        self._context = copy_context()
+        protocol.connection_made(self)
+        if self.is_gone:
+            self._loop.call_soon(self._lose, _reset_by_peer())
+        elif self._inbox:
+            self._loop.call_soon(self._read)
+
+    # -- for the protocol
+
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        """Return nothing."""
+        return default
+
+    def is_closing(self) -> bool:
+        """As asyncio."""
+        return self._is_closing
+
+    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
+        """As asyncio; the network may make it less."""
+        self._high = min(high or 1 << 16, self._network.most_unsent)
+
+    def get_write_buffer_size(self) -> int:
+        """Return the bytes that have not arrived."""
+        return self.unsent
+
+    def can_write_eof(self) -> bool:
+        """Return True."""
+        return True
+
+    def write(self, data: Any) -> None:
+        """Send `data`."""
+        if self._is_closing or self._has_finished or not data or not self._may_act():
+            return
+        self.unsent += len(data)
+        self._network.carry(self, bytes(data))
+        if self.unsent > self._high and not self._is_full:
+            self._is_full = True
+            self._network.note("writers paused")
+            self.protocol.pause_writing()
+
+    def write_eof(self) -> None:
+        """Say that nothing follows."""
+        if not self._has_finished and self._may_act():
+            self._has_finished = True
+            self._network.carry(self, None)
+
+    def pause_reading(self) -> None:
+        """Let what comes wait."""
+        self._is_reading = False
+
+    def resume_reading(self) -> None:
+        """Read again."""
+        self._is_reading = True
+        if self._inbox:
+            self._loop.call_soon(self._read, context=self._context)
+
+    def is_reading(self) -> bool:
+        """As asyncio."""
+        return self._is_reading and not self._is_closing
+
+    def close(self) -> None:
+        """Hang up; what was written still arrives."""
+        if not self._is_closing:
+            self.write_eof()
+            self._lose(None)
+
+    def abort(self) -> None:
+        """Hang up; what was written may be lost."""
+        if not self._is_closing:
+            if self._may_act():
+                self._network.reset(self)
+            self._lose(None)
+
+    def _may_act(self) -> bool:
+        return not self.is_gone and (self.process is None or self.process.call_system())
+
+    # -- for the network
+
+    def arrive(self, data: bytes | None) -> None:
+        """Take what has come over the network."""
+        if self.is_gone or self._is_closing:
+            return
+        self._inbox.append(data)
+        if self.protocol is not None and self._is_reading:
+            self._loop.call_soon(self._read, context=self._context)
+
+    def lose(self, error: Exception) -> None:
+        """The connection is broken."""
+        self.is_gone = True
+        if not self._is_closing and self.protocol is not None:
+            self._loop.call_soon(self._lose, error, context=self._context)
+
+    def _lose(self, error: Exception | None) -> None:
+        if self._is_closing:
+            return
+        self._is_closing = True
+        self._inbox.clear()
+        if self.protocol is not None:
+            self._loop.call_soon(self.protocol.connection_lost, error, context=self._context)
+
+    def _read(self) -> None:
+        while self._inbox and self._is_reading and not self._is_closing:
+            data = self._inbox.popleft()
+            if data is None:
+                if not self.protocol.eof_received():
+                    self.close()
+                return
+            self.other.arrived(len(data))
+            self.protocol.data_received(data)
+
+    def arrived(self, size: int) -> None:
+        """Take note that the other end has read so many bytes."""
+        self.unsent -= size
+        if self._is_full and self.unsent <= self._high // 4:
+            self._is_full = False
+            if not self._is_closing:
+                self._loop.call_soon(self._resume, context=self._context)
+
+    def _resume(self) -> None:
+        if not self._is_closing and not self._is_full:
+            self.protocol.resume_writing()
+
+
+class VirtualNetwork:
+    """All connections. `latency`: seconds from one machine to another, by pair; `note` counts what is special."""
+
+    def __init__(
+        self, loop: VirtualLoop, random: Random, latency: Callable[[int, int], float], note: Callable[[str], None]
+    ) -> None:
+        self.loop = loop
+        self.note = note
+        self.cut: set[tuple[int, int]] = set()
+        """Directions in which nothing arrives: from, to."""
+        self.dark: set[int] = set()
+        """Machines without power."""
+        self.link_seconds: dict[int, float] = {}
+        """By machine, the seconds that its data takes besides the latency, each way."""
+        self.most_unsent = 1 << 20
+        self.split = 0.0
+        """The share of writes that arrive in two pieces."""
+        self.bytes_per_second: dict[int, int] = {}
+        """How fast the link to a machine is, by machine; as fast as it likes if it is not here. All share it."""
+        self.no_descriptors = 0.0
+        """The share of connections for which a process finds no descriptor, at first."""
+        self._random = random
+        self._latency = latency
+        self._link_free_at: dict[int, float] = {}
+        """When the link to a machine has carried all that it was given."""
+        self._listening: dict[Place, VirtualSocket] = {}
+        self._ends: list[End] = []
+        self._waiting: list[tuple[int, int, Callable[[], None]]] = []
+        """What is to happen once a direction is open again."""
+        self._outside = Context()
+
+    # -- sockets
+
+    def make_socket(self, _: socket.AddressFamily) -> socket.socket:
+        """Return a new socket; what a host asks of it is all that it can do."""
+        return cast(socket.socket, VirtualSocket(self))
+
+    def bind(self, listening: VirtualSocket, place: Place) -> Place:
+        """Give a socket an address. Raises OSError."""
+        host, port = place
+        while port == 0 or (place[1] == 0 and (host, port) in self._listening):
+            port = _FIRST_PORT + len(self._listening) + self._random.randrange(1000)
+        holder = self._listening.get((host, port))
+        if holder is not None and (holder.process is None or holder.process.is_alive):
+            raise OSError(errno.EADDRINUSE, "address already in use")
+        self._listening[host, port] = listening
+        return host, port
+
+    def unbind(self, listening: VirtualSocket) -> None:
+        """Take the address back."""
+        if self._listening.get(listening.place) is listening:
+            del self._listening[listening.place]
+
+    def refuses_descriptors(self) -> bool:
+        """Return True if the process that accepts a connection finds no descriptor."""
+        if self.no_descriptors and self._random.random() < self.no_descriptors:
+            self.note("connections without a descriptor")
+            return True
+        return False
+
+    def serve(self, make_protocol: Callable[[], Any], place: Place, **_: Any) -> VirtualServer:
+        """Listen, and give each connection a protocol."""
+        listening = cast(VirtualSocket, self.make_socket(socket.AF_INET))
+        listening.bind(place)
+
+        def accept() -> None:
+            try:
+                accepted, _ = listening.accept()
+            except OSError:  # no descriptor is left: asyncio tries again later
+                listening.watch(None)
+                self.loop.call_later(_ACCEPT_AGAIN_SECONDS, listening.watch, accept)
+                return
+            self.attach(accepted, make_protocol)
+
+        listening.watch(accept)
+        return VirtualServer(listening)
+
+    def attach(
+        self, sock: Any, make_protocol: Callable[[], Any], ssl: Any = None, **_: Any
+    ) -> tuple[asyncio.Transport, Any]:
+        """Give a connected socket a protocol."""
+        if ssl is not None:
+            raise NotImplementedError("the virtual network has no TLS: leave it out of the options")
+        protocol = make_protocol()
+        sock.end.attach(protocol)
+        return sock.end, protocol
+
+    async def connect(self, sock: VirtualSocket, place: Place) -> None:
+        """Connect `sock` to whoever listens at `place`. Raises OSError."""
+        process = PROCESS.get()
+        machine = process.machine if process is not None else _OUTSIDE
+        listening = self._listening.get(place)
+        target = listening.process.machine if listening is not None and listening.process is not None else _OUTSIDE
+        answer: asyncio.Future[End | None] = self.loop.create_future()
+
+        def reach() -> None:
+            there = self._listening.get(place)
+            end: End | None = None
+            if target in self.dark:
+                return
+            if there is not None and (there.process is None or there.process.is_alive):
+                end, other = End(self, process), End(self, there.process)
+                end.other, other.other = other, end
+                self._ends += (end, other)
+                there.arrive(other)
+            self._later(target, machine, lambda: settle(end))
+
+        def settle(end: End | None) -> None:
+            if not answer.done():
+                answer.set_result(end)
+            elif end is not None:
+                self.reset(end)  # nobody waits for it any more
+
+        self._later(machine, target, reach)
+        sock.end = await answer
+        if sock.end is None:
+            raise ConnectionRefusedError(errno.ECONNREFUSED, f"nobody listens at {place[0]}:{place[1]}")
+
+    def sockets_of(self, process: Process) -> list[str]:
+        """Describe the ports and connections that a process has open."""
+        ports = [f"port {place[1]}" for place, sock in self._listening.items() if sock.process is process]
+        ends = [end for end in self._ends if end.process is process and end.protocol is not None]
+        return ports + [f"a connection to machine {end.other.machine}" for end in ends if not end.is_closing()]
+
+    # -- what is on its way
+
+    def _later(self, sender: int, to: int, call: Callable[[], None], at: float = 0.0) -> float:
+        """Have `call` called when something from one machine has reached another; return when that is."""
+        moment = max(at, self.loop.now + self._seconds_between(sender, to))
+        self.loop.call_at(moment, self._pass, sender, to, call, context=self._outside)
+        return moment
+
+    def _seconds_between(self, sender: int, to: int) -> float:
+        seconds = self._latency(sender, to)
+        if self.link_seconds and sender != to:
+            delay = max(self.link_seconds.get(sender, 0.0), self.link_seconds.get(to, 0.0))
+            if delay:
+                seconds += delay
+                self.loop.note_delay(seconds)
+        return seconds
+
+    def _pass(self, sender: int, to: int, call: Callable[[], None]) -> None:
+        if (sender, to) in self.cut:
+            self._waiting.append((sender, to, call))
+        else:
+            call()
+
+    def carry(self, end: End, data: bytes | None) -> None:
+        """Bring `data` to the other end, after all that was written before."""
+        if data is not None and len(data) > 1 and self.split and self._random.random() < self.split:
+            middle = self._random.randrange(1, len(data))
+            self.carry(end, data[:middle])
+            data = data[middle:]
+        at = end.last_arrival + 1e-9
+        if data is not None and (rate := self.bytes_per_second.get(end.other.machine)):
+            begin = max(self.loop.now, self._link_free_at.get(end.other.machine, 0.0))
+            self._link_free_at[end.other.machine] = begin + len(data) / rate
+            at = max(at, begin + len(data) / rate)
+        end.last_arrival = self._later(end.machine, end.other.machine, lambda: end.other.arrive(data), at)
+
+    def reset(self, end: End) -> None:
+        """Tell the other end that the connection is gone; the news may overtake what was written."""
+        end.is_gone = True
+        at = end.last_arrival + 1e-9 if self._random.random() < 0.5 else 0.0
+        self._later(end.machine, end.other.machine, lambda: end.other.lose(_reset_by_peer()), at)
+
+    # -- faults
+
+    def open(self, directions: set[tuple[int, int]]) -> None:
+        """Let these directions carry again: what waited arrives, in its order."""
+        self.cut -= directions
+        waiting, self._waiting = self._waiting, []
+        for sender, to, call in waiting:
+            if (sender, to) in directions:
+                self.loop.call_soon(call, context=self._outside)
+            else:
+                self._waiting.append((sender, to, call))
+
+    def heal(self) -> None:
+        """End all cuts."""
+        self.open(set(self.cut))
+
+    def end_process(self, process: Process, is_dark: bool) -> None:
+        """Break the connections of a process that has died. `is_dark`: its machine has no power, and cannot say so."""
+        if is_dark:
+            self.dark.add(process.machine)
+        for end in self._ends:
+            if end.process is process and not end.is_gone:
+                if is_dark:
+                    end.is_gone = True
+                else:
+                    self.reset(end)
+        for place in [place for place, sock in self._listening.items() if sock.process is process]:
+            del self._listening[place]
+
+    def light(self, machine: int) -> None:
+        """Give a machine power: whoever still believes in an old connection hears that it is gone."""
+        if machine in self.dark:
+            self.dark.discard(machine)
+            for end in self._ends:
+                if end.machine == machine and end.is_gone and not end.other.is_gone:
+                    self.reset(end)
+        self._ends = [end for end in self._ends if not (end.is_gone and end.other.is_gone)]
+
+    def break_some(self, share: float) -> int:
+        """Break some of the connections; return how many."""
+        broken = 0
+        for end in self._ends:
+            if not end.is_gone and not end.other.is_gone and self._random.random() < share:
+                broken += 1
+                end.lose(_reset_by_peer())
+                end.other.lose(_reset_by_peer())
+        return broken
+
+    def silence_some(self, share: float) -> None:
+        """Let some of the connections carry nothing any more, and tell neither end, as a firewall that forgets them."""
+        for end in self._ends:
+            if not end.is_gone and not end.other.is_gone and self._random.random() < share:
+                self.note("connections silenced")
+                end.is_gone = end.other.is_gone = True
+
+
+def directions_between(some: Collection[int], others: Collection[int]) -> set[tuple[int, int]]:
+    """Return both directions between each of `some` machines and each of the `others` that is not among them."""
+    outwards = {(one, other) for one in some for other in others if other not in some}
+    return outwards | {(other, one) for one, other in outwards}
+
+
+def _reset_by_peer() -> ConnectionResetError:
+    return ConnectionResetError(errno.ECONNRESET, "connection reset by peer")

@@ -1,0 +1,101 @@
+"""Campaigns on a Dask cluster of two worker processes, one of which is killed."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import threading
+import time
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from rafttest.__main__ import main
+from rafttest.host_sim.seeded_run import SeededRun, simulate
+from rafttest.seeds.dask import spread_on_cluster
+
+distributed: Any = pytest.importorskip("distributed", reason="the package distributed is not installed")
+dask: Any = pytest.importorskip("dask")
+pytestmark = pytest.mark.filterwarnings("default")  # the cluster's own
+
+SEEDS = 12
+
+
+@pytest.mark.long
+def test_the_seeds_of_a_worker_that_is_killed_are_run_again(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = tmp_path / "results.jsonl"
+    monkeypatch.chdir(tmp_path)
+    with distributed.LocalCluster(n_workers=2, threads_per_worker=1, dashboard_address=None) as cluster:
+        with distributed.Client(cluster, set_as_default=False) as client:
+            victim = next(iter(client.run(os.getpid).values()))
+
+        def kill() -> None:
+            while not (file.exists() and file.read_text()):  # it has begun
+                time.sleep(0.01)
+            os.kill(victim, signal.SIGKILL)
+
+        killer = threading.Thread(target=kill, daemon=True)
+        killer.start()
+        arguments = ["--runs", str(SEEDS), "--until", "10", "--dask", cluster.scheduler_address, "--results", str(file)]
+        assert main(["sim-host", *arguments]) == 0
+        killer.join(10)
+    assert capsys.readouterr().out.splitlines()[-1].startswith(f"{SEEDS} seeds, ")
+    results = {one["seed"]: one for one in map(json.loads, file.read_text().splitlines())}
+    assert results.keys() == set(range(1, SEEDS + 1))
+    assert results[5]["trace_hash"] == simulate(SeededRun(5, until=10)).trace_hash
+
+
+@pytest.mark.slow
+def test_nobody_is_there(capsys: pytest.CaptureFixture[str]) -> None:
+    with dask.config.set({"distributed.comm.timeouts.connect": "0.5s"}):
+        assert main(["sim", "--runs", "1", "--dask", "tcp://127.0.0.1:1"]) == 2
+    assert "error: " in capsys.readouterr().err
+
+
+@pytest.mark.slow
+def test_a_seed_that_kills_its_workers_is_given_up_and_the_others_are_not(tmp_path: Path) -> None:
+    def run(seed: int) -> int:
+        """Seed 2 always ends as Dask ends a task that was on too many dying workers; seed 3 does so once."""
+        with (tmp_path / str(seed)).open("a") as attempts:
+            is_first = attempts.tell() == 0
+            attempts.write(".")
+        if seed == 2 or (seed == 3 and is_first):
+            raise distributed.KilledWorker("run", SimpleNamespace(address="a worker"), 3)
+        return seed
+
+    given_up: list[int] = []
+    with distributed.LocalCluster(
+        n_workers=1, threads_per_worker=1, processes=False, dashboard_address=None
+    ) as cluster:
+        found = sorted(spread_on_cluster(cluster.scheduler_address, run, iter(range(1, 7)), given_up.append))
+    assert (found, given_up) == ([1, 3, 4, 5, 6], [2])
+    assert (tmp_path / "2").read_text() == ".."
+
+
+def test_nobody_waits_for_seeds_when_the_time_is_over(tmp_path: Path) -> None:
+    def run(seed: int) -> int:
+        """The seed that begins first ends at once; the others only when they are let go."""
+        if not (tmp_path / "begun").exists():
+            (tmp_path / "begun").touch()
+            return seed
+        while not (tmp_path / "let go").exists():
+            time.sleep(0.01)
+        return seed
+
+    found: list[int] = []
+    wanted = iter(range(1, 100))
+    with distributed.LocalCluster(
+        n_workers=1, threads_per_worker=1, processes=False, dashboard_address=None
+    ) as cluster:
+        try:
+            for seed in spread_on_cluster(cluster.scheduler_address, run, wanted, found.append, lambda: bool(found)):
+                found.append(seed)
+        finally:
+            (tmp_path / "let go").touch()
+    assert len(found) == 1
+    assert next(wanted) == 5, "four were given out at first, and none after the end"

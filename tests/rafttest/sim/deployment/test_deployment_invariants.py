@@ -1,0 +1,246 @@
+"""`rafttest sim-host --replicas`: its laws hold, and each of them fails for a planted bug."""
+
+import re
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from pyraft.admin import health, problems, state, status
+from pyraft.host import Host, NotServedError
+from pyraft.host.snapshots.space import DiskSpace
+from pyraft.host.support import disk_space
+from pyraft.service.cluster.bootstrap import Template
+from pyraft.service.server import token_floor
+from pyraft.service.server.node import Node
+from pyraft.service.statemachine.machine import Machine
+from rafttest.__main__ import main
+from rafttest.sim.deployment.invariants import LAWS, Exemption
+from rafttest.sim.deployment.options import FAULTS
+from rafttest.sim.deployment.run import ReplicasRun, simulate
+
+
+def silence_counts_as_empty(patch):
+    async def nobody_objects(self):
+        return {}
+
+    patch.setattr(Host, "ask_to_join", nobody_objects)
+
+
+def a_query_does_not_wait_for_the_leader(patch):
+    send = Node._prepare_and_send
+
+    async def hasty(self, method, request):
+        return (
+            self.machine.answer(request)
+            if method.is_query and self.machine.cluster
+            else await send(self, method, request)
+        )
+
+    patch.setattr(Node, "_prepare_and_send", hasty)
+
+
+def the_founder_serves_alone(patch):
+    patch.setattr(Template, "has_majority", True)
+
+
+def a_learner_is_ready(patch):
+    problem = Template.problem
+    patch.setattr(Template, "problem", lambda self, has_begun: "" if has_begun else problem(self, has_begun))
+
+
+def a_returned_volume_awaits_its_successor(patch):
+    take_role = Template._take_role
+
+    async def patient(self):
+        return not self._is_leaving() and await take_role(self)
+
+    patch.setattr(Template, "_take_role", patient)
+
+
+def a_joiner_cannot_load_a_snapshot(patch):
+    patch.setattr(Machine, "install_files", lambda self, reader: 1 // 0)
+
+
+def the_check_asks_only_whether_nodes_answer(patch):
+    patch.setattr(status, "_node_problems", lambda *_: ())
+    patch.setattr(status, "_group_problems", lambda *_: ())
+    patch.setattr(status, "_differing_lists", lambda *_: ())
+
+
+def tokens_have_no_floor(patch):
+    patch.setattr(token_floor, "FLOOR_LEVEL", 99)
+
+
+def the_check_ignores_the_list(patch):
+    patch.setattr(state, "drift_problems", lambda *_: [])
+
+
+def a_call_needs_every_member(patch):
+    send = Node._prepare_and_send
+
+    async def demanding(self, method, request):
+        if not self.group.members.ids <= self.host.reachable():
+            raise NotServedError("a member is away", may_still_happen=False)
+        return await send(self, method, request)
+
+    patch.setattr(Node, "_prepare_and_send", demanding)
+
+
+def a_late_request_replaces_the_successor(patch):
+    add = Template.add
+
+    async def add_at_any_version(self, node, address, version):
+        await add(self, node, address, self._group.members.version)
+
+    patch.setattr(Template, "add", add_at_any_version)
+
+
+def the_probe_fails_for_any_difference(patch):
+    def strict(group):
+        return [replace(one, bars_serving=True) for one in problems.group_problems(group)]
+
+    patch.setattr(health, "group_problems", strict)
+
+
+def the_digest_depends_on_the_program(patch):
+    digest = Machine.digest
+
+    def with_class_name(self, **options):
+        return digest(self, **options) + self.schema.classes[""].__name__.encode()
+
+    patch.setattr(Machine, "digest", with_class_name)
+
+
+def one_wrong_replica_counts_as_a_quorum(patch):
+    patch.setattr(problems, "quorum_against", lambda member, voters, announced: list(voters))
+
+
+def space_is_never_low(patch):
+    patch.setattr(DiskSpace, "is_low", False)
+
+
+def low_space_fails_the_probe(patch):
+    def strict(*arguments):
+        return [replace(one, bars_serving=True) for one in problems.node_problems(*arguments)]
+
+    patch.setattr(health, "node_problems", strict)
+
+
+def low_space_refuses_writes(patch):
+    send = Node._prepare_and_send
+
+    async def wary(self, method, request):
+        space = disk_space(self.host)
+        if space is not None and space.is_low and not method.is_query:
+            raise NotServedError("space is low", may_still_happen=False)
+        return await send(self, method, request)
+
+    patch.setattr(Node, "_prepare_and_send", wary)
+
+
+def only(*faults):
+    return tuple(name for name in FAULTS if name not in faults)
+
+
+VOLUMES = only("pause", "cut", "empty", "return")
+DEPLOYS = ReplicasRun(1004, only("deploy"), 80)
+SMALL_DISKS = ReplicasRun(8, only("small-disk"), 30)
+BUGS = [
+    ("T1", silence_counts_as_empty, ReplicasRun(11, only("name-missing", "empty"), 80)),
+    ("T2", a_query_does_not_wait_for_the_leader, ReplicasRun(1, VOLUMES, 80)),
+    ("T3", the_founder_serves_alone, ReplicasRun(1, only("pause", "cut"), 30)),
+    ("T4", a_learner_is_ready, ReplicasRun(1, VOLUMES, 80)),
+    ("T5", a_returned_volume_awaits_its_successor, ReplicasRun(27, VOLUMES, 80)),
+    ("T6", a_joiner_cannot_load_a_snapshot, ReplicasRun(1, VOLUMES, 80)),
+    ("T7", the_check_asks_only_whether_nodes_answer, ReplicasRun(6, only("careless", "fork"), 60)),
+    ("T8", tokens_have_no_floor, ReplicasRun(20, only("careless", "copy"), 100)),
+    ("T9", the_check_ignores_the_list, ReplicasRun(49, only("careless", "other-list"), 60)),
+    ("T10", a_call_needs_every_member, ReplicasRun(1, only(), 5)),
+    ("T11", a_late_request_replaces_the_successor, ReplicasRun(9, only("late-request"), 120)),
+    ("T12", the_probe_fails_for_any_difference, DEPLOYS),
+    ("T13", the_digest_depends_on_the_program, DEPLOYS),
+    ("T13", one_wrong_replica_counts_as_a_quorum, DEPLOYS),
+    ("T14", space_is_never_low, SMALL_DISKS),
+    ("T14", low_space_fails_the_probe, SMALL_DISKS),
+    ("T14", low_space_refuses_writes, SMALL_DISKS),
+]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("law", "plant", "first"), BUGS, ids=[plant.__name__ for _, plant, _ in BUGS])
+def test_a_law_fails_for_a_planted_bug(law, plant, first, monkeypatch):
+    """The first seed showed it when this was written; after other changes a later one may."""
+    plant(monkeypatch)
+    runs = (ReplicasRun(seed, first.without, first.until) for seed in range(first.seed, first.seed + 60))
+    assert any((found := simulate(one).violation) and found.law == law for one in runs)
+
+
+def test_each_law_has_a_planted_bug():
+    assert {law for law, _, _ in BUGS} == set(LAWS)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("run", "point"),
+    [
+        pytest.param(ReplicasRun(11, only("name-missing", "empty"), 80), "names missing", id="name-without-record"),
+        pytest.param(ReplicasRun(9, only("late-request"), 120), "requests overtaken", id="late-request"),
+        pytest.param(ReplicasRun(1, VOLUMES, 80), "writes acknowledged", id="early-readiness"),
+    ],
+)
+def test_a_seed_that_has_shown_a_bug_passes(run, point):
+    """The bugs are those of tests/mutants/operator.toml."""
+    result = simulate(run)
+    assert result.violation is None
+    assert result.counts[point] > 0
+
+
+@pytest.mark.slow
+def test_right_replicas_stay_ready_through_deploys():
+    result = simulate(DEPLOYS)
+    assert result.violation is None
+    assert result.counts.keys() >= {
+        "versions rolled out",
+        "versions rolled back",
+        "snapshots during deploys",
+        "calls among mixed versions",
+        "wrong states noticed",
+    }
+
+
+@pytest.mark.slow
+def test_low_space_fails_only_the_check():
+    result = simulate(SMALL_DISKS)
+    assert result.violation is None
+    assert result.counts.keys() >= {"volumes filled", "checks red for low space"}
+
+
+@pytest.mark.slow
+def test_the_operator_empties_a_refused_volume_and_removes_a_member():
+    result = simulate(ReplicasRun(277, without=("crash", "name-missing", "pause", "stop"), until=69))
+    assert result.violation is None
+    assert result.counts["volumes refused"] > 0
+    assert result.counts["members removed"] > 0
+
+
+@pytest.mark.checkout
+def test_the_exemptions_are_what_the_manual_says_cannot_be_known():
+    manual = (Path(__file__).parents[4] / "docs" / "deploying.md").read_text()
+    needs_two_deployments = "Whether a joiner is meant for this cluster."
+    items = set(re.findall(r"^- \*\*(Whether .+?)\*\*", manual, re.MULTILINE))
+    assert items == {needs_two_deployments, *(one.value for one in Exemption)}
+
+
+@pytest.mark.slow
+def test_a_seed_takes_the_same_course_each_time():
+    first, second = (simulate(ReplicasRun(3, until=40)) for _ in range(2))
+    assert first.violation is None
+    assert first.counts["writes acknowledged"] > 0
+    assert first.trace_hash == second.trace_hash
+
+
+def test_an_unknown_fault_is_refused(capsys):
+    with pytest.raises(SystemExit):
+        main(["sim-host", "--replicas", "--without", "rain"])
+    assert "expected some of crash" in capsys.readouterr().err

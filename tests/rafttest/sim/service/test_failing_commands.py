@@ -1,0 +1,77 @@
+"""The laws of `rafttest sim-host --parts` for commands that fail: each of them fails for a planted bug."""
+
+from itertools import count, islice
+
+import pytest
+
+from pyraft.host.replica.machine.state import ReplicaState
+from pyraft.host.replica.skipping.rules import Rules
+from pyraft.host.replica.skipping.skipper import Skipper
+from pyraft.host.snapshots.marks import Marks
+from pyraft.service.statemachine.machine import Machine
+from rafttest.sim.service.invariants import Judge
+from rafttest.sim.service.run import PartsRun, simulate_failing
+
+
+def an_entry_from_before_the_start_is_marked(patch):
+    patch.setattr(Rules, "may_mark", lambda *_: True)
+
+
+def an_entry_above_the_stored_commit_is_marked(patch):
+    begin = Skipper.__init__
+
+    def begin_at_commit(self, replica, *arguments):
+        begin(self, replica, *arguments)
+        self._rules._last_at_start = replica.storage.initial_state()[0].commit
+
+    patch.setattr(Skipper, "__init__", begin_at_commit)
+
+
+def a_majority_decides(patch):
+    lacking, proposals = Rules.lacking, Rules.proposals
+    patch.setattr(Rules, "lacking", lambda self, others: lacking(self, others)[1:])
+    patch.setattr(Rules, "proposals", lambda self, _, others: proposals(self, 0, others))
+
+
+def the_half_of_a_call_stays(patch):
+    patch.setattr(Machine, "undo", lambda *_: None)
+
+
+def marks_are_forgotten(patch):
+    patch.setattr(Marks, "of", lambda *_: [])
+
+
+def a_joiner_is_sent_the_skipped_entry(patch):
+    patch.setattr(ReplicaState, "note_skip", lambda *_: None)
+
+
+def nobody_proposes_to_skip(patch):
+    patch.setattr(Rules, "lacking", lambda *_: [0])
+
+
+BUGS = [
+    ("P25", an_entry_from_before_the_start_is_marked, lambda options: options.nodes == 1 and "crash" in options.faults),
+    ("P25", an_entry_above_the_stored_commit_is_marked, lambda options: "power" in options.faults),
+    ("P26", the_half_of_a_call_stays, lambda _: True),
+    ("P26", marks_are_forgotten, lambda options: "crash" in options.faults),
+    ("P27", a_majority_decides, lambda options: options.nodes == 3),
+    ("P27", a_joiner_is_sent_the_skipped_entry, lambda options: "members" in options.faults),
+    ("P28", nobody_proposes_to_skip, lambda _: True),
+]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("law", "plant", "suits"), BUGS, ids=[f"{law}-{plant.__name__}" for law, plant, _ in BUGS])
+@pytest.mark.extended
+def test_a_law_fails_for_a_planted_bug(law, plant, suits, monkeypatch):
+    plant(monkeypatch)
+    report = Judge.report  # another law may see the bug sooner
+    monkeypatch.setattr(Judge, "report", lambda self, broken, detail: broken == law and report(self, broken, detail))
+    runs = islice((one for one in map(PartsRun, count(1)) if suits(one.options())), 60)
+    assert any(found is not None and found.law == law for found in (simulate_failing(one).violation for one in runs))
+
+
+@pytest.mark.slow
+def test_a_seed_skips_commands_and_keeps_the_laws():
+    result = simulate_failing(PartsRun(2, ("level",)))
+    assert (result.violation, "commands skipped" in result.counts) == (None, True)

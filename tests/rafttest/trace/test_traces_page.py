@@ -1,0 +1,94 @@
+"""The examples of docs/traces.md run, and a mistyped name gets the nearest right one."""
+
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from code_blocks import code_of
+
+from rafttest import CommandError, ConfigurationEnv, InteractionEnv, MalformedTraceError, QuorumEnv, run_trace
+from rafttest.trace.command import Shape, declare
+from rafttest.view.from_trace import timeline_of_trace
+
+PAGE = Path(__file__).parents[3] / "docs" / "traces.md"
+
+
+@pytest.mark.slow
+def test_the_commands_fill_in_a_trace(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    path = Path("catch_up.txt")
+    path.write_text("add-nodes 1 voters=(1) index=10\n----\n\nraft-state\n----\n")
+    result = run_trace(path)
+    assert not result.matches()
+    assert "catch_up.txt:4: raft-state" in str(result)
+    for line in code_of(PAGE, "Fill in and replay").splitlines():
+        subprocess.run([sys.executable, "-m", *shlex.split(line)], check=True, timeout=60)
+    assert path.read_text().endswith("1: StateFollower (Voter) Term:0 Lead:0\n")
+    assert run_trace(path).matches()
+
+
+def test_the_example_of_a_state_trace_writes_an_election(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    exec(code_of(PAGE, "state_trace.py"), {})
+    assert "BecomeLeader" in Path("run.ndjson").read_text()
+
+
+@pytest.mark.parametrize(
+    ("environment", "line", "nearest"),
+    [
+        (InteractionEnv, "stabilise", "stabilize"),
+        (InteractionEnv, "add_nodes 3", "add-nodes"),
+        (InteractionEnv, "CAMPAIGN 1", "campaign"),
+        (InteractionEnv, "add-nodes 3 pre_vote=true", "prevote"),
+        (InteractionEnv, "add-nodes 3 prevote", "prevote="),
+        (InteractionEnv, "deliver-msgs type=MsgAppend", "MsgApp"),
+        (ConfigurationEnv, "enter-join", "enter-joint"),
+        (ConfigurationEnv, "enter-joint auto-leave=true", "autoleave"),
+        (QuorumEnv, "commited", "committed"),
+        (QuorumEnv, "vote cfg=(1) vote=(y)", "votes"),
+    ],
+)
+def test_a_mistyped_name_gets_the_nearest(environment, line, nearest, tmp_path):
+    hint = f"did you mean '{nearest}'"
+    with pytest.raises(CommandError, match=hint):
+        environment().handle(line)
+    (path := tmp_path / "trace.txt").write_text(f"{line}\n----\nok\n")
+    with pytest.raises(MalformedTraceError, match=hint):
+        run_trace(path)
+
+
+@pytest.mark.parametrize("run", [run_trace, timeline_of_trace])
+def test_a_later_command_gets_the_nearest_too(run, tmp_path):
+    (path := tmp_path / "trace.txt").write_text("raft-state\n----\nok\n\ncampain 1\n----\nok\n")
+    with pytest.raises(MalformedTraceError, match=r"5: .*did you mean 'campaign'"):
+        run(path)
+
+
+def test_without_a_similar_name_the_error_shows_what_there_is():
+    with pytest.raises(CommandError, match="unknown command 'fly'; the commands are committed, vote"):
+        QuorumEnv().handle("fly")
+    with pytest.raises(CommandError, match=r"no option 'x' \(usage: transfer-leadership from=ID to=ID\)"):
+        InteractionEnv().handle("transfer-leadership x=1")
+
+
+@pytest.mark.parametrize(
+    ("usage", "shape"),
+    [
+        ("", Shape()),
+        ("ID DATA", Shape(min_words=2, max_words=2)),
+        ("ID a=N [b=(ID,...)]", Shape(min_words=1, max_words=1, options=("a", "b"))),
+        ("[ID...] [a=x|y]", Shape(max_words=None, options=("a",))),
+    ],
+)
+def test_the_usage_decides_what_is_accepted(usage, shape):
+    spec = declare(print, usage, "Print.")
+    assert (spec.min_words, spec.max_words, spec.options) == (shape.min_words, shape.max_words, shape.options)
+
+
+def test_a_step_on_the_line_of_its_command_is_not_ignored():
+    environment = InteractionEnv()
+    environment.handle("add-nodes 1 voters=(1) index=2")
+    with pytest.raises(CommandError, match="v4, on the line after"):
+        environment.handle("propose-conf-change 1 v4")

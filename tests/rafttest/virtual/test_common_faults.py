@@ -1,0 +1,48 @@
+"""Each common fault has its effect in each simulator. The sharded store has the same test beside its simulator."""
+
+from itertools import count, islice
+
+import pytest
+from fault_effects import watch_effects
+
+from rafttest.host_sim import options as host_options
+from rafttest.host_sim import seeded_run as hosts
+from rafttest.sim.deployment import run as replicas
+from rafttest.sim.service import run as parts
+from rafttest.virtual.fault_loop import COMMON_FAULTS
+
+COMMON = set(COMMON_FAULTS)
+COMMON_OF_HOSTS = (COMMON - {"slow-link"}) | {"latency"}
+
+simulators = pytest.mark.parametrize(
+    ("make_run", "simulate", "faults", "common"),
+    [
+        pytest.param(hosts.SeededRun, hosts.simulate, host_options.FAULTS, COMMON_OF_HOSTS, id="hosts"),
+        pytest.param(parts.PartsRun, parts.simulate_parts, parts.FAULTS, COMMON, id="parts"),
+        pytest.param(parts.PartsRun, parts.simulate_failing, parts.FAULTS, COMMON, id="failing"),
+        pytest.param(replicas.ReplicasRun, replicas.simulate, replicas.FAULTS, COMMON, id="replicas"),
+    ],
+)
+
+
+@pytest.mark.long
+@simulators
+def test_each_common_fault_has_an_effect(make_run, simulate, faults, common, monkeypatch):
+    seen = watch_effects(monkeypatch)
+    own = tuple(faults.keys() - common)  # They are left out, since some have the same effects.
+    runs = (make_run(seed, own) for seed in count(1))
+    with_all = (one for one in islice(runs, 10_000) if set(one.options().faults) == common)
+    for one in islice(with_all, 8):
+        assert simulate(one).violation is None
+        if seen == COMMON:
+            break
+    assert seen == COMMON
+
+
+@pytest.mark.slow
+@simulators
+def test_faults_that_are_left_out_have_no_effect(make_run, simulate, faults, common, monkeypatch):
+    seen = watch_effects(monkeypatch)
+    seed = next(seed for seed in range(10_000) if common <= set(make_run(seed).options().faults))
+    assert simulate(make_run(seed, tuple(faults), 30)).violation is None
+    assert seen == set()
