@@ -11,11 +11,10 @@ from typing import Final
 from rafttest.host_sim.application import Application, Ledger
 from rafttest.host_sim.options import TICK_SECONDS, Options, draw, without
 from rafttest.host_sim.run import HostResult, run, run_slow
-from rafttest.seeds.reduce import Reducer
+from rafttest.seeds.reduce import shrink_faults
 from rafttest.seeds.seed import Seed
 
 _MOST_RUNS: Final = 60
-_LEAST_TICKS: Final = 5
 _ONLY_SLOW: Final = 4
 """One of so many slow seeds has no faults."""
 
@@ -78,11 +77,6 @@ def shrink(one: SeededRun, law: str) -> SeededRun:
     """Return the smallest run that breaks `law` as this one does, as far as a few attempts show."""
     if one.is_only_slow:
         return one
-
-    def law_of(other: SeededRun) -> str:
-        violation = simulate(other).violation
-        return violation.law if violation is not None else ""
-
-    reducer = Reducer(law, law_of, _MOST_RUNS)
-    one = reducer.drop(one, list(one.options().faults))
-    return reducer.shorten(one, _LEAST_TICKS, round(one.options().seconds / TICK_SECONDS))
+    options = one.options()
+    ticks = round(options.seconds / TICK_SECONDS)
+    return shrink_faults(one, law, simulate, faults=list(options.faults), ticks=ticks, most_runs=_MOST_RUNS)

@@ -7,7 +7,9 @@ the run can be left out.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Generic, Protocol, Self, TypeVar
+from typing import Final, Generic, Protocol, Self, TypeVar
+
+from rafttest.seeds.violation import Violation
 
 
 class Reducible(Protocol):
@@ -22,7 +24,19 @@ class Reducible(Protocol):
         ...
 
 
+class Outcome(Protocol):
+    """The result of a run."""
+
+    @property
+    def violation(self) -> Violation | None:
+        """The first violation of an invariant, or None."""
+        ...
+
+
 R = TypeVar("R", bound=Reducible)
+
+LEAST_TICKS: Final = 5
+"""Faults last at least this long in a shrunk run."""
 
 
 class Reducer(Generic[R]):
@@ -70,3 +84,19 @@ class Reducer(Generic[R]):
             else:
                 run, high = shorter, middle
         return run
+
+
+def shrink_faults(
+    run: R, invariant: str, simulate: Callable[[R], Outcome], *, faults: Sequence[str], ticks: int, most_runs: int
+) -> R:
+    """Return the smallest run that still violates `invariant`, as far as `most_runs` attempts show.
+
+    It leaves out kinds of `faults` first, and then ends the faults before tick `ticks`.
+    """
+
+    def violated_by(other: R) -> str:
+        violation = simulate(other).violation
+        return violation.law if violation is not None else ""
+
+    reducer = Reducer(invariant, violated_by, most_runs)
+    return reducer.shorten(reducer.drop(run, faults), LEAST_TICKS, ticks)

@@ -10,12 +10,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from rafttest.seeds.reduce import Reducer
+from rafttest.seeds.reduce import LEAST_TICKS, Reducer
 from rafttest.sim.core.draw import draw
 from rafttest.sim.core.options import Options, faults_of, without
 
 _CLIENTS: Final = ("propose", "client", "read", "retry", "oversized")
-_LEAST_TICKS: Final = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,4 +74,4 @@ class Shrinker:
                 run = fewer
                 break
         run = reducer.drop(run, [name for name in _CLIENTS if name in run.options().intervals])
-        return reducer.shorten(run, _LEAST_TICKS, run.options().ticks)
+        return reducer.shorten(run, LEAST_TICKS, run.options().ticks)

@@ -15,7 +15,7 @@ from typing import Final, cast
 
 from pyraft.host import GroupOptions
 from pyraft.service import Service
-from rafttest.seeds.reduce import Reducer
+from rafttest.seeds.reduce import shrink_faults
 from rafttest.seeds.seed import Seed
 from rafttest.service.cluster import _Loop
 from rafttest.sim.deployment.checker import Judge
@@ -142,11 +142,6 @@ async def _operate(site: Site, load: Load, options: Options, trials: list[_Trial
 
 def shrink(one: ReplicasRun, law: str) -> ReplicasRun:
     """Return the smallest run that breaks `law` as this one does, as far as a few attempts show."""
-
-    def law_of(other: ReplicasRun) -> str:
-        violation = simulate(other).violation
-        return violation.law if violation is not None else ""
-
-    reducer = Reducer(law, law_of, _MOST_RUNS)
-    one = reducer.drop(one, list(one.options().faults))
-    return reducer.shorten(one, 5, round(one.options().seconds / TICK_SECONDS))
+    options = one.options()
+    ticks = round(options.seconds / TICK_SECONDS)
+    return shrink_faults(one, law, simulate, faults=list(options.faults), ticks=ticks, most_runs=_MOST_RUNS)

@@ -14,7 +14,7 @@ from unittest.mock import AsyncMock, patch
 
 from pyraft.service import HostError, LockLostError, NewerVersionError
 from pyraft.service.statemachine.protocol_versions import LEVELS
-from rafttest.seeds.reduce import Reducer
+from rafttest.seeds.reduce import shrink_faults
 from rafttest.seeds.seed import Seed
 from rafttest.sim.service.checked_run import Result, run_judged
 from rafttest.sim.service.cluster import SimulatedCluster
@@ -201,11 +201,6 @@ async def _demand(judge: Judge, pace: float, law: str, failure: str, attempt: Ca
 
 def shrink(one: PartsRun, law: str) -> PartsRun:
     """Return the smallest run that breaks `law` as this one does, as far as a few attempts show."""
-
-    def law_of(other: PartsRun) -> str:
-        violation = simulate(other).violation
-        return violation.law if violation is not None else ""
-
-    reducer = Reducer(law, law_of, _MOST_RUNS)
-    one = reducer.drop(one, list(one.options().faults))
-    return reducer.shorten(one, 5, round(one.options().seconds / one.options().tick))
+    options = one.options()
+    ticks = round(options.seconds / options.tick)
+    return shrink_faults(one, law, simulate, faults=list(options.faults), ticks=ticks, most_runs=_MOST_RUNS)
