@@ -3,7 +3,7 @@
 PYTHON ?= python3
 VENV := .venv
 PY := $(VENV)/bin/python
-CODE := raftpb pyraft rafttest examples benchmarks tests setup.py
+CODE := raftpb pyraft rafttest examples benchmarks tests setup.py c_passes.py
 # What runs on Windows, too; mypy follows its imports.
 PORTABLE := raftpb pyraft/core pyraft/aio pyraft/util pyraft/__main__.py pyraft/pem_files.py rafttest/__main__.py rafttest/cli/replay.py
 # What tests in one process can reach wholly. Tests in other processes reach more of the rest, and are not counted.

@@ -40,7 +40,7 @@ _ABOVE: Final = (
 """Packages that are mostly interpreted: a build refers to those files where they are, and stays when they change."""
 _ABOVE_SUFFIXES: Final = (".py", ".html", ".css", ".js")
 """The dashboard's page too: raftexample reads it when it starts."""
-_CORE_FILES: Final = ("setup.py", "pyproject.toml", "README.md", "LICENSE")
+_CORE_FILES: Final = ("setup.py", "c_passes.py", "pyproject.toml", "README.md", "LICENSE")
 _FAST: Final = ("uvloop==0.24.0", "zlib-ng==1.1.0")
 _COMPILER: Final = sysconfig.get_config_var("CC")
 """Read once, before there are threads: Python 3.11 returns None to one while another reads it first (CPython gh-92452).

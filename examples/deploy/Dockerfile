@@ -5,7 +5,7 @@
 FROM python:3.13 AS build
 
 WORKDIR /source
-COPY --from=checkout requirements.txt pyproject.toml setup.py pytest_pyraft.py MANIFEST.in README.md LICENSE ./
+COPY --from=checkout requirements.txt pyproject.toml setup.py c_passes.py pytest_pyraft.py MANIFEST.in README.md LICENSE ./
 COPY --from=checkout raftpb raftpb
 COPY --from=checkout pyraft pyraft
 COPY --from=checkout rafttest rafttest

@@ -87,7 +87,7 @@ def documented(thing: object, tree: ast.AST, name: str) -> Iterator[tuple[str, o
 
 @pytest.mark.slow
 def test_help_shows_the_docstrings_of_the_source() -> None:
-    """In the compiled build, too, where setup.py puts them in: mypyc leaves out all of them."""
+    """In the compiled build, too, where c_passes.py puts them in: mypyc leaves out all of them."""
     wrong = []
     for name, path in sources():
         found = list(documented(import_module(name), ast.parse(path.read_text(encoding="utf-8")), name))

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 from setuptools import Extension
 
-SETUP = Path(__file__).resolve().parents[2] / "setup.py"
+PASSES = Path(__file__).resolve().parents[2] / "c_passes.py"
 
 NESTED = {
     "a message of nested responses, as its maker frees it": """
@@ -56,8 +56,8 @@ def test_deep_values_are_freed_without_harm(made: str) -> None:
 
 
 def prepare(source: Path, function: str = "take_out_trashcan") -> str:
-    """What a function of setup.py makes of a file that mypyc wrote."""
-    spec = importlib.util.spec_from_file_location("setup_of_the_core", SETUP)
+    """What a function of c_passes.py makes of a file that mypyc wrote."""
+    spec = importlib.util.spec_from_file_location("c_passes", PASSES)
     assert spec is not None
     assert spec.loader is not None
     module = importlib.util.module_from_spec(spec)

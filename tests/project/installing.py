@@ -16,7 +16,7 @@ UNSET = ("PYTHONPATH", "PYTHONDONTWRITEBYTECODE")  # forty processes would each 
 def copy_source(target):
     for name in ("pyraft", "raftpb", "rafttest", "examples"):
         shutil.copytree(ROOT / name, target / name, ignore=shutil.ignore_patterns("__pycache__", "*.so"))
-    for name in ("setup.py", "pyproject.toml", "MANIFEST.in", "README.md", "LICENSE"):
+    for name in ("setup.py", "c_passes.py", "pyproject.toml", "MANIFEST.in", "README.md", "LICENSE"):
         shutil.copy(ROOT / name, target)
     return target
 

@@ -288,7 +288,7 @@ def test_kubernetes_knows_the_manifests():
 def test_the_image_copies_what_there_is_and_does_not_run_as_root():
     text = (DEPLOY / "Dockerfile").read_text()
     of_checkout = " ".join(re.findall(r"^COPY --from=checkout (.+) \S+$", text, re.M)).split()
-    assert {"raftpb", "pyraft", "rafttest", "examples", "setup.py", "pyproject.toml"} <= set(of_checkout)
+    assert {"raftpb", "pyraft", "rafttest", "examples", "setup.py", "c_passes.py", "pyproject.toml"} <= set(of_checkout)
     assert all((ROOT / name).exists() for name in of_checkout)
     (of_guide,) = re.findall(r"^COPY --chown=shop (.+) \S+$", text, re.M)
     assert all(code_of("docs/guide/fastapi.md", name) for name in of_guide.split())

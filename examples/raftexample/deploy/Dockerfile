@@ -2,7 +2,7 @@
 FROM python:3.13 AS build
 
 WORKDIR /source
-COPY requirements.txt pyproject.toml setup.py pytest_pyraft.py MANIFEST.in README.md LICENSE ./
+COPY requirements.txt pyproject.toml setup.py c_passes.py pytest_pyraft.py MANIFEST.in README.md LICENSE ./
 COPY raftpb raftpb
 COPY pyraft pyraft
 COPY rafttest rafttest

@@ -64,7 +64,7 @@ def test_compose_runs_three_nodes() -> None:
 def test_the_image_copies_what_there_is() -> None:
     text = (DEPLOY / "Dockerfile").read_text()
     copied = " ".join(re.findall(r"^COPY (?!--from)(.+) \S+$", text, re.MULTILINE)).split()
-    assert {"raftpb", "pyraft", "rafttest", "examples", "setup.py", "pyproject.toml"} <= set(copied)
+    assert {"raftpb", "pyraft", "rafttest", "examples", "setup.py", "c_passes.py", "pyproject.toml"} <= set(copied)
     assert all((ROOT / name).exists() for name in copied)
     assert 'ENTRYPOINT ["raftexample"]' in text
 
