@@ -40,6 +40,8 @@ _NONE_CHECK = re.compile(
     r"\s*\} else\s*(?P=result) = 1;"
 )
 _PROPERTY_SETTER = re.compile(r"PyObject \*value, void \*closure\)\s*\{(?=\s*char retval)")
+_SETTER_IN_TABLE = re.compile(r"\(setter\)\s*(\w+)")
+_GUARDED_SETTER = re.compile(r"(\w+)\(\w+ \*self, PyObject \*value, void \*closure\)\s*\{\s*if \(value == NULL\)")
 _LAST_INCLUDE = re.compile(r'#include "__native_internal_\w+\.h"\n')
 _MODULE = re.compile(r'(?P<before>PyModuleDef_HEAD_INIT,\s*"(?P<module>[\w.]+)",\s*)NULL, /\* docstring \*/')
 _ORDINARY_CLASS = re.compile(
@@ -82,7 +84,13 @@ def refuse_deletions(extension: Extension) -> None:
     check = 'if (value == NULL) { PyErr_SetString(PyExc_AttributeError, "the property has no deleter"); return -1; }'
     for source in map(Path, extension.sources):
         text = source.read_text(encoding="utf-8")
-        source.write_text(_PROPERTY_SETTER.sub(lambda match: match[0] + check, text), encoding="utf-8")
+        text = _PROPERTY_SETTER.sub(lambda match: match[0] + check, text)
+        if unguarded := set(_SETTER_IN_TABLE.findall(text)) - set(_GUARDED_SETTER.findall(text)):
+            sys.exit(
+                f"{source}: mypyc writes setters otherwise than it did; see refuse_deletions in c_passes.py; "
+                f"without a check for deletion: {', '.join(sorted(unguarded))}"
+            )
+        source.write_text(text, encoding="utf-8")
 
 
 def take_out_checks(extension: Extension) -> None:

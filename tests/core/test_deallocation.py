@@ -115,3 +115,34 @@ def test_checks_of_another_form_stop_the_build(tmp_path: Path) -> None:
     source.write_text(FINAL.replace("likely", "surely"))
     with pytest.raises(SystemExit, match="take_out_checks"):
         prepare(source, "take_out_checks")
+
+
+SETTERS = """
+    {"term", (getter)Node_get_term, (setter)Node_set_term, NULL, NULL},
+    {"size", (getter)Node_get_size, (setter)Node_set_size, NULL, NULL},
+Node_set_term(NodeObject *self, PyObject *value, void *closure)
+{
+    if (value == NULL) {
+Node_set_size(NodeObject *self, PyObject *value, void *closure)
+{
+    char retval = 2;
+"""
+"""The setters of an attribute, which mypyc guards against deletion, and of a property, which it does not."""
+
+
+@pytest.mark.checkout
+def test_the_setter_of_a_property_gets_one_check_for_deletion(tmp_path: Path) -> None:
+    source = tmp_path / "group.c"
+    source.write_text(SETTERS)
+    made = prepare(source, "refuse_deletions")
+    assert [part.count("has no deleter") for part in made.split("Node_set_size(")] == [0, 1]
+    assert prepare(source, "refuse_deletions") == made
+
+
+@pytest.mark.checkout
+@pytest.mark.parametrize(("old", "new"), [("char retval", "int result"), ("*value", "*given")], ids=["body", "head"])
+def test_setters_of_another_form_stop_the_build(tmp_path: Path, old: str, new: str) -> None:
+    source = tmp_path / "group.c"
+    source.write_text(SETTERS.replace(old, new))
+    with pytest.raises(SystemExit, match=r"refuse_deletions.*Node_set_size"):
+        prepare(source, "refuse_deletions")
