@@ -24,10 +24,14 @@ _USERS = pytest.StashKey[set[str]]()
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_load_initial_conftests(early_config: Any) -> None:
-    """Spare the library pytest's rewriting of asserts, which it does to all packages that come with a plugin."""
+    """Spare the library pytest's rewriting of asserts, which it does to all packages that come with a plugin.
+
+    After `pip install -e .`, pytest goes by the file list of the source distribution, which also has `examples` and
+    `c_passes`. `runpy.run_module` cannot run a module that pytest rewrites.
+    """
     marked = getattr(getattr(early_config.pluginmanager, "rewrite_hook", None), "_must_rewrite", None)
     if isinstance(marked, set):
-        marked -= {"pyraft", "raftpb", "rafttest"}
+        marked -= {"pyraft", "raftpb", "rafttest", "examples", "c_passes"}
 
 
 def pytest_configure(config: Any) -> None:

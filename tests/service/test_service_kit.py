@@ -187,6 +187,35 @@ def test_the_plugin_disturbs_no_other_project(tmp_path):
     assert "4 passed" in (said := run_pytest(tmp_path, OTHER_PROJECT)), said
 
 
+NOT_REWRITTEN = """
+import importlib.util
+
+def test_loaders():
+    for name in ("pyraft", "raftpb", "rafttest", "examples", "c_passes"):
+        assert hasattr(importlib.util.find_spec(name).loader, "get_code"), name
+"""
+
+
+@pytest.mark.long
+def test_pytest_rewrites_no_module_that_an_editable_install_lists(tmp_path):
+    """`pip install -e .` leaves an egg-info in the checkout, with the files of the source distribution."""
+    sources = [*(f"{name}/__init__.py" for name in ("pyraft", "raftpb", "rafttest", "examples")), "c_passes.py"]
+    files = {
+        **dict.fromkeys(sources, ""),
+        "pyraft_core.egg-info/PKG-INFO": "Name: pyraft-core\nVersion: 1\n",
+        "pyraft_core.egg-info/entry_points.txt": "[pytest11]\npytest_pyraft = pytest_pyraft\n",
+        "pyraft_core.egg-info/SOURCES.txt": "\n".join(sources),
+        "test_loaders.py": NOT_REWRITTEN,
+    }
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
+    environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "", "PYTEST_ADDOPTS": ""}
+    line = [sys.executable, "-m", "pytest"]
+    done = subprocess.run(line, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+    assert "1 passed" in done.stdout, done.stdout + done.stderr
+
+
 @pytest.mark.long
 def test_the_test_in_the_manual_passes(tmp_path):
     page = "docs/testing-a-service.md"
