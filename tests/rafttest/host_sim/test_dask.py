@@ -24,13 +24,28 @@ pytestmark = pytest.mark.filterwarnings("default")  # the cluster's own
 SEEDS = 12
 
 
+def local_cluster(workers: int, processes: bool) -> Any:
+    """Start a cluster on loopback.
+
+    Without processes, Dask's default protocol is `inproc`, which looks up the route to a public address to name itself.
+    """
+    return distributed.LocalCluster(
+        n_workers=workers,
+        threads_per_worker=1,
+        processes=processes,
+        protocol="tcp://",
+        host="127.0.0.1",
+        dashboard_address=None,
+    )
+
+
 @pytest.mark.long
 def test_the_seeds_of_a_worker_that_is_killed_are_run_again(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = tmp_path / "results.jsonl"
     monkeypatch.chdir(tmp_path)
-    with distributed.LocalCluster(n_workers=2, threads_per_worker=1, dashboard_address=None) as cluster:
+    with local_cluster(workers=2, processes=True) as cluster:
         with distributed.Client(cluster, set_as_default=False) as client:
             victim = next(iter(client.run(os.getpid).values()))
 
@@ -69,9 +84,7 @@ def test_a_seed_that_kills_its_workers_is_given_up_and_the_others_are_not(tmp_pa
         return seed
 
     given_up: list[int] = []
-    with distributed.LocalCluster(
-        n_workers=1, threads_per_worker=1, processes=False, dashboard_address=None
-    ) as cluster:
+    with local_cluster(workers=1, processes=False) as cluster:
         found = sorted(spread_on_cluster(cluster.scheduler_address, run, iter(range(1, 7)), given_up.append))
     assert (found, given_up) == ([1, 3, 4, 5, 6], [2])
     assert (tmp_path / "2").read_text() == ".."
@@ -89,9 +102,7 @@ def test_nobody_waits_for_seeds_when_the_time_is_over(tmp_path: Path) -> None:
 
     found: list[int] = []
     wanted = iter(range(1, 100))
-    with distributed.LocalCluster(
-        n_workers=1, threads_per_worker=1, processes=False, dashboard_address=None
-    ) as cluster:
+    with local_cluster(workers=1, processes=False) as cluster:
         try:
             for seed in spread_on_cluster(cluster.scheduler_address, run, wanted, found.append, lambda: bool(found)):
                 found.append(seed)
