@@ -121,6 +121,34 @@ def test_a_heartbeat_that_renews_the_lease_takes_no_read_s_place() -> None:
         node.raw.read_index(b"one too many")
 
 
+def test_after_end_lease_only_a_later_heartbeat_begins_a_lease() -> None:
+    node = _lessor()
+    node.step(beat_back(node.term, _beat(node)))
+    earlier = _beat(node)
+    assert _read(node) != []
+    node.raw.end_lease()
+    node.step(beat_back(node.term, earlier))
+    assert _read(node) == []
+    node.step(beat_back(node.term, _beat(node)))
+    assert _read(node) != []
+
+
+@pytest.mark.parametrize("transfer", ["running", "cancelled", "timed out"])
+def test_end_lease_after_msg_timeout_now_allows_no_new_lease_in_the_term(transfer: str) -> None:
+    """The target may get the order at any time, and its election ignores the promises."""
+    node = _lessor()
+    node.raw.transfer_leader(3)
+    assert of_type(node.settle(), MSG_TIMEOUT_NOW)
+    if transfer == "cancelled":
+        node.raw.transfer_leader(1)
+    for _ in range(25 if transfer == "timed out" else 1):
+        node.step(beat_back(node.term, _beat(node)))
+    node.raw.end_lease()
+    node.step(beat_back(node.term, _beat(node)))
+    assert node.role is LEADER
+    assert _read(node) == []
+
+
 # What a follower has promised
 
 
