@@ -73,6 +73,28 @@ def test_low_space_fails_only_the_check(free, found):
     play(scenario, 1)
 
 
+@pytest.mark.parametrize(
+    ("sizes", "needed", "without_first"), [((2, 2), 74, 70), ((3, 1, 2), 79, 72), ((1, 3), 75, 73)]
+)
+def test_the_needed_space_counts_the_snapshot_of_every_open_group(sizes, needed, without_first):
+    """In MiB: 64, the largest snapshot, and twice the sum of all snapshots."""
+
+    async def scenario(hosts):
+        host = await hosts.start(1)
+        for number, size in enumerate(sizes):
+            group = await hosts.on(1, host.open_group(f"g{number}", Blob(size * MIB), options=NO_TAIL))
+            await hosts.propose(1, name=f"g{number}")
+            await hosts.on(1, group.snapshot())
+        hosts.disks[1].files.free = lambda: (needed - 1) * MIB
+        read = Metrics(host).registry.get_sample_value
+        assert read("pyraft_disk_needed_bytes") // MIB == needed
+        assert [one.code for one in (await hosts.on(1, describe(host, ()))).problems] == ["low_space"]
+        await hosts.on(1, host.close_group("g0"))
+        assert read("pyraft_disk_needed_bytes") // MIB == without_first
+
+    play(scenario, 1)
+
+
 def test_a_disk_that_does_not_tell_its_space_has_no_problem():
     def fail():
         raise OSError("not supported")
